@@ -30,7 +30,7 @@ log = logs.get(__name__)
 
 FRESH_S = 2.0
 """How long a resolved token is cached while servers are reachable."""
-MOST_KNOWN = 10_000
+MAX_KNOWN = 10_000
 ASK_TIMEOUT_S = 5.0
 
 
@@ -51,26 +51,26 @@ class TokenCheck:
         self._clock = clock
         self._enabled = enabled
         self._ttl_s = ttl_s
-        self._told: bool | None = None
+        self._acl_enabled: bool | None = None
         self._rights = SharedRights()
         self._known: dict[str, _Known] = {}
 
     async def load(self) -> None:
         """Load the ACL status stored by the previous agent process."""
-        self._told = await self._state.access_control()
+        self._acl_enabled = await self._state.access_control()
 
     async def hear(self, on: bool) -> None:
         """Record whether the cluster has ACLs enabled. Raises OSError if that cannot be stored."""
-        if on == self._told:
+        if on == self._acl_enabled:
             return
         await self._state.put_access_control(on)
-        self._told = on
+        self._acl_enabled = on
         log.info("ACL status received from servers", needed=on)
 
     @property
     def required(self) -> bool:
         """Whether ACLs are enforced. True while the status is unknown."""
-        return self._enabled or self._told is not False
+        return self._enabled or self._acl_enabled is not False
 
     def trusts(self, peer: Identity) -> bool:
         """Trust servers, which authorize requests before forwarding them."""
@@ -128,7 +128,7 @@ class TokenCheck:
                 name=reply.name,
                 expires_ns=reply.expires_ns,
             )
-        if len(self._known) >= MOST_KNOWN:
+        if len(self._known) >= MAX_KNOWN:
             self._known.clear()
         self._known[token] = _Known(principal, now_s)
         return principal

@@ -196,7 +196,7 @@ class Agent:
         """
         self.config = config
         self._drivers = drivers
-        self._said: dict[str, dict[str, str]] = {}
+        self._attributes_by_source: dict[str, dict[str, str]] = {}
         # A development agent's state is thrown away with it.
         self._state = state or SQLiteState(
             Path(config.data_dir) / "client.db", fsync=not config.destroy_on_exit
@@ -220,7 +220,7 @@ class Agent:
             region=config.region,
             servers=servers,
             fingerprint_interval_s=config.fingerprint_interval_s,
-            heard=self._heard,
+            on_reply=self._on_server_reply,
             introduction=config.intro_token,
             home=self._home,
             local_addresses=local_addresses,
@@ -319,7 +319,7 @@ class Agent:
             self._proof,
             self.registration.silence_s,
             self.registration.registered,
-            self.registration.anew,
+            self.registration.request_reregistration,
         )
         self._garbage = GarbageCollector(self.sync, self._directories, clock, config.garbage)
         self._endpoints = Endpoints(
@@ -358,8 +358,8 @@ class Agent:
 
     def say(self, part: str, attributes: dict[str, str]) -> None:
         """Replace the node attributes published by a component that runs alongside the agent."""
-        if self._said.get(part, {}) != attributes:
-            self._said[part] = attributes
+        if self._attributes_by_source.get(part, {}) != attributes:
+            self._attributes_by_source[part] = attributes
             self._changed()
 
     def stats(self) -> dict[str, str]:
@@ -444,7 +444,11 @@ class Agent:
                 **peer_attribute(
                     config.options, (found.attributes or {}).get(ADDRESS_ATTRIBUTE, "")
                 ),
-                **{name: value for said in self._said.values() for name, value in said.items()},
+                **{
+                    name: value
+                    for attributes in self._attributes_by_source.values()
+                    for name, value in attributes.items()
+                },
                 VERSION_ATTRIBUTE: __version__,
                 FEATURES_ATTRIBUTE: FEATURES,
                 **self._full(),
@@ -464,7 +468,7 @@ class Agent:
     def _changed(self) -> None:
         self.registration.refresh()
 
-    async def _heard(self, reply: NodeReply) -> None:
+    async def _on_server_reply(self, reply: NodeReply) -> None:
         self._reports.hear(reply.services)
         try:
             await self.tokens.hear(reply.access_control)
@@ -480,7 +484,7 @@ class Agent:
     def settled(self) -> bool:
         """Whether every restored allocation has reported its services."""
         return self.sync.restored.is_set() and all(
-            runner.is_terminal or not runner.resumed or self.services.has_spoken(alloc_id)
+            runner.is_terminal or not runner.resumed or self.services.has_reported(alloc_id)
             for alloc_id, runner in self.sync.runners.items()
         )
 

@@ -51,7 +51,7 @@ FETCH_MOST = 64
 WAIT_S = 300.0
 REMOVE_MOST_S = 60.0
 """The maximum backoff between attempts to remove an allocation that the servers have purged."""
-MOST_COLLECTED = 10_000
+MAX_COLLECTED = 10_000
 """How many removed allocations have their removal time remembered."""
 
 _SECOND = 1_000_000_000
@@ -146,11 +146,11 @@ class AllocSync:
         proof: Callable[[], NodeProof],
         silence_s: Callable[[], float],
         registered: asyncio.Event,
-        register_anew: Callable[[], None],
+        reregister: Callable[[], None],
     ) -> None:
         """registered: set once the node is registered; nothing is fetched before then.
 
-        silence_s: how long the servers have been unresponsive, or 0. register_anew: re-registers the node when the
+        silence_s: how long the servers have been unresponsive, or 0. reregister: re-registers the node when the
         servers may have lost its latest state.
         """
         self.runners: dict[str, AllocRunner] = {}
@@ -161,13 +161,13 @@ class AllocSync:
         self._proof = proof
         self._silence_s = silence_s
         self._registered = registered
-        self._register_anew = register_anew
+        self._reregister = reregister
         self._known: dict[str, int] = {}
         self._listed = -1  # the number of allocations in the servers' last response
         self._restored = 0  # index of the last restore that was handled
         self._removing: set[str] = set()
         self._collected: dict[str, int] = {}
-        self._stray_records: set[str] = set()
+        self._orphaned_records: set[str] = set()
 
     async def run(self) -> None:
         """Restore stored allocations, then serve forever. Canceling leaves workloads running."""
@@ -208,17 +208,17 @@ class AllocSync:
                 return False
             del self.runners[alloc_id]
             self._collected[alloc_id] = self._context.clock.now_ns()
-            while len(self._collected) > MOST_COLLECTED:
+            while len(self._collected) > MAX_COLLECTED:
                 del self._collected[next(iter(self._collected))]
             if runner.has_record:
-                self._stray_records.add(alloc_id)
+                self._orphaned_records.add(alloc_id)
         finally:
             self._removing.discard(alloc_id)
         return True
 
-    async def remove_stray_records(self) -> None:
+    async def remove_orphaned_records(self) -> None:
         """Remove the records that could not be removed with their allocations, e.g. because the disk was full."""
-        for alloc_id in sorted(self._stray_records):
+        for alloc_id in sorted(self._orphaned_records):
             if alloc_id not in self.runners:
                 try:
                     await self._context.state.delete_alloc(alloc_id)
@@ -227,7 +227,7 @@ class AllocSync:
                         "failed to remove orphaned record", alloc_id=alloc_id, error=str(cause)
                     )
                     return
-            self._stray_records.discard(alloc_id)
+            self._orphaned_records.discard(alloc_id)
 
     # -- at the start -----------------------------------------------------------------------------
 
@@ -259,7 +259,7 @@ class AllocSync:
                     # A loss of quorum truncated the log, so fetch everything again.
                     log.warning("allocation index went backward", was=index, is_now=reply.index)
                     index = 0
-                    self._report_anew()
+                    self._report_again()
                     await asyncio.sleep(backoff.next_s())
                     continue
                 went_back = reply.restored > self._restored
@@ -271,7 +271,7 @@ class AllocSync:
                     log.warning(
                         "server state was restored; resending allocation status", at=reply.restored
                     )
-                    self._report_anew()
+                    self._report_again()
                     self._restored = reply.restored
             except NomadError as cause:
                 log.warning("failed to fetch allocations", error=cause.message)
@@ -284,9 +284,9 @@ class AllocSync:
             else:
                 await asyncio.sleep(backoff.next_s())
 
-    def _report_anew(self) -> None:
+    def _report_again(self) -> None:
         """Resend the node and every allocation, even if the servers acknowledged them."""
-        self._register_anew()
+        self._reregister()
         for runner in self.runners.values():
             self.outbox.resend(runner.client_update())
 

@@ -92,8 +92,8 @@ class GarbageCollector:
                 tried.add(alloc_id)
                 log.info("allocation garbage collected", alloc_id=alloc_id)
                 await self._sync.remove(alloc_id)
-        await self._remove_strays()
-        await self._sync.remove_stray_records()
+        await self._remove_orphans()
+        await self._sync.remove_orphaned_records()
 
     async def collect_all(self) -> None:
         """Remove every ended allocation, as an operator asked."""
@@ -118,7 +118,7 @@ class GarbageCollector:
             if runner.is_terminal and self._sync.outbox.has_arrived(alloc_id)
         ]
 
-    async def _remove_strays(self) -> None:
+    async def _remove_orphans(self) -> None:
         """Remove orphaned directories left by an agent that died while deleting an allocation."""
         if not self._sync.restored.is_set():
             return

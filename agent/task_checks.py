@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.drivers.config_schema import faults
+from nomadpy.agent.drivers.config_schema import problems
 from nomadpy.jobspec.findings.blocks import Block
 from nomadpy.jobspec.parsing.suggestions import likely_key
 
@@ -49,10 +49,10 @@ def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
         close = likely_key(key[:64], known)
         fix = f'did you mean "{close}"?' if close else "remove it"
         yield f"config: unknown key {key[:64]!r} for driver {driver}; {fix}"
-    for fault in faults({key: value for key, value in config.items() if key in known}, schema):
-        value = config.get(fault.partition(":")[0])
-        if "unknown field" in fault or "${" not in str(value):
-            yield f"config: {fault}"
+    for problem in problems({key: value for key, value in config.items() if key in known}, schema):
+        value = config.get(problem.partition(":")[0])
+        if "unknown field" in problem or "${" not in str(value):
+            yield f"config: {problem}"
 
 
 def _source_problems(source: str) -> Iterator[str]:

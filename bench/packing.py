@@ -46,7 +46,7 @@ MIX = (
     (6000, 24576, 3),
 )
 """MHz, MiB, weight: tasks that want CPU and memory in the proportion of the nodes, in all."""
-MOST_TASKS = 8
+MAX_TASKS = 8
 MARKS = (0.3, 0.5, 0.7, 0.8)
 SEEDS = (11, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30)
 """Of the tables in docs/reference/benchmarks.md. What was tuned was tuned on seeds from 101."""
@@ -70,7 +70,7 @@ def asks(seed: int) -> Iterator[tuple[int, int, int]]:
     shapes, weights = [(cpu, memory) for cpu, memory, _ in MIX], [weight for *_, weight in MIX]
     while True:
         cpu, memory = chance.choices(shapes, weights)[0]
-        yield cpu, memory, chance.randint(1, MOST_TASKS)
+        yield cpu, memory, chance.randint(1, MAX_TASKS)
 
 
 def fill(

@@ -1,7 +1,7 @@
 """Keep modules importable under the names that they had in a release.
 
 former_names.tsv has one row per former module: its old name, its current name, and any renamed
-attributes as OLD=NEW. Names are relative to `nomadpy`.
+attributes as OLD=NEW or OLD=MODULE:NEW. Module names are relative to `nomadpy`.
 """
 
 import functools
@@ -11,6 +11,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from pathlib import Path
+from pkgutil import resolve_name
 from types import CodeType, ModuleType
 
 
@@ -37,7 +38,8 @@ class AliasLoader:
     def exec_module(self, placeholder: ModuleType) -> None:
         module = sys.modules[placeholder.__name__] = import_module(self._target)
         for old, new in self._renamed.items():
-            setattr(module, old, getattr(module, new))
+            path = f"nomadpy.{new}" if ":" in new else f"{self._target}:{new}"
+            setattr(module, old, resolve_name(path))
 
     def get_code(self, _name: str) -> CodeType | None:
         """Support `python -m`, which an agent that is still running after an upgrade uses."""

@@ -25,11 +25,11 @@ from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.runtime.errors import DefiniteError
 
 CHUNK_BYTES = 256 * 1024
-MOST_ENTRIES = 1_000_000
+MAX_ENTRIES = 1_000_000
 ASIDE = ".migrating"
 
 _ENTRY, _DATA, _END = b"E", b"D", b"Z"
-_MOST_NAME = 4096
+_MAX_NAME = 4096
 
 
 class ArchiveError(DefiniteError):
@@ -205,8 +205,8 @@ class Unpacker:
 
     def _take_entry(self, entry: Entry) -> None:
         self._entries += 1
-        if self._entries > MOST_ENTRIES:
-            raise ArchiveError(f"the disk has more than {MOST_ENTRIES} files and directories")
+        if self._entries > MAX_ENTRIES:
+            raise ArchiveError(f"the disk has more than {MAX_ENTRIES} files and directories")
         parts = self._parts(entry)
         folder = self._open_parent(parts)
         try:
@@ -276,7 +276,7 @@ class Unpacker:
         parts = tuple(entry.path.split(b"/"))
         sound = all(part not in (b"", b".", b"..") and b"\0" not in part for part in parts)
         inside = parts[:2] in self._tops and (len(parts) > 2 or entry.kind == "d")
-        if not sound or not inside or len(entry.path) > _MOST_NAME or b"\0" in entry.target:
+        if not sound or not inside or len(entry.path) > _MAX_NAME or b"\0" in entry.target:
             raise ArchiveError(
                 f"{os.fsdecode(entry.path)!r} is not a valid path in the ephemeral disk"
             )

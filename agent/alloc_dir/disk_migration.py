@@ -74,7 +74,7 @@ class DiskMigration:
 
     async def _has_ended(self, previous_id: str, say: Callable[[str], None]) -> bool:
         """Wait for its end; False when there is nothing to fetch from another node."""
-        said = False
+        reported = False
         try:
             async with asyncio.timeout(END_WAIT_S):
                 while True:
@@ -87,9 +87,9 @@ class DiskMigration:
                         raise ArchiveError("its node is not responding")
                     if previous.desired_status == "run":
                         return False
-                    if not said:
+                    if not reported:
                         say(f"Waiting for previous allocation {previous_id} to stop")
-                        said = True
+                        reported = True
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as cause:
             raise ArchiveError(f"it did not stop within {END_WAIT_S:.0f} seconds") from cause

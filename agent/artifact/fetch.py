@@ -27,7 +27,7 @@ from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.models.jobs.task_blocks import TaskArtifact
 from nomadpy.runtime.clock import Clock
 
-_MOST_SUMS_BYTES = 1 << 20
+_MAX_SUMS_BYTES = 1 << 20
 
 
 class Fetcher:
@@ -201,7 +201,7 @@ class Fetcher:
         if listed.kind != "http":
             raise ArtifactError("a checksum file must have an http or https URL")
         sums = file.parent.parent / "checksums"
-        small = ArtifactSettings(most_bytes=_MOST_SUMS_BYTES, denied=self._settings.denied)
+        small = ArtifactSettings(most_bytes=_MAX_SUMS_BYTES, denied=self._settings.denied)
         insecure = bool(artifact.getter_insecure)
         await web.download(listed.url, sums, small, headers={}, insecure=insecure)
         listing = checksum.list_text(sums.read_bytes())

@@ -22,7 +22,7 @@ from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.artifact.web import check_host
 
-_MOST_SAID = 500
+_MAX_STDERR = 500
 _ALL_BRANCHES = "+refs/heads/*:refs/remotes/origin/*"
 _ISOLATED_SSH = "-F /dev/null -o IdentityAgent=none -o IdentitiesOnly=yes -o IdentityFile=none"
 _ISOLATED_VARIABLES = frozenset(
@@ -169,20 +169,20 @@ class _Git:
             umask=0o022,
         )
         try:
-            _, said = await process.communicate()
+            _, stderr_bytes = await process.communicate()
         finally:
             # Its helpers, such as ssh, are in the same session.
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
         if process.returncode:
-            raise ArtifactError(_reason(said.decode(errors="replace")), recoverable=True)
+            raise ArtifactError(_reason(stderr_bytes.decode(errors="replace")), recoverable=True)
 
 
-def _reason(said: str) -> str:
+def _reason(stderr_bytes: str) -> str:
     """The fatal line and the one before it, where ssh names its cause. Only general advice follows them."""
-    lines = [line for line in said.splitlines() if line.strip()] or ["no error output"]
+    lines = [line for line in stderr_bytes.splitlines() if line.strip()] or ["no error output"]
     end = next((at for at, line in enumerate(lines, 1) if line.startswith("fatal:")), len(lines))
-    return _without_password(" ".join(lines[:end][-2:]))[:_MOST_SAID]
+    return _without_password(" ".join(lines[:end][-2:]))[:_MAX_STDERR]
 
 
 def _pinned_ssh(url: str, address: str) -> str:

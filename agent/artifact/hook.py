@@ -36,15 +36,15 @@ class ArtifactHook(TaskHook):
         folder = Path(subject.paths.task).parent / ARTIFACTS_DIR
         environment = await subject.environment()
         owner = await asyncio.to_thread(owner_of, subject.task.user)
-        said = False
+        reported = False
         for number, raw in enumerate(artifacts):
             artifact = interpolated(raw, environment)
             done = folder / f"{subject.task.name}.{key_of(artifact)}"
             if await asyncio.to_thread(done.exists):
                 continue
-            if not said:
+            if not reported:
                 subject.say("Client is downloading artifacts", kind="Downloading Artifacts")
-                said = True
+                reported = True
             try:
                 work = await asyncio.to_thread(_fresh, folder / f"{subject.task.name}-{number}")
                 await self._fetcher.fetch(

@@ -41,7 +41,7 @@ _SINGLE: dict[str, Callable[[Path], IO[bytes]]] = {
 KINDS = (*_TARS, "zip", *_SINGLE)
 """Longer suffixes first."""
 _NOT_READ = ("tar.zst", "tzst", "zst")
-_FAULTS = (
+_ERRORS = (
     tarfile.TarError,
     zipfile.BadZipFile,
     zipfile.LargeZipFile,
@@ -90,7 +90,7 @@ def unpack(
             with _SINGLE[kind](archive) as source:
                 target.file(file_name[: -len(ending)] if named else file_name, 0o644, source)
         target.check_links()
-    except _FAULTS as cause:
+    except _ERRORS as cause:
         raise ArtifactError(
             f"cannot extract the archive: {cause or type(cause).__name__}"
         ) from cause

@@ -26,7 +26,7 @@ from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.urls import request_url
 from nomadpy.pki.pem import system_context
 
-MOST_REDIRECTS = 10
+MAX_REDIRECTS = 10
 _CHUNK = 1 << 20
 _GZIP = 16 + zlib.MAX_WBITS
 _SILENCE_S = 60.0
@@ -124,7 +124,7 @@ async def _response(
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """Follow redirects to a successful response."""
     options: dict[str, Any] = {"ssl": _any_certificate() if insecure else system_context()}
-    for _ in range(MOST_REDIRECTS + 1):
+    for _ in range(MAX_REDIRECTS + 1):
         check_host(where.host or "", settings)
         proxy = _proxy_for(where)
         async with session.get(
@@ -147,7 +147,7 @@ async def _response(
                 )
             yield response
             return
-    raise ArtifactError(f"stopped after {MOST_REDIRECTS} redirects")
+    raise ArtifactError(f"stopped after {MAX_REDIRECTS} redirects")
 
 
 async def _write(

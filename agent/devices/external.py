@@ -79,8 +79,8 @@ class ExternalPlugin:
     async def fingerprint(self) -> list[NodeDeviceResource]:
         """See DevicePlugin."""
         found = await self._ask("fingerprint", {}, wire.Fingerprint)
-        if fault := wire.fault(found):
-            raise DeviceError(f"device plugin {self.name}: {fault}")
+        if problem := wire.problem(found):
+            raise DeviceError(f"device plugin {self.name}: {problem}")
         return [wire.node_device(one) for one in found.devices]
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
@@ -181,11 +181,11 @@ class _Session:
         self,
         process: asyncio.subprocess.Process,
         changed: Callable[[], None],
-        said: logs.FieldLogger,
+        plugin_log: logs.FieldLogger,
     ) -> None:
         self._process = process
         self._changed = changed
-        self._log = said
+        self._log = plugin_log
         self._waiting: dict[int, asyncio.Future[Any]] = {}
         self._last = 0
         self.reason = ""

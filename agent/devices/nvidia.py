@@ -26,7 +26,7 @@ log = logs.get(__name__)
 VENDOR, TYPE = "nvidia", "gpu"
 VISIBLE = "NVIDIA_VISIBLE_DEVICES"
 SMI_TIMEOUT_S = 10.0
-_MOST_SAID = 500
+_MAX_STDERR = 500
 
 _PCI_VENDOR = "0x10de"
 _DISPLAY_CLASS = "0x03"
@@ -207,7 +207,7 @@ class NvidiaPlugin:
             raise DeviceError(f"nvidia-smi exited with code {code}")
         warning = f"exit code {code}: {complaint or _others(output, columns)}" if code else ""
         if warning and warning != self._warning:
-            log.warning("nvidia-smi reported a warning", reason=warning[:_MOST_SAID])
+            log.warning("nvidia-smi reported a warning", reason=warning[:_MAX_STDERR])
         self._warning = warning
         return rows
 
@@ -340,8 +340,8 @@ async def _run(*command: str) -> tuple[int, str, str]:
         if process.returncode is None:
             process.kill()
             await process.wait()
-    said = complaint.decode(errors="replace").strip()
-    return process.returncode or 0, output.decode(errors="replace"), said
+    message = complaint.decode(errors="replace").strip()
+    return process.returncode or 0, output.decode(errors="replace"), message
 
 
 def _folders(path: Path) -> list[Path]:

@@ -140,7 +140,7 @@ def without_nulls(value: Any) -> Any:
     return value
 
 
-def fault(found: Fingerprint) -> str:
+def problem(found: Fingerprint) -> str:
     """What is wrong with devices that have the right shape, or ""."""
     seen: set[tuple[str, str, str, str]] = set()
     for group in found.devices:

@@ -10,7 +10,7 @@ from nomadpy.agent.dns.directory import ADDRESS, ZONES, Directory, Entry, hexade
 from nomadpy.agent.dns.messages import MessageError, Question, Record
 
 TTL_S = 2
-MOST_PLACES = 500
+MAX_PLACES = 500
 """The maximum number of instances per response. If there are more, a random subset is returned."""
 _TOP = "nomad"
 
@@ -65,7 +65,7 @@ def _records(kind: int, entry: Entry, shuffle: Shuffle) -> tuple[list[Record], l
     """Return the answer records and additional records for a question."""
     places = list(entry.places)
     shuffle(places)
-    places = places[:MOST_PLACES]
+    places = places[:MAX_PLACES]
     if kind == messages.SRV:
         places = [one for one in places if one.port]
         targets = {one.address: _target(one.address) for one in places}

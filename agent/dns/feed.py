@@ -11,7 +11,7 @@ from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.listen_addresses import Names
-from nomadpy.agent.proxy.messages import Fault, Status
+from nomadpy.agent.proxy.messages import ListenerError, Status
 from nomadpy.agent.proxy.table import Table
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.nodes.proxy import ProxiedService, unpack
@@ -19,7 +19,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -51,9 +51,9 @@ class NameFeed:
         self._settings = settings
         self._places = places
         self._known: list[ProxiedService] | None = None
-        self._faults: list[Fault] = []
+        self._problems: list[ListenerError] = []
         self._old_servers = False
-        self.changes = Pulse()
+        self.changes = ChangeNotifier()
 
     @property
     def is_ready(self) -> bool:
@@ -101,14 +101,14 @@ class NameFeed:
 
     def take(self, status: Status) -> None:
         """Log what could not be opened, once."""
-        for fault in status.name_faults:
-            if fault not in self._faults:
+        for problem in status.name_errors:
+            if problem not in self._problems:
                 log.warning(
                     "cannot serve DNS on a node address",
-                    listener=str(fault.listener),
-                    reason=fault.reason,
+                    listener=str(problem.listener),
+                    reason=problem.reason,
                 )
-        self._faults = status.name_faults
+        self._problems = status.name_errors
 
 
 def pause_s(services: list[ProxiedService]) -> float:

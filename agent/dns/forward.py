@@ -11,7 +11,7 @@ from nomadpy.agent.dns.settings import PORT, Address
 
 ANSWER_S = 1.5
 """The timeout per upstream server. Three attempts fit within a resolver's usual 5 s retry interval."""
-MOST_SERVERS = 3
+MAX_SERVERS = 3
 RESOLV_CONF = "/etc/resolv.conf"
 LOOK_S = 5.0
 """How long the host's resolv.conf is cached."""
@@ -52,7 +52,7 @@ class Forwarder:
             self._read_s = self._loop.time()
         # Forwarding to one of our own addresses would loop.
         known = [one for one in self.chosen or self._of_host if one not in self.own]
-        return sorted(known[:MOST_SERVERS], key=lambda one: one != self._best)
+        return sorted(known[:MAX_SERVERS], key=lambda one: one != self._best)
 
     async def _by_udp(self, data: bytes, server: Address) -> bytes:
         # Use a new socket per query, so that the source port is as hard to guess as the query ID.

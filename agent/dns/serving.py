@@ -17,10 +17,10 @@ from nomadpy.agent.proxy.lookups import readable
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.runtime.entropy import SystemEntropy
 
-MOST_AT_ONCE = 64
-MOST_FORWARDED = 1000
+MAX_AT_ONCE = 64
+MAX_FORWARDED = 1000
 """The maximum number of pending forwarded queries. Additional queries get SERVFAIL."""
-MOST_STREAMS = 500
+MAX_STREAMS = 500
 """The maximum number of concurrent TCP connections. Additional connections are closed."""
 IDLE_S = 10.0
 """How long a TCP connection may stay idle or leave a response unread."""
@@ -60,7 +60,7 @@ class NameServer:
 
     def accept(self, client: socket.socket) -> None:
         """Answer a TCP connection."""
-        if self._streams >= MOST_STREAMS:
+        if self._streams >= MAX_STREAMS:
             client.close()
             return
         self._streams += 1
@@ -102,7 +102,7 @@ class NameServer:
         if answer is not None:
             if answer:
                 _send(sock, answer, client)
-        elif self._forwarded < MOST_FORWARDED:
+        elif self._forwarded < MAX_FORWARDED:
             self._forwarded += 1
             self._start(self._forward(sock, data, client))
         else:
@@ -167,7 +167,7 @@ class Datagrams:
         self._loop.remove_reader(self._sock)
 
     def _read(self) -> None:
-        for _ in range(MOST_AT_ONCE):
+        for _ in range(MAX_AT_ONCE):
             try:
                 data, client = self._sock.recvfrom(_MAX_DATAGRAM)
             except BlockingIOError:

@@ -19,7 +19,7 @@ from nomadpy.jobspec.parsing.durations import SECOND, parse_duration
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-def faults(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
+def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
     """Return a message for each unknown, missing or mistyped key in `config`; [] if `decode` will succeed."""
     hints = _hints(schema)
     found = [f"unknown key {key!r}" for key in sorted(config) if key not in hints]
@@ -38,7 +38,7 @@ def faults(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
 
 def decode(config: dict[str, Any], schema: type[T]) -> T:
     """Return the typed config, treating None as unset. Raises ValueError listing every error."""
-    if found := faults(config, schema):
+    if found := problems(config, schema):
         raise ValueError("; ".join(found))
     hints = _hints(schema)
     return schema(**{k: _convert(v, hints[k]) for k, v in config.items() if v is not None})

@@ -29,7 +29,7 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskPaths,
 )
-from nomadpy.agent.drivers.config_schema import decode, faults
+from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.exec_policy import ExecModes, ExecPolicy
 from nomadpy.agent.drivers.isolation import cgroups, dynamic_users, oci, oci_runtime
@@ -83,12 +83,12 @@ class ExecDriver(SupervisedDriver):
         """more: see SupervisedDriver. Raises ValueError for an invalid policy."""
         super().__init__(clock, policy, **more)
         for name in ("default_pid_mode", "default_ipc_mode"):
-            if found := _mode_faults(name, getattr(policy, name)):
+            if found := _mode_errors(name, getattr(policy, name)):
                 raise ValueError(found[0])
         grant(policy.allow_caps, [], [])
         modes = policy.allowed_modes or ExecModes()
         for mode in (*modes.pid, *modes.ipc):
-            if found := _mode_faults("allowed_modes", mode):
+            if found := _mode_errors("allowed_modes", mode):
                 raise ValueError(found[0])
         self._policy = policy
         self._private = private or PrivatePaths()
@@ -139,7 +139,7 @@ class ExecDriver(SupervisedDriver):
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        found = faults(config, ExecTaskConfig)
+        found = problems(config, ExecTaskConfig)
         if found:
             return found
         parsed = decode(config, ExecTaskConfig)
@@ -153,7 +153,7 @@ class ExecDriver(SupervisedDriver):
             )
         for kind in ("pid", "ipc"):
             mode = getattr(parsed, f"{kind}_mode") or "private"
-            found += _mode_faults(f"{kind}_mode", mode) or self._denied_mode(kind, mode)
+            found += _mode_errors(f"{kind}_mode", mode) or self._denied_mode(kind, mode)
         try:
             grant(self._policy.allow_caps, parsed.cap_add, parsed.cap_drop)
         except ValueError as error:
@@ -180,14 +180,14 @@ class ExecDriver(SupervisedDriver):
         """See GivesNotice: what the kernel counts of the task's groups."""
         task = self._find(task_id).config
         folders = cgroups.container_folders(self._hierarchies, self._cgroup(task))
-        told: list[str] = []
+        messages: list[str] = []
         while True:
             await asyncio.sleep(_LOOK_EVERY_S)
             facts = await asyncio.to_thread(process.limit_facts, folders)
-            for kind, said in self._limits_met(task, facts).items():
-                if kind not in told:
-                    told.append(kind)
-                    yield said
+            for kind, message in self._limits_met(task, facts).items():
+                if kind not in messages:
+                    messages.append(kind)
+                    yield message
 
     def exec(
         self, task_id: str, command: list[str], *, tty: bool, inputs: AsyncIterator[ExecInput]
@@ -380,7 +380,7 @@ def _bundle_of(task: TaskConfig) -> str:
     return os.path.join(root, STATE_DIR, f"{key_of(task)}.oci")
 
 
-def _mode_faults(name: str, mode: str) -> list[str]:
+def _mode_errors(name: str, mode: str) -> list[str]:
     return [] if mode in _MODES else [f'{name} must be "private" or "host", not {mode!r}']
 
 

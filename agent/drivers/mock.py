@@ -23,7 +23,7 @@ from nomadpy.agent.drivers.base import (
     TaskHandle,
     TaskNotFoundError,
 )
-from nomadpy.agent.drivers.config_schema import decode, faults, seconds
+from nomadpy.agent.drivers.config_schema import decode, problems, seconds
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import Clock
 
@@ -99,7 +99,7 @@ class MockDriver:
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        found = faults(config, MockTaskConfig)
+        found = problems(config, MockTaskConfig)
         if not found:
             parsed = decode(config, MockTaskConfig)
             for name in ("start_block_for", "run_for", "kill_after"):

@@ -22,7 +22,7 @@ from nomadpy.agent.drivers.base import (
     Started,
     TaskConfig,
 )
-from nomadpy.agent.drivers.config_schema import decode, faults
+from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.isolation.host_users import DeniedIds, host_user
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
@@ -60,7 +60,7 @@ class RawExecDriver(SupervisedDriver):
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        found = faults(config, RawExecTaskConfig)
+        found = problems(config, RawExecTaskConfig)
         if not found:
             parsed = decode(config, RawExecTaskConfig)
             if not parsed.command:

@@ -9,7 +9,7 @@ from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 
 Put = Callable[[ExecOutput], Awaitable[None]]
 _BUFFERED = 64
-_MOST_CELLS = 0xFFFF  # of a terminal's rows and columns
+_MAX_CELLS = 0xFFFF  # of a terminal's rows and columns
 
 
 async def merge(produce: Callable[[Put], Awaitable[None]]) -> AsyncIterator[ExecOutput]:
@@ -61,7 +61,7 @@ async def pump_inputs(
 ) -> None:
     """Forward the user's input events until they end. resize takes (height, width)."""
     async for event in inputs:
-        if 0 < event.height <= _MOST_CELLS and 0 < event.width <= _MOST_CELLS:
+        if 0 < event.height <= _MAX_CELLS and 0 < event.width <= _MAX_CELLS:
             await resize(event.height, event.width)
         if event.data:
             await write(event.data)

@@ -160,19 +160,19 @@ class SupervisedDriver:
         """Signal the main process, which is responsible for its children, then SIGKILL the whole task."""
         task = self._find(task_id)
         number = signal_number(signal or "SIGINT")
-        await self._tell(task, "signal", signal=number)
+        await self._send_command(task, "signal", signal=number)
         try:
             async with asyncio.timeout(timeout_s):
                 await self.wait(task_id)
         except TimeoutError:
-            await self._tell(task, "kill")
+            await self._send_command(task, "kill")
             async with asyncio.timeout(KILL_GRACE_S):
                 await self.wait(task_id)
 
     async def signal(self, task_id: str, signal: str) -> None:
         """Signal the main process alone. Raises DriverError for an unknown name or an ended task."""
         task = self._find(task_id)
-        answer = await self._tell(task, "signal", signal=signal_number(signal))
+        answer = await self._send_command(task, "signal", signal=signal_number(signal))
         if answer.get("ended"):
             raise DriverError(f"task {task_id} has exited")
 
@@ -315,7 +315,9 @@ class SupervisedDriver:
             error=f"the task's supervisor died; killed {hit} orphaned processes",
         )
 
-    async def _tell(self, task: SupervisedTask, operation: str, **fields: Any) -> dict[str, Any]:
+    async def _send_command(
+        self, task: SupervisedTask, operation: str, **fields: Any
+    ) -> dict[str, Any]:
         try:
             answer = await task.client.request(operation, key=task.key, **fields)
         except SupervisorGoneError:

@@ -15,7 +15,7 @@ from nomadpy.agent.drivers.session import Put, merge, pump_inputs
 
 READ_SIZE = 32768
 DRAIN_S = 1.0
-_MOST_IN_PIPE = 1 << 20
+_MAX_IN_PIPE = 1 << 20
 
 
 def run(
@@ -125,7 +125,7 @@ class _Output:
 
     async def drain(self) -> None:
         """After the program's end: wait for a slow user, but not for a child that keeps the output open."""
-        most = self._copied + _MOST_IN_PIPE
+        most = self._copied + _MAX_IN_PIPE
         while True:
             await asyncio.wait([self._task], timeout=DRAIN_S)
             if self._task.done() or not self._waits_for_user or self._copied > most:

@@ -52,7 +52,7 @@ _ANSWERS: dict[str, Any] = {
 }
 _STREAMS = ("exec", "notices")
 # sys.exit() in a driver would end the agent.
-_FAULTS = (Exception, SystemExit)
+_ERRORS = (Exception, SystemExit)
 
 
 def load(
@@ -73,7 +73,7 @@ def load(
             continue
         try:
             found[entry.name] = _made(entry, dict(plugins.get(entry.name, {})))
-        except _FAULTS as error:
+        except _ERRORS as error:
             log.warning("failed to load driver", driver=entry.name, error=repr(error))
             found[entry.name] = UnusableDriver(entry.name, f"{entry.value}: {error!r}")
     return found
@@ -103,7 +103,7 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
                 return _checked(name, await method(self, *arguments, **more))
             except NomadError:
                 raise
-            except _FAULTS as error:
+            except _ERRORS as error:
                 raise _blamed(self, name, error) from error
 
         return guarded
@@ -114,7 +114,7 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
             return _checked(name, method(self, *arguments, **more))
         except NomadError:
             raise
-        except _FAULTS as error:
+        except _ERRORS as error:
             raise _blamed(self, name, error) from error
 
     return guarded_call
@@ -128,7 +128,7 @@ def _guard_stream(method: Callable[..., AsyncIterator[Any]]) -> Callable[..., As
                 yield item
         except NomadError:
             raise
-        except _FAULTS as error:
+        except _ERRORS as error:
             raise _blamed(self, method.__name__, error) from error
 
     return guarded

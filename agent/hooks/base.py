@@ -37,7 +37,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.runtime.errors import DefiniteError
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 
 class SetupError(DefiniteError):
@@ -122,7 +122,7 @@ class HookState:
 class HookedTask(Protocol):
     """A hook's view of its task. Values reflect in-place updates, and `updates` yields each one."""
 
-    updates: Pulse
+    updates: ChangeNotifier
 
     @property
     def alloc(self) -> Allocation:
@@ -187,7 +187,7 @@ class HookedAlloc(Protocol):
     """A hook's view of its allocation. The value reflects in-place updates, and `updates` yields each one."""
 
     alloc: Allocation
-    updates: Pulse
+    updates: ChangeNotifier
     since_ns: int
     """Wall time at which it came to this node."""
 

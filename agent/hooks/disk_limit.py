@@ -91,7 +91,7 @@ class DiskLimitHook(AllocHook):
         """See Hook."""
         alloc_id = subject.alloc.id
         use = DiskUse(self._directories, self._clock, alloc_id)
-        told_mb = 0
+        reported_mb = 0
         try:
             while True:
                 disk = group_of(subject.alloc).ephemeral_disk
@@ -105,9 +105,9 @@ class DiskLimitHook(AllocHook):
                 if used and self._enforced and limit_mb != EPHEMERAL_DISK["SizeMB"]:
                     subject.fail(message)
                     return
-                if used and limit_mb != told_mb:
+                if used and limit_mb != reported_mb:
                     # Not evicted in the same round: the other allocations may not have been measured yet.
-                    told_mb = limit_mb
+                    reported_mb = limit_mb
                     subject.say(message)
                 elif used and await self._must_evict(alloc_id):
                     subject.fail(

@@ -48,9 +48,9 @@ class NodeServices:
         if ended is not None:
             ended.leave()
 
-    def has_spoken(self, alloc_id: str) -> bool:
+    def has_reported(self, alloc_id: str) -> bool:
         """See AllocServices.spoken."""
-        return alloc_id in self._allocs and self._allocs[alloc_id].spoken
+        return alloc_id in self._allocs and self._allocs[alloc_id].reported
 
     def statuses(self, alloc_id: str) -> dict[str, AllocCheckStatus]:
         """The results of an allocation's checks."""

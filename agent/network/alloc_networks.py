@@ -188,7 +188,7 @@ class AllocNetworks:
                     log.warning(
                         "allocation network recreated",
                         alloc_id=record.container,
-                        fault=error.message,
+                        error=error.message,
                     )
                     record = self._again(record)
                     break

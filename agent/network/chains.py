@@ -53,7 +53,7 @@ def bridge(settings: NetworkSettings) -> Chain:
 
 
 def load(folder: str) -> dict[str, Chain]:
-    """The operator's networks by name, out of *.conflist, *.conf and *.json. A file with a fault is logged and left out."""
+    """The operator's networks by name, out of *.conflist, *.conf and *.json. A file with an error is logged and left out."""
     found: dict[str, Chain] = {}
     try:
         names = sorted(os.listdir(folder))
@@ -151,10 +151,12 @@ def status(result: dict[str, Any] | None, dns: DNSConfig | None) -> AllocNetwork
             address = address or str(found)
         else:
             address_ipv6 = address_ipv6 or str(found)
-    told = result.get("dns") or {}
-    if dns is None and told.get("nameservers"):
+    dns_result = result.get("dns") or {}
+    if dns is None and dns_result.get("nameservers"):
         dns = DNSConfig(
-            servers=told["nameservers"], searches=told.get("search"), options=told.get("options")
+            servers=dns_result["nameservers"],
+            searches=dns_result.get("search"),
+            options=dns_result.get("options"),
         )
     return AllocNetworkStatus(
         interface_name=name, address=address or address_ipv6, address_ipv6=address_ipv6, dns=dns

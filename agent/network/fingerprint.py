@@ -52,7 +52,7 @@ class NetworkFingerprint:
         self._plugins = plugins
         self._firewall = firewall
         self._worked_with: dict[str, str] | None = None
-        self._said = ""
+        self._logged_reason = ""
 
     def __call__(self, config: FingerprintConfig) -> Part:  # noqa: ARG002
         """Fingerprint the node's non-host network modes and the CNI plugin versions."""
@@ -65,8 +65,8 @@ class NetworkFingerprint:
             attributes[REASON] = reason
         else:
             modes.insert(0, "bridge")
-        if reason != self._said:
-            self._said = reason
+        if reason != self._logged_reason:
+            self._logged_reason = reason
             log.info("bridge networks", available=not reason, reason=reason)
         return Part(
             attributes=attributes,

@@ -158,8 +158,8 @@ class Plugins:
                 timeout=_VERSION_TIMEOUT_S,
                 check=False,
             )
-            spoken = json.loads(done.stdout)["supportedVersions"]
-            told = subprocess.run(
+            supported = json.loads(done.stdout)["supportedVersions"]
+            version_output = subprocess.run(
                 [path, "--version"],
                 env={"PATH": _SYSTEM_PATH},
                 stdin=subprocess.DEVNULL,
@@ -171,8 +171,8 @@ class Plugins:
             )
         except (OSError, ValueError, KeyError, TypeError):
             return ""
-        release = _RELEASE.search(told.stdout + told.stderr)
-        return release[1] if release else str(spoken[-1]) if spoken else ""
+        release = _RELEASE.search(version_output.stdout + version_output.stderr)
+        return release[1] if release else str(supported[-1]) if supported else ""
 
 
 def _reason(done: subprocess.CompletedProcess[str]) -> str:

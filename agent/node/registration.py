@@ -69,7 +69,7 @@ class Registration:
         region: str,
         servers: ServerList | None = None,
         fingerprint_interval_s: float = 60.0,
-        heard: Callable[[NodeReply], Awaitable[None]] | None = None,
+        on_reply: Callable[[NodeReply], Awaitable[None]] | None = None,
         introduction: str = "",
         home: Callable[[], str] = str,
         local_addresses: Callable[[], list[str]] = list,
@@ -87,7 +87,7 @@ class Registration:
         self._region = region
         self._servers = servers
         self._interval_s = fingerprint_interval_s
-        self._also_heard = heard
+        self._on_reply_callback = on_reply
         self._introduction = introduction
         self._home = home
         self._local_addresses = local_addresses
@@ -143,7 +143,7 @@ class Registration:
         if self._registered is not None and not same(self._node, self._registered):
             self._wake.set()
 
-    def anew(self) -> None:
+    def request_reregistration(self) -> None:
         """Re-register as soon as possible, even if the servers acknowledged the last registration."""
         self._registered = None
         self._doubts += 1
@@ -193,7 +193,7 @@ class Registration:
             reply = await self._register(node)
             if doubts == self._doubts:
                 self._registered = node
-            await self._heard(reply)
+            await self._on_server_reply(reply)
             if self._status == READY:
                 return self._pause_s(reply)
         self._status = READY
@@ -202,7 +202,7 @@ class Registration:
             NodeHeartbeat(node_id=self._identity.id, secret_id=self._identity.secret, status=READY),
             timeout_s=_CALL_TIMEOUT_S,
         )
-        await self._heard(reply)
+        await self._on_server_reply(reply)
         if not self.registered.is_set():
             log.info("node is ready", node_id=self._identity.id)
             self.registered.set()
@@ -224,13 +224,13 @@ class Registration:
         log.info("node registered", node_id=node.id, status=self._status)
         return reply
 
-    async def _heard(self, reply: NodeReply) -> None:
+    async def _on_server_reply(self, reply: NodeReply) -> None:
         self._contact_s = self._clock.monotonic()
         self._next_within_s = 0.0
         if self._servers is not None:
             self._servers.update(reply.servers)
-        if self._also_heard is not None:
-            await self._also_heard(reply)
+        if self._on_reply_callback is not None:
+            await self._on_reply_callback(reply)
 
     def _pause_s(self, reply: NodeReply) -> float:
         # Early enough to retry within the TTL, with jitter so that nodes do not heartbeat in lockstep.

@@ -14,9 +14,9 @@ from nomadpy.models.nodes.proxy import ProxiedInstance
 
 SILENT_S = 60.0
 """How long an idle client stays pinned to its instance."""
-MOST_FLOWS = 10_000
+MAX_FLOWS = 10_000
 """The maximum number of concurrent clients per listener. Datagrams from additional clients are dropped."""
-MOST_AT_ONCE = 64
+MAX_AT_ONCE = 64
 MAX_DATAGRAM = 65_535
 _SPACE = socket.CMSG_SPACE(20)
 
@@ -26,7 +26,7 @@ Address = tuple[str, int] | tuple[str, int, int, int]
 class Flow:
     """A client and its instance. came_to: the node address that the client used, as ancillary data for replies."""
 
-    __slots__ = ("came_to", "client", "ended", "instance", "sock", "spoke", "used_s")
+    __slots__ = ("came_to", "client", "ended", "instance", "responded", "sock", "used_s")
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class Flow:
         self.ended = ended
         self.came_to: list[tuple[int, int, bytes]] = []
         self.used_s = 0.0
-        self.spoke = True
+        self.responded = True
 
 
 class Datagrams:
@@ -71,7 +71,7 @@ class Datagrams:
             self._end(flow)
 
     def _from_clients(self, _: int) -> None:
-        for _turn in range(MOST_AT_ONCE):
+        for _turn in range(MAX_AT_ONCE):
             try:
                 data, more, _flags, client = self._sock.recvmsg(MAX_DATAGRAM, _SPACE)
             except BlockingIOError:
@@ -87,9 +87,9 @@ class Datagrams:
             flow.used_s = self._loop.time()
             flow.came_to = [_answer_from(*one) for one in more]
             service.stats.bytes_in += len(data)
-            if flow.spoke:
+            if flow.responded:
                 service.stats.requests += 1
-                flow.spoke = False
+                flow.responded = False
             try:
                 flow.sock.send(data)
             except BlockingIOError:
@@ -105,14 +105,14 @@ class Datagrams:
             # The instance is gone, and there is no session state to keep the client pinned to it.
             self._end(flow)
         where = f"{client[0]} {client[1]}"
-        instance = service.choose_for(where) if len(self._flows) < MOST_FLOWS else None
+        instance = service.choose_for(where) if len(self._flows) < MAX_FLOWS else None
         if instance is None:
             return None
         family = socket.AF_INET6 if ":" in instance.address else socket.AF_INET
         try:
             sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         except OSError:
-            # The process has no file descriptor left, which is no fault of the instance.
+            # The process has no file descriptor left, which is no error of the instance.
             return None
         try:
             sock.connect((instance.address, instance.port))
@@ -126,7 +126,7 @@ class Datagrams:
 
     def _from_instance(self, flow: Flow, _events: int) -> None:
         service = self._service()
-        for _ in range(MOST_AT_ONCE):
+        for _ in range(MAX_AT_ONCE):
             try:
                 data = flow.sock.recv(MAX_DATAGRAM)
             except BlockingIOError:
@@ -134,7 +134,7 @@ class Datagrams:
             except OSError:
                 self._failed(service, flow)
                 return
-            flow.used_s, flow.spoke = self._loop.time(), True
+            flow.used_s, flow.responded = self._loop.time(), True
             service.stats.bytes_out += len(data)
             try:
                 self._sock.sendmsg([data], flow.came_to, 0, flow.client)

@@ -15,7 +15,7 @@ import ssl
 from collections.abc import Callable
 
 from nomadpy.agent.proxy import peers
-from nomadpy.agent.proxy.hostnames import HANDSHAKE, MOST_BYTES, NoNameError, host_of
+from nomadpy.agent.proxy.hostnames import HANDSHAKE, MAX_BYTES, NoNameError, host_of
 from nomadpy.agent.proxy.loop import READ
 from nomadpy.agent.proxy.relay import prepare
 from nomadpy.agent.proxy.services import Service, Surroundings
@@ -64,7 +64,7 @@ class WebPort:
         def look(_: int) -> None:
             data, name = b"", None
             try:
-                data = client.recv(MOST_BYTES, socket.MSG_PEEK)
+                data = client.recv(MAX_BYTES, socket.MSG_PEEK)
                 name = host_of(data)
             except BlockingIOError:
                 return
@@ -97,7 +97,7 @@ class WebPort:
         self._around.selector.drop(client.fileno())
         with contextlib.suppress(OSError):
             # Drain unread data, which would otherwise reset the connection and lose the response.
-            client.recv(MOST_BYTES)
+            client.recv(MAX_BYTES)
             client.send(answer)
         client.close()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 HANDSHAKE = 0x16
 """The first byte of a TLS connection."""
-MOST_BYTES = 32 * 1024
+MAX_BYTES = 32 * 1024
 """A client that has not sent a hostname by this point is rejected."""
 _CLIENT_HELLO = 1
 _SERVER_NAME = 0
@@ -23,8 +23,8 @@ def host_of(data: bytes) -> str | None:
         found = _of_tls(data) if data[0] == HANDSHAKE else _of_http(data)
     except IndexError:
         found = None
-    if found is None and len(data) >= MOST_BYTES:
-        raise NoNameError(f"no host in the first {MOST_BYTES} bytes")
+    if found is None and len(data) >= MAX_BYTES:
+        raise NoNameError(f"no host in the first {MAX_BYTES} bytes")
     return found
 
 

@@ -49,7 +49,7 @@ class Listening:
         self._wanted: Mapping[Listener, ServiceKey] = {}
         self._sockets: dict[Listener, socket.socket] = {}
         self._handed: dict[Listener, socket.socket] = {}
-        self.faults: dict[Listener, str] = {}
+        self.problems: dict[Listener, str] = {}
 
     def adopt(
         self, sockets: Mapping[Listener, socket.socket], wanted: Mapping[Listener, ServiceKey]
@@ -65,13 +65,13 @@ class Listening:
         closed, opened = changes(self._sockets, wanted)
         for listener in closed:
             self._close(listener)
-        self.faults = {}
+        self.problems = {}
         for listener in opened:
             try:
                 self._serve(listener, _listen(listener))
             except OSError as error:
                 if ":" not in listener.address or error.errno not in _NO_IPV6:
-                    self.faults[listener] = _reason(error)
+                    self.problems[listener] = _reason(error)
 
     def open(self) -> list[Listener]:
         """Those that are open now."""

@@ -16,7 +16,7 @@ from typing import Any
 READ = select.EPOLLIN
 WRITE = select.EPOLLOUT
 FAILED = select.EPOLLERR | select.EPOLLHUP
-MOST_EVENTS = 256
+MAX_EVENTS = 256
 
 Handler = Callable[[int], None]
 """Handles a file descriptor's events. It must call `attend` after scheduling work on asyncio."""
@@ -86,7 +86,7 @@ class RelaySelector(selectors.BaseSelector):
         ends_s = 0.0 if timeout is None else now() + timeout
         self._attend = False
         while True:
-            events = poll(timeout, MOST_EVENTS)
+            events = poll(timeout, MAX_EVENTS)
             for fd, mask in events:
                 handler = handlers.get(fd)
                 if handler is not None:

@@ -35,7 +35,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     wait_s: float = 0.0
 
 
-class Fault(msgspec.Struct, frozen=True, kw_only=True):
+class ListenerError(msgspec.Struct, frozen=True, kw_only=True):
     """A listener that could not be opened."""
 
     listener: Listener
@@ -45,7 +45,7 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
 class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """version: the proxy's code version. alarms: how many times a connection had to wait for a service with no instances.
 
-    names_at: addresses that serve DNS on port 53. name_faults: DNS listeners that failed to open. table, listeners:
+    names_at: addresses that serve DNS on port 53. name_errors: DNS listeners that failed to open. table, listeners:
     only in the response to `hand_over`; listeners are in the same order as the file descriptors.
     """
 
@@ -53,9 +53,10 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pid: int
     alarms: int = 0
     services: list[ServiceFigures] = []
-    faults: list[Fault] = []
+    # The wire names are those of proxy processes from earlier releases.
+    problems: list[ListenerError] = msgspec.field(default_factory=list, name="faults")
     names_at: list[str] = []
-    name_faults: list[Fault] = []
+    name_errors: list[ListenerError] = msgspec.field(default_factory=list, name="name_faults")
     table: Table | None = None
     listeners: list[Listener] = []
 

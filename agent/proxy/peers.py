@@ -158,7 +158,7 @@ class Peers:
         self._at: Listener | None = None
         self._context = self._entrance()
         self._stats = ServiceStats()
-        self.fault = ""
+        self.problem = ""
 
     @property
     def open(self) -> int:
@@ -167,16 +167,16 @@ class Peers:
 
     def follow(self, wanted: Listener | None) -> None:
         """Listen there from now on. What goes wrong is in `fault`."""
-        if wanted == self._at and not self.fault:
+        if wanted == self._at and not self.problem:
             return
         self.close()
-        self._at, self.fault = wanted, ""
+        self._at, self.problem = wanted, ""
         if wanted is None:
             return
         try:
             self._listening = _listen(wanted)
         except OSError as error:
-            self.fault = str(error)
+            self.problem = str(error)
             return
         self._accept_more()
 

@@ -30,7 +30,7 @@ from nomadpy.agent.proxy.host_routing import WebPort
 from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.lookups import may_find
 from nomadpy.agent.proxy.loop import RelaySelector, make_loop
-from nomadpy.agent.proxy.messages import Fault, Request, Status, code_version
+from nomadpy.agent.proxy.messages import ListenerError, Request, Status, code_version
 from nomadpy.agent.proxy.peers import Peers
 from nomadpy.agent.proxy.services import Service, Surroundings, dial_inside
 from nomadpy.agent.proxy.stats import ServiceFigures, ServiceStats
@@ -54,7 +54,7 @@ from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 LOOK_S = 1.0
 """How often to check that the directory still exists and to retry ports that were in use."""
-MOST_PAST = 1000
+MAX_PAST = 1000
 """How many removed services keep their counters."""
 IDLE_S = 30.0
 """How long the process stays up with no services. The agent restarts it when needed."""
@@ -149,27 +149,27 @@ class ProxyProcess:
                 ServiceFigures(namespace=key[0], name=key[1], **msgspec.structs.asdict(one.stats))
                 for key, one in self._services.items()
             ],
-            faults=[
-                Fault(listener=listener, reason=reason)
-                for listener, reason in self._listening.faults.items()
+            problems=[
+                ListenerError(listener=listener, reason=reason)
+                for listener, reason in self._listening.problems.items()
             ]
             + [
-                Fault(listener=listener, reason="the agent is already using this port")
+                ListenerError(listener=listener, reason="the agent is already using this port")
                 for listener in split(self._table)[1]
             ]
             + [
-                Fault(listener=listener, reason=self._peers.fault)
+                ListenerError(listener=listener, reason=self._peers.problem)
                 for listener in [self._table.peers]
-                if listener is not None and self._peers.fault
+                if listener is not None and self._peers.problem
             ],
             names_at=[
                 one.address
                 for one in self._name_listening.open()
                 if (one.protocol, one.port) == ("udp", PORT)
             ],
-            name_faults=[
-                Fault(listener=listener, reason=reason)
-                for listener, reason in self._name_listening.faults.items()
+            name_errors=[
+                ListenerError(listener=listener, reason=reason)
+                for listener, reason in self._name_listening.problems.items()
             ],
         )
 
@@ -217,7 +217,7 @@ class ProxyProcess:
             # Its connections continue, and the service may return.
             self._past[key] = gone.stats
         quiet = [key for key, stats in self._past.items() if not stats.open]
-        for key in quiet[: max(len(self._past) - MOST_PAST, 0)]:
+        for key in quiet[: max(len(self._past) - MAX_PAST, 0)]:
             del self._past[key]
         for key, spec in wanted.items():
             if key in self._services:
@@ -263,7 +263,7 @@ class ProxyProcess:
             elif self._handed_over:
                 if not self._busy():
                     self._over.set()
-            elif self._listening.faults or self._name_listening.faults or self._peers.fault:
+            elif self._listening.problems or self._name_listening.problems or self._peers.problem:
                 await self._follow(self._table)
             needed = self._table.services or self._table.dns is not None
             idle_s = 0.0 if needed or self._busy() else idle_s + LOOK_S

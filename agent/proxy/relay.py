@@ -34,9 +34,9 @@ class End:
 
     __slots__ = (
         "_events",
-        "_heard",
         "_pending",
         "_receive",
+        "_received",
         "_relay",
         "_selector",
         "_stats",
@@ -45,9 +45,9 @@ class End:
         "finished",
         "is_client",
         "peer",
+        "responded",
         "send",
         "sock",
-        "spoke",
     )
 
     peer: End
@@ -62,7 +62,7 @@ class End:
         self.is_client = is_client
         self.finished = False
         # Count a request when the client sends after the instance has.
-        self.spoke = True
+        self.responded = True
         self._selector = selector
         self._relay = relay
         self._receive = sock.recv_into
@@ -70,7 +70,7 @@ class End:
         self._stats = relay.stats
         self._pending = memoryview(b"")
         self._events = READ
-        self._heard = True
+        self._received = True
         selector.handle(self.fd, READ, self.ready)
 
     def ready(self, mask: int) -> None:
@@ -88,7 +88,7 @@ class End:
         elif mask & select.EPOLLHUP and not self._events:
             # The event would fire continuously while the other side is slow.
             self._selector.drop(self.fd)
-            self._heard = False
+            self._received = False
 
     def keep(self, data: memoryview) -> None:
         """Buffer data until the socket is writable, and pause the other side."""
@@ -96,7 +96,7 @@ class End:
         self.peer.wait(self.peer.interest & ~READ)
         self.wait(self._events | WRITE)
 
-    def say_first(self, data: bytes) -> None:
+    def send_first(self, data: bytes) -> None:
         """Send this before anything that the other side says."""
         self.keep(memoryview(data))
 
@@ -109,11 +109,11 @@ class End:
         """Wait for these events, and for errors."""
         if events == self._events:
             return
-        if self._heard:
+        if self._received:
             self._selector.change(self.fd, events)
         else:
             self._selector.handle(self.fd, events, self.ready)
-            self._heard = True
+            self._received = True
         self._events = events
 
     def _read(self) -> None:
@@ -145,14 +145,14 @@ class End:
         if self.is_client:
             stats.bytes_in += count
             relay.request = b""
-            if peer.spoke:
+            if peer.responded:
                 stats.requests += 1
-                peer.spoke = False
+                peer.responded = False
                 if relay.can_repeat:
                     relay.request = _repeatable(count)
         else:
             stats.bytes_out += count
-            self.spoke = True
+            self.responded = True
             relay.request = b""
         try:
             # Almost always all of it fits.
@@ -254,8 +254,8 @@ class Relay:
         self._instance = ends[1](instance, selector, self, is_client=False)
         self._client.peer, self._instance.peer = self._instance, self._client
         if request:
-            self._instance.spoke = False
-            self._instance.say_first(request)
+            self._instance.responded = False
+            self._instance.send_first(request)
 
     def repeat(self) -> bool:
         """The instance disconnected: retry the request on another one. Returns False if that is not possible."""

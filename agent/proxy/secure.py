@@ -42,7 +42,7 @@ async def step(sock: ssl.SSLSocket, act: Callable[[], _T]) -> _T:
 class SecureEnd(End):
     """The side of a relayed connection that faces another proxy. Data is framed in chunks; see peers.py."""
 
-    __slots__ = ("_left", "_length", "_said_all", "_tls")
+    __slots__ = ("_left", "_length", "_sent_all", "_tls")
 
     def __init__(
         self, sock: socket.socket, selector: RelaySelector, relay: Relay, *, is_client: bool
@@ -55,7 +55,7 @@ class SecureEnd(End):
         # Of the chunk that is being read: the bytes still to come, and the beginning of the next one's length.
         self._left = 0
         self._length = b""
-        self._said_all = False
+        self._sent_all = False
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -84,7 +84,7 @@ class SecureEnd(End):
             return False
         return True
 
-    def say_first(self, data: bytes) -> None:
+    def send_first(self, data: bytes) -> None:
         """See End."""
         self._send_chunks(memoryview(data))
 
@@ -92,8 +92,8 @@ class SecureEnd(End):
         """See End. TLS cannot end one direction alone, so an empty chunk says it."""
         if self._pending:
             return
-        if not self._said_all:
-            self._said_all = True
+        if not self._sent_all:
+            self._sent_all = True
             try:
                 if not self._put_or_keep(_NO_MORE):
                     return

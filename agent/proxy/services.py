@@ -26,7 +26,7 @@ REST_S = 1.0
 """How long an instance is deprioritized after refusing a connection."""
 RETRY_S = 0.2
 """The retry delay after every instance has refused a connection."""
-MOST_WAITING = 10_000
+MAX_WAITING = 10_000
 """The maximum number of connections per service that can wait for an instance."""
 _LATE = 0
 
@@ -119,7 +119,7 @@ class Service:
         """Count a connection that waits; False when too many do."""
         if opening in self._waiting:
             return True
-        if len(self._waiting) >= MOST_WAITING:
+        if len(self._waiting) >= MAX_WAITING:
             return False
         self._waiting[opening] = None
         self.stats.waiting = len(self._waiting)

@@ -21,7 +21,7 @@ from nomadpy.models.allocations.download_status import fetch_began
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime import logs
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -54,7 +54,7 @@ class AllocHealth:
         context: RunnerContext,
         runner: Watched,
         record: AllocRecord,
-        pulse: Pulse,
+        pulse: ChangeNotifier,
         *,
         ending: Callable[[], bool],
     ) -> None:
@@ -62,14 +62,14 @@ class AllocHealth:
         self.status = record.health
         self._context = context
         self._runner = runner
-        self._pulse = pulse
+        self._changes = pulse
         self._ending = ending
         self._log = log.bind(alloc_id=record.alloc.id)
 
     async def watch(self) -> None:
         """Evaluate the allocation's health for each deployment that it joins."""
         while True:
-            upcoming = self._pulse.upcoming
+            upcoming = self._changes.upcoming
             rule = None if self._ending() else self._rule()
             if rule is None:
                 await upcoming.wait()
@@ -80,7 +80,7 @@ class AllocHealth:
         clock = self._context.clock
         watch = health.HealthWatch(rule, self._runner.definitions(), clock.monotonic())
         while self._runner.alloc.deployment_id == deployment_id and not self._ending():
-            upcoming = self._pulse.upcoming
+            upcoming = self._changes.upcoming
             check = self._failing_check() if rule.checks else ""
             states = self._runner.states()
             fetching = any(runner.is_fetching for runner in self._runner.tasks.values())
@@ -133,4 +133,4 @@ class AllocHealth:
         except OSError as cause:
             # A full disk must not end a task; after a restart of the agent the health is judged again.
             self._log.error("failed to store allocation health", error=str(cause))
-        self._pulse.beat()
+        self._changes.beat()

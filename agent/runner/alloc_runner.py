@@ -34,7 +34,7 @@ from nomadpy.models.jobs.task import Task
 from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, NomadError
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -75,9 +75,9 @@ class AllocRunner:
         self._report = report
         self._predecessors = predecessors
         self._group = task_env.group_of(record.alloc)
-        self._pulse = Pulse()
+        self._changes = ChangeNotifier()
         self._health = AllocHealth(
-            context, self, record, self._pulse, ending=lambda: self._end is not None
+            context, self, record, self._changes, ending=lambda: self._end is not None
         )
         # Records of tasks that never started do not prove that the predecessors had stopped.
         self.resumed = self._may_begin = any(
@@ -92,7 +92,7 @@ class AllocRunner:
         # Why the allocation was stopped as complete.
         self._completed = ""
         self.still_running: list[str] = []
-        self.updates = Pulse()
+        self.updates = ChangeNotifier()
 
         async def put(hook: str, state: bytes) -> None:
             await context.state.put_hook(record.alloc.id, "", hook, state)
@@ -107,7 +107,7 @@ class AllocRunner:
                 record.alloc,
                 task,
                 record.tasks.get(task.name),
-                self._pulse.beat,
+                self._changes.beat,
                 shared=self._hooks,
                 hook_states=record.hooks.get(task.name, {}),
             )
@@ -206,7 +206,7 @@ class AllocRunner:
             self.note_running(events.reconnected(now_ns))
         self._take_over_desire()
         self.updates.beat()
-        self._pulse.beat()
+        self._changes.beat()
 
     async def _store(self, alloc: Allocation, *, new_deployment: bool) -> None:
         state = self._context.state
@@ -222,7 +222,7 @@ class AllocRunner:
         """End all tasks in order; poststop tasks run. `finished` is set at the end."""
         if self._stop is None or (no_delay and not self._stop.no_delay):
             self._stop = messages.Kill(reason=reason, no_delay=no_delay)
-            self._pulse.beat()
+            self._changes.beat()
 
     async def restart(self, task: str = "", *, all_tasks: bool = False) -> None:
         """Restart one task, all running ones, or all in the group's order, dead ones included.
@@ -339,7 +339,7 @@ class AllocRunner:
             self.still_running = await self._predecessors(self.alloc)
         prepared = await self._prepare_hooks()
         self._may_begin = True
-        self._pulse.beat()
+        self._changes.beat()
         if prepared:
             await self._hooks.run()
 
@@ -366,7 +366,7 @@ class AllocRunner:
 
     def look_again(self) -> None:
         """See HookedAlloc."""
-        self._pulse.beat()
+        self._changes.beat()
 
     def say(self, message: str) -> None:
         """See HookedAlloc."""
@@ -384,12 +384,12 @@ class AllocRunner:
         """See HookedAlloc."""
         if self._stop is None:
             self._stop = messages.Kill(reason=reason, no_delay=True, failed=True)
-            self._pulse.beat()
+            self._changes.beat()
 
     async def _coordinate(self) -> None:
         """React to every change of a task until all are dead."""
         while True:
-            upcoming = self._pulse.upcoming
+            upcoming = self._changes.upcoming
             states = self.states()
             self._report(self.client_update())
             if self._is_over(states):
@@ -404,11 +404,11 @@ class AllocRunner:
             if self._stop is not None:
                 self._end = self._stop
             elif cause is not None:
-                self._tell_why(cause)
+                self._report_reason(cause)
                 self._end = messages.Kill()
             if self._end is not None:
                 # Wakes _kill_all, which may have looked before.
-                self._pulse.beat()
+                self._changes.beat()
         elif self._stop is not None and self._stop.no_delay and not self._end.no_delay:
             self._end = self._stop
             for runner in self.tasks.values():
@@ -460,7 +460,7 @@ class AllocRunner:
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while True:
-            upcoming = self._pulse.upcoming
+            upcoming = self._changes.upcoming
             if condition():
                 return
             await upcoming.wait()
@@ -476,7 +476,7 @@ class AllocRunner:
             transition = self.alloc.desired_transition
             self.stop(no_delay=bool(transition is not None and transition.no_shutdown_delay))
 
-    def _tell_why(self, cause: lifecycle.KillCause) -> None:
+    def _report_reason(self, cause: lifecycle.KillCause) -> None:
         now_ns = self._context.clock.now_ns()
         event = {
             lifecycle.SIBLING_FAILED: events.sibling_failed(now_ns, cause.task),

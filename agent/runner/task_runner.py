@@ -292,7 +292,7 @@ class TaskRunner:
                     self._spawn("recover", partial(self._recover, handle), self._recover_broke)
                 case messages.Watch():
                     self._spawn("watch", self._watch, self._watch_broke)
-                    self._spawn("notices", self._hear_notices, _unheard)
+                    self._spawn("notices", self._forward_notices, _unheard)
                     self._spawn("hooks", self._setup.hooks.run, _unheard)
                 case messages.BeforeStop():
                     self._spawn("before-stop", self._before_stop, self._before_stop_broke)
@@ -429,12 +429,12 @@ class TaskRunner:
         self._log.info("task exited", exit_code=result.exit_code, signal=result.signal)
         self.post(messages.Exited(result=result))
 
-    async def _hear_notices(self) -> None:
+    async def _forward_notices(self) -> None:
         driver = self._setup.driver()
         if isinstance(driver, GivesNotice):
-            async for said in driver.notices(self.task_id):
+            async for notice in driver.notices(self.task_id):
                 now_ns = self._context.clock.now_ns()
-                self.post(messages.Note(event=events.driver_message(now_ns, said)))
+                self.post(messages.Note(event=events.driver_message(now_ns, notice)))
 
     async def _stop(self, signal: str, timeout_s: float) -> None:
         backoff = Backoff(self._context.entropy, first_s=1.0)

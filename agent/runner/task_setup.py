@@ -39,7 +39,7 @@ from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import PermissionDeniedError
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 
 class _Variable(msgspec.Struct, rename={"items": "Items"}):
@@ -69,7 +69,7 @@ class TaskSetup:
         self._names_user = bool(task.user)
         self.task = self._with_user(task)
         self.network: DriverNetwork | None = None
-        self.updates = Pulse()
+        self.updates = ChangeNotifier()
         self._shared = shared
         self._post = post
 
@@ -193,10 +193,10 @@ class TaskSetup:
             environment = await self.environment()
             _check_secrets(environment, self.task)
             config = self._config(environment, attempt)
-            if said := unknown_names(environment, task):
-                self.say(said)
-            if faults := driver.validate(config.config):
-                raise SetupError(f"failed to parse config: {'; '.join(faults)}")
+            if unknown := unknown_names(environment, task):
+                self.say(unknown)
+            if problems := driver.validate(config.config):
+                raise SetupError(f"failed to parse config: {'; '.join(problems)}")
             if config.network_namespace and not isinstance(driver, JoinsNetworks):
                 raise SetupError(f'driver "{driver.name}" does not support group networks')
         except Exception:

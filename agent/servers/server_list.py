@@ -79,13 +79,13 @@ class ServerList:
 
     def update(self, servers: Iterable[ServerAddress]) -> None:
         """Apply a server list from a server, keeping the order of known servers. An empty list is ignored."""
-        told = list(dict.fromkeys(server.rpc for server in servers if server.rpc))
-        if not told:
+        advertised = list(dict.fromkeys(server.rpc for server in servers if server.rpc))
+        if not advertised:
             return
-        kept = [address for address in self._order if address in told]
-        new = [address for address in told if address not in kept]
+        kept = [address for address in self._order if address in advertised]
+        new = [address for address in advertised if address not in kept]
         self._entropy.shuffle(new)
-        changed = set(self._order) != set(told)
+        changed = set(self._order) != set(advertised)
         self._order = kept + new
         if changed:
             log.info("server list updated", servers=",".join(self._order))

@@ -56,11 +56,11 @@ class AllocServices:
         self._checks: dict[str, Check] = {}
         self._missing: list[str] = []
         self._stopping: set[str] = set()
-        self._said: set[str] = set()
+        self._logged: set[str] = set()
         self.leaving = False
 
     @property
-    def spoken(self) -> bool:
+    def reported(self) -> bool:
         """Whether the services have been reported, so that a missing one has really stopped."""
         return self._subject is not None
 
@@ -161,7 +161,7 @@ class AllocServices:
             try:
                 row = registration_of(subject.alloc, label, service, running.environment, place)
             except AddressError as error:
-                self._say_once(
+                self._log_once(
                     subject, f"failed to register service {service.name!r}: {error.message}"
                 )
                 self._missing += self._awaited(owner, service)
@@ -249,7 +249,7 @@ class AllocServices:
         """Handle a status change or a persistent failure, which is reported once because it can stall a deployment."""
         for identity, check in self._checks.items():
             if check.failure_lasts and self._subject is not None:
-                self._say_once(self._subject, f"Check {check.described()} is failing", identity)
+                self._log_once(self._subject, f"Check {check.described()} is failing", identity)
         self._report()
 
     def _report(self) -> None:
@@ -272,8 +272,8 @@ class AllocServices:
         for running in [self._tasks[name]] if name in self._tasks else list(self._tasks.values()):
             running.task.restart(reason, failed=True)
 
-    def _say_once(self, subject: HookedAlloc, message: str, about: str = "") -> None:
+    def _log_once(self, subject: HookedAlloc, message: str, about: str = "") -> None:
         """about: the deduplication key, which defaults to the message."""
-        if (about or message) not in self._said:
-            self._said.add(about or message)
+        if (about or message) not in self._logged:
+            self._logged.add(about or message)
             subject.say(message)

@@ -167,7 +167,7 @@ class ServerCredentials:
     ) -> dict[str, str]:
         """See Credentials."""
         variables: dict[str, str] = {}
-        told = False
+        reported = False
         deadline = self._clock.monotonic() + self._wait_s
         backoff = Backoff(self._entropy, first_s=1.0)
         while True:
@@ -188,9 +188,9 @@ class ServerCredentials:
                         f"{self._wait_s:g}s: {cause.message}",
                         recoverable=True,
                     ) from cause
-                if not told:
+                if not reported:
                     waiting(f"Waiting for servers to sign the task's credentials: {cause.message}")
-                    told = True
+                    reported = True
                 await asyncio.sleep(min(backoff.next_s(), left))
 
     async def keep(

@@ -29,7 +29,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     """One check, fully interpolated.
 
     id: its ID in the API. alloc: the allocation name. task: the task to run scripts in and to restart, or "".
-    address, port: the target. fault: why it cannot run, or "". definition: the rest of the `check` block.
+    address, port: the target. error: why it cannot run, or "". definition: the rest of the `check` block.
     """
 
     id: str
@@ -38,7 +38,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     task: str
     address: str = ""
     port: int = 0
-    fault: str = ""
+    problem: str = ""
     definition: ServiceCheck
 
     @property
@@ -90,13 +90,13 @@ def spec_of(
     found = environment.resolve_all(msgspec.to_builtins(check))
     definition = msgspec.convert(found, ServiceCheck)
     name = environment.resolve(service.name)
-    address, port, fault = "", 0, ""
+    address, port, problem = "", 0, ""
     if check.type != "script":
         label = definition.port_label or environment.resolve(service.port_label)
         try:
             address, port = check_address(place, mode=definition.address_mode, port=label)
         except AddressError as error:
-            fault = error.message
+            problem = error.message
     task = definition.task_name or service.task_name or owner
     key = (alloc.id, owner, name, service.port_label, msgspec.json.encode(check).decode())
     return CheckSpec(
@@ -106,7 +106,7 @@ def spec_of(
         task=task,
         address=address,
         port=port,
-        fault=fault,
+        problem=problem,
         definition=definition,
     )
 

@@ -1,6 +1,6 @@
 """Run the health checks for all services on a node, each at its own interval.
 
-One asyncio task schedules the checks, and each run is a short-lived task, with at most MOST_AT_ONCE running
+One asyncio task schedules the checks, and each run is a short-lived task, with at most MAX_AT_ONCE running
 concurrently. First runs are staggered and intervals are jittered, so checks do not run in lockstep. An HTTP check
 costs 0.5 ms of CPU and a TCP check 0.25 ms, so 1,000 checks every ten seconds use 5% of a core.
 """
@@ -32,7 +32,7 @@ from nomadpy.runtime.entropy import Entropy
 
 log = logs.get(__name__)
 
-MOST_AT_ONCE = 500
+MAX_AT_ONCE = 500
 SOON_S = 0.5
 """A new task's checks first run within this time."""
 STARTING_S = 5.0
@@ -42,7 +42,7 @@ EARLY_S = 5.0
 EARLY_SHARE = 0.25
 """The gap between extra runs grows to this fraction of the check's age, so a check that never passes gets few."""
 JITTER = 0.05
-MOST_TOLD = 200
+MAX_REPORTED = 200
 """The maximum number of output characters in an event."""
 _SECOND = 1_000_000_000
 
@@ -94,10 +94,10 @@ class Check:
     def described(self) -> str:
         """Describe the check and its latest result for display."""
         spec, outcome = self.spec, self.record.outcome
-        found = f"status {outcome.code}" if outcome.code else outcome.output.strip()[:MOST_TOLD]
+        found = f"status {outcome.code}" if outcome.code else outcome.output.strip()[:MAX_REPORTED]
         asked = (
             f"{url_of(spec).partition('?')[0]}: "
-            if spec.definition.type == "http" and not spec.fault
+            if spec.definition.type == "http" and not spec.problem
             else ""
         )
         return (
@@ -139,7 +139,7 @@ class Checks:
         self._due: list[tuple[float, int, Check]] = []
         self._number = itertools.count()
         self._wake = asyncio.Event()
-        self._room = asyncio.Semaphore(MOST_AT_ONCE)
+        self._room = asyncio.Semaphore(MAX_AT_ONCE)
 
     def first(self, spec: CheckSpec) -> Record:
         """The record of a check that has not run yet."""
@@ -212,8 +212,8 @@ class Checks:
 
     async def _outcome(self, check: Check) -> Outcome:
         spec = check.spec
-        if spec.fault:
-            return Outcome(status="failure", output=f"nomad: {spec.fault}")
+        if spec.problem:
+            return Outcome(status="failure", output=f"nomad: {spec.problem}")
         if spec.definition.type != "script" and not may_connect(
             check.place, spec.address, spec.port, self._allowed
         ):

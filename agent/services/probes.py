@@ -25,14 +25,14 @@ from nomadpy.agent.urls import request_url
 from nomadpy.pki.pem import verifying_context
 from nomadpy.runtime.errors import NomadError
 
-MOST_OUTPUT = 1024
+MAX_OUTPUT = 1024
 """The maximum number of bytes shown from a response or a script's output."""
 
 RunScript = Callable[[list[str], AsyncIterator[ExecInput]], AsyncIterator[ExecOutput]]
 """Runs a command in the task. Raises NomadError when that cannot be done."""
 
 _SERVING = 1
-_PROTOCOL_FAULTS = (OSError, EOFError, ValueError, aiohttp.ClientError, NomadError)
+_PROTOCOL_ERRORS = (OSError, EOFError, ValueError, aiohttp.ClientError, NomadError)
 
 
 class Probes:
@@ -57,7 +57,7 @@ class Probes:
                 return await self._request(spec)
         except TimeoutError:
             return _failure(f"timed out after {spec.timeout_s:g}s")
-        except _PROTOCOL_FAULTS as error:
+        except _PROTOCOL_ERRORS as error:
             if getattr(error, "errno", None) == errno.ECONNREFUSED:
                 # Nomad's wording, which people search for.
                 output = f"dial tcp {_authority(spec)}: connect: connection refused"
@@ -94,7 +94,7 @@ class Probes:
         ) as response:
             if response.status < 400:
                 return Outcome(status="success", output="nomad: http ok", code=response.status)
-            text = (await response.content.read(MOST_OUTPUT)).decode(errors="replace")
+            text = (await response.content.read(MAX_OUTPUT)).decode(errors="replace")
             return Outcome(status="failure", output=text, code=response.status)
 
     async def _connect(self, spec: CheckSpec) -> Outcome:
@@ -149,7 +149,7 @@ def _authority(spec: CheckSpec) -> str:
 
 
 def _failure(reason: str) -> Outcome:
-    return Outcome(status="failure", output=f"nomad: {reason[:MOST_OUTPUT]}")
+    return Outcome(status="failure", output=f"nomad: {reason[:MAX_OUTPUT]}")
 
 
 @functools.cache
@@ -170,14 +170,14 @@ def _tls(skip_verify: bool, *protocols: str) -> ssl.SSLContext:
 async def _run_script(spec: CheckSpec, script: RunScript | None) -> Outcome:
     if script is None:
         return _failure(f'task "{spec.task}" is not running')
-    check, said = spec.definition, b""
+    check, received = spec.definition, b""
     outputs = script([check.command, *(check.args or ())], _no_input())
     async for piece in outputs:
         if piece.channel == "exit":
             status: Status = {0: "success", 1: "warning"}.get(piece.exit_code, "failure")  # type: ignore[assignment]
-            text = said.decode(errors="replace")
+            text = received.decode(errors="replace")
             return Outcome(status=status, output=text or f"nomad: exit code {piece.exit_code}")
-        said = (said + piece.data)[:MOST_OUTPUT]
+        received = (received + piece.data)[:MAX_OUTPUT]
     return _failure("the script finished without an exit code")
 
 
@@ -221,7 +221,7 @@ async def _call_health(
             return _failure(f"not HTTP/2: {error}")
         for event in received:
             if isinstance(event, events.DataReceived):
-                body = (body + event.data)[:MOST_OUTPUT]
+                body = (body + event.data)[:MAX_OUTPUT]
             elif isinstance(event, events.ResponseReceived | events.TrailersReceived):
                 headers.update(event.headers)
             elif isinstance(event, events.StreamEnded):

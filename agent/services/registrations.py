@@ -24,7 +24,7 @@ from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -87,7 +87,7 @@ class ServiceReports:
         self._report_all = False
         self._compared = False
         self._mark = _NOTHING
-        self._pulse = Pulse()
+        self._changes = ChangeNotifier()
         self._runs = False
         self._restoring = True
         self._held: dict[str, list[str]] = {}
@@ -108,7 +108,7 @@ class ServiceReports:
         elif held is not None or self._wanted.get(alloc_id, []) != rows:
             self._wanted[alloc_id] = rows
             self._unreported.add(alloc_id)
-            self._pulse.beat()
+            self._changes.beat()
 
     def _note_settled(self) -> None:
         self._restoring = self._restoring and not self._settled()
@@ -121,12 +121,12 @@ class ServiceReports:
         # Only the servers know what an earlier agent process reported, so the first report compares everything.
         if mark != self._mark or (mark != _NOTHING and not self._compared):
             self._report_all = True
-            self._pulse.beat()
+            self._changes.beat()
 
     async def until_known(self, alloc_id: str) -> None:
         """Wait until the servers have an allocation's latest registrations. Returns immediately if `run` has exited."""
         while self._runs:
-            upcoming = self._pulse.upcoming
+            upcoming = self._changes.upcoming
             if alloc_id not in self._unreported and alloc_id not in self._in_flight:
                 return
             await upcoming.wait()
@@ -139,7 +139,7 @@ class ServiceReports:
         self._runs = True
         try:
             while True:
-                upcoming = self._pulse.upcoming
+                upcoming = self._changes.upcoming
                 if not self._unreported and not self._report_all:
                     await upcoming.wait()
                 await asyncio.sleep(GATHER_S)
@@ -180,7 +180,7 @@ class ServiceReports:
             return True
         finally:
             self._in_flight = set()
-            self._pulse.beat()
+            self._changes.beat()
 
 
 def with_status(row: ServiceRegistration, statuses: list[str]) -> ServiceRegistration:

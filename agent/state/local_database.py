@@ -32,7 +32,7 @@ _DAMAGE = frozenset(
     )
 )
 # Bytes: the index of the database's log, and a few pages.
-_LEAST_ROOM = 64 * 1024
+_MIN_ROOM = 64 * 1024
 _ADVICE = (
     "The client's state is unchanged and its tasks are still running: repair the disk or free up space, "
     "then restart the client"
@@ -78,7 +78,7 @@ def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
     check: looks at what the file holds, and raises DamagedError. Raises OSError when the file cannot be opened now.
     """
     room = os.statvfs(path.parent)
-    if room.f_blocks and room.f_bfree * room.f_frsize < _LEAST_ROOM:
+    if room.f_blocks and room.f_bfree * room.f_frsize < _MIN_ROOM:
         # Running tasks could be restored, but new ones could not be recorded.
         raise OSError(f"{path}: no space left on its disk. {_ADVICE}")
     before = {file for file in _files(path) if file.exists()}

@@ -26,10 +26,10 @@ async def end_strays(
         return
     for alloc_id in await directories.known():
         if alloc_id not in known:
-            await end_stray(able, directories, alloc_id)
+            await stop_orphan(able, directories, alloc_id)
 
 
-async def end_stray(
+async def stop_orphan(
     drivers: Mapping[str, object], directories: TaskDirectories, alloc_id: str
 ) -> bool:
     """End what runs of one allocation. False when a driver could not tell."""

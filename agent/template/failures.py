@@ -14,7 +14,7 @@ from typing import Any
 from gotpl import ContextFunction
 from gotpl.errors import TemplateSyntaxError
 
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 REDACTED = "[redacted]"
 MAX_REASON = 300
@@ -75,7 +75,7 @@ def execution_error(error: Exception, call: FailedCall, source: str, *, has_secr
     while cause is not None:
         if isinstance(cause, MemoryError):
             raise cause
-        if isinstance(cause, TemplateFaultError) and not ours:
+        if isinstance(cause, TemplateError) and not ours:
             reason, ours = str(cause), True
         cause = cause.__cause__
     name = call.name

@@ -16,7 +16,7 @@ from nomadpy.jobspec.template.functions.library import functions
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import METHODS, in_parentheses
 from nomadpy.jobspec.template.functions.text import to_bytes
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 _PUBLIC_NAMES = ("node.", "attr.", "meta.")
 
@@ -34,7 +34,7 @@ def render(request: RenderRequest) -> Rendered:
         output = _template(request, lookups, call).render(NoData())
     except TemplateSyntaxError as cause:
         error = failures.syntax_error(cause)
-    except (TemplateExecutionError, TemplateFaultError, RecursionError) as cause:
+    except (TemplateExecutionError, TemplateError, RecursionError) as cause:
         has_secrets = any(one.kind in ("variable", "file") for one in lookups.used) or any(
             not name.startswith(_PUBLIC_NAMES) for name in lookups.names
         )

@@ -35,7 +35,7 @@ from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
-TELL_S = 3.0
+REPORT_AFTER_S = 3.0
 """How long an input may be missing or unreadable before a task event reports it."""
 UNANSWERED_S = 30.0
 """The same, for a read that is still in progress. A slow read does not mean that the input is missing."""
@@ -79,7 +79,7 @@ class TaskTemplates:
         self._reads = TaskReads(subject, parts.directories, parts.settings)
         self._key = (subject.alloc.id, subject.task.name)
         self._followed = Followed(parts.watches, self._reads.of, parts.seen.get(self._key, {}))
-        self._told = ""
+        self._last_message = ""
         self._environment: dict[str, str] = {}
 
     def close(self) -> None:
@@ -149,14 +149,14 @@ class TaskTemplates:
             if not missing:
                 return rendered
             known = self._followed.known()
-            answered = [one for one in missing if one in known or self._followed.fault(one)]
-            left = began + (TELL_S if answered else UNANSWERED_S) - clock.monotonic()
+            answered = [one for one in missing if one in known or self._followed.problem(one)]
+            left = began + (REPORT_AFTER_S if answered else UNANSWERED_S) - clock.monotonic()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(left, 0)):
                     await upcoming.wait()
             # An input that arrived during the render is no longer missing.
             if not upcoming.is_set():
-                self._tell(f"Templates are waiting for {self._named(answered or missing)}")
+                self._emit_event(f"Templates are waiting for {self._named(answered or missing)}")
                 await upcoming.wait()
 
     async def _is_current(self, one: Definition, output: bytes) -> bool:
@@ -208,7 +208,7 @@ class TaskTemplates:
             try:
                 changed = await self._update(defined, kept)
             except SetupError as cause:
-                self._tell(f"Templates were not updated: {cause.message}")
+                self._emit_event(f"Templates were not updated: {cause.message}")
                 await asyncio.sleep(AGAIN_S)
                 continue
             if changed is None:
@@ -294,16 +294,16 @@ class TaskTemplates:
         for signal in reacts.signals:
             self._subject.signal(signal, "Template re-rendered")
         for script in reacts.scripts:
-            fault = await self._run_script(script)
-            if fault:
-                self._subject.say(f"Template change script {script.command} {fault}")
+            problem = await self._run_script(script)
+            if problem:
+                self._subject.say(f"Template change script {script.command} {problem}")
             else:
                 self._subject.say(
                     f"Template successfully ran script {script.command} with arguments:"
                     f" [{' '.join(script.args or ())}]. Exit code: 0"
                 )
-            if fault and script.fail_on_error:
-                self._subject.restart(f"Template change script {fault}", failed=True)
+            if problem and script.fail_on_error:
+                self._subject.restart(f"Template change script {problem}", failed=True)
 
     async def _run_script(self, script: ChangeScript) -> str:
         """Return an error message, or "" on success. The script's output is not shown, since it may contain secrets."""
@@ -373,7 +373,7 @@ class TaskTemplates:
         try:
             await self._write(one, output)
         except NomadError as cause:
-            self._tell(cause.message)
+            self._emit_event(cause.message)
             return False
         return True
 
@@ -384,24 +384,24 @@ class TaskTemplates:
         """Report files that were not updated even though their inputs changed."""
         for one, result in results:
             if result.error:
-                self._tell(f"Template {one.name!r} was not updated: {result.error}")
+                self._emit_event(f"Template {one.name!r} was not updated: {result.error}")
             elif result.missing:
-                self._tell(
+                self._emit_event(
                     f"Template {one.name!r} was not updated: missing {self._named(result.missing)}"
                 )
 
     def _named(self, missing: Sequence[Input]) -> str:
         """List the first few missing inputs, with the reasons they cannot be read."""
         known = [
-            f"{one} ({fault})" if (fault := self._followed.fault(one)) else str(one)
+            f"{one} ({problem})" if (problem := self._followed.problem(one)) else str(one)
             for one in missing[:_NAMED]
         ]
         more = len(missing) - len(known)
         return ", ".join(known) + (f" and {more} more" if more else "")
 
-    def _tell(self, message: str) -> None:
-        if message != self._told:
-            self._told = message
+    def _emit_event(self, message: str) -> None:
+        if message != self._last_message:
+            self._last_message = message
             self._subject.say(message)
 
 

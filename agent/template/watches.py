@@ -23,7 +23,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -48,13 +48,13 @@ Read = Callable[[Input, int], Awaitable[Reading]]
 
 
 class _Watch:
-    """One input. known: whether it has been read. fault: the current read error. away: the servers are unreachable."""
+    """One input. known: whether it has been read. error: the current read error. away: the servers are unreachable."""
 
     def __init__(self, wanted: Input) -> None:
         self.wanted = wanted
         self.known = False
         self.value: Any = None
-        self.fault = ""
+        self.problem = ""
         self.away = False
         self.users: dict[Followed, Read] = {}
         self.task: asyncio.Task[None] | None = None
@@ -128,24 +128,24 @@ class Watches:
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()
-            changed = not watch.known or bool(watch.fault) or found.value != watch.value
-            watch.known, watch.value, watch.fault, watch.away = True, found.value, "", False
+            changed = not watch.known or bool(watch.problem) or found.value != watch.value
+            watch.known, watch.value, watch.problem, watch.away = True, found.value, "", False
             # Restored servers begin with a lower index.
             index = found.index if found.index >= index else 0
             if changed:
-                self._tell(watch)
+                self._notify(watch)
             in_vain = not changed and loop.time() - begin < LONGEST_PAUSE_S
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S) if in_vain else PAUSE_S
             await asyncio.sleep(pause_s)
 
     def _failed(self, watch: _Watch, cause: Exception) -> None:
         message = cause.message if isinstance(cause, NomadError) else "internal error"
-        if watch.fault != message:
+        if watch.problem != message:
             log.info("failed to read template input", input=str(watch.wanted), error=message)
-            watch.fault, watch.away = message, not isinstance(cause, _REFUSALS)
-            self._tell(watch)
+            watch.problem, watch.away = message, not isinstance(cause, _REFUSALS)
+            self._notify(watch)
 
-    def _tell(self, watch: _Watch) -> None:
+    def _notify(self, watch: _Watch) -> None:
         for user in watch.users:
             user.changes.beat()
 
@@ -160,7 +160,7 @@ class Followed:
         before: Mapping[Input, Any],
     ) -> None:
         """reads: returns an input's permission key and reader. before: earlier values, used while servers are unreachable."""
-        self.changes = Pulse()
+        self.changes = ChangeNotifier()
         self._watches = watches
         self._reads = reads
         self._before = before
@@ -177,7 +177,7 @@ class Followed:
                 rights, read = self._reads(one)
                 watch = self._used[one] = self._watches.add(rights, one, self, read)
                 # A watch shared with another task may already have its result, and will not report it again.
-                if watch.known or watch.fault:
+                if watch.known or watch.problem:
                     self.changes.beat()
 
     def close(self) -> None:
@@ -192,7 +192,7 @@ class Followed:
                 found[one] = self._before[one]
         return found
 
-    def fault(self, wanted: Input) -> str:
+    def problem(self, wanted: Input) -> str:
         """Why an input cannot be read now, "" when it can."""
         watch = self._used.get(wanted)
-        return watch.fault if watch is not None else ""
+        return watch.problem if watch is not None else ""

@@ -38,7 +38,7 @@ _REMOVED = ".removed"
 _KEPT_ENVIRONMENT = ("PATH", "HOME", "LANG", "LC_ALL", "TMPDIR")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _VERSION = re.compile(r"v?\d+(\.\d+)*[-+.0-9A-Za-z~]*")
-_MOST_ID = (1 << 32) - 2
+_MAX_ID = (1 << 32) - 2
 _SHOWN_BYTES = 500
 _LAST_WAIT_S = 5.0
 
@@ -66,7 +66,7 @@ class VolumePlugin(Protocol):
         """What the node says of it."""
         ...
 
-    async def create(self, volume: VolumeRecord, node_id: str, *, anew: bool) -> Made:
+    async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:
         """Create the volume, or verify that it exists. anew: False when restoring after an agent restart.
 
         Raises VolumePluginError, InvalidRequestError for parameters it cannot use."""
@@ -110,12 +110,12 @@ class MkdirPlugin:
     def __init__(self, volumes_dir: Path) -> None:
         self._volumes_dir = volumes_dir
 
-    async def create(self, volume: VolumeRecord, node_id: str, *, anew: bool) -> Made:  # noqa: ARG002
+    async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:  # noqa: ARG002
         """See VolumePlugin. After a restart a directory that is gone is not made again: its data would be missing."""
         wanted = MkdirParameters.parse(volume.parameters)
         path = self._volumes_dir / volume.id
         try:
-            await asyncio.to_thread(_make if anew else _find, path, wanted)
+            await asyncio.to_thread(_make if is_new else _find, path, wanted)
         except OSError as cause:
             raise VolumePluginError(f"mkdir: {path}: {cause.strerror}") from cause
         return Made(path=str(path))
@@ -137,7 +137,7 @@ class ExternalPlugin:
         self._node_pool = node_pool
         self.version = version
 
-    async def create(self, volume: VolumeRecord, node_id: str, *, anew: bool) -> Made:  # noqa: ARG002
+    async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:  # noqa: ARG002
         """See VolumePlugin. Called alike after a restart: a mount may have to be made again."""
         variables = {
             **self._variables(volume, node_id),
@@ -246,8 +246,10 @@ async def execute(
             f"plugin {path.name}: {operation} wrote more than {ANSWER_BYTES} bytes"
         )
     if code != 0:
-        said = _error_in(stdout) or _shown(stderr) or _shown(stdout)
-        raise VolumePluginError(f"plugin {path.name}: {operation} failed with code {code}: {said}")
+        message = _error_in(stdout) or _shown(stderr) or _shown(stdout)
+        raise VolumePluginError(
+            f"plugin {path.name}: {operation} failed with code {code}: {message}"
+        )
     return stdout
 
 
@@ -333,7 +335,7 @@ def _owner(parameters: Mapping[str, str], name: str) -> int | None:
     text = parameters.get(name, "")
     if not text:
         return None
-    if not re.fullmatch(r"[0-9]{1,10}", text) or int(text) > _MOST_ID:
+    if not re.fullmatch(r"[0-9]{1,10}", text) or int(text) > _MAX_ID:
         raise InvalidRequestError(f"{name} {text!r} is not a numeric user or group ID")
     return int(text)
 

@@ -166,7 +166,7 @@ class HostVolumes:
                     await _must_be_directory(record.path)
                 else:
                     made = await self._plugin(record.plugin_id).create(
-                        record, self._node_id(), anew=False
+                        record, self._node_id(), is_new=False
                     )
                     await self._keep(_as_made(record, made))
             except (NomadError, OSError) as cause:
@@ -211,7 +211,7 @@ class HostVolumes:
                     f"volume {request.id} was created by plugin {known.plugin_id!r}"
                 )
             if known != wanted or known.id not in self._ready:
-                made = await plugin.create(wanted, self._node_id(), anew=True)
+                made = await plugin.create(wanted, self._node_id(), is_new=True)
                 wanted = _as_made(wanted, made)
                 await self._keep_or_undo(wanted, plugin, was_new=known is None)
                 log.info("host volume created", name=wanted.name, id=wanted.id, path=wanted.path)

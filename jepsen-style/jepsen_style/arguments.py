@@ -20,8 +20,8 @@ class Parser(argparse.ArgumentParser):
     """Raises ValueError for usage errors, because argparse's exit code 2 would mean "unknown"."""
 
     def error(self, message: str) -> NoReturn:
-        told = re.sub(r"^argument (\S+): must", r"\1 must", message)
-        raise ValueError(f"{told}; see --help")
+        rephrased = re.sub(r"^argument (\S+): must", r"\1 must", message)
+        raise ValueError(f"{rephrased}; see --help")
 
 
 def _seconds(text: str) -> float:

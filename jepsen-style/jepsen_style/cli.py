@@ -122,7 +122,7 @@ def _check(chosen: argparse.Namespace, workload: str, mutation: str) -> None:
 
 def _heal(words: list[str]) -> int:
     _none(words, "heal")
-    healed = undo.heal(told=_say, remove_written=_remove_written)
+    healed = undo.heal(report=_say, remove_written=_remove_written)
     for entry in healed:
         _say(f"{entry.kind} {entry.name}")
     _say(f"cleaned up {len(healed)} resources")

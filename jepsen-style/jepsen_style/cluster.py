@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from jepsen_style import launch
-from jepsen_style.fixtures.base import Equipment
+from jepsen_style.fixtures.base import Fixture
 from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.fixtures.network import Network
 from jepsen_style.mutations import KIT_CA
@@ -186,7 +186,7 @@ class OwnCluster(LocalCluster):
         *,
         agents: int = 0,
         mutation: str = "",
-        equipment: Sequence[Equipment] = (),
+        equipment: Sequence[Fixture] = (),
         extra: Mapping[str, str] | None = None,
         spared: Sequence[str] = (),
     ) -> None:
@@ -206,7 +206,7 @@ class OwnCluster(LocalCluster):
         self.servers = [h for h in self.hosts.values() if h.role == "server"]
         self.clients = [h for h in self.hosts.values() if h.role == "client"]
         self._equipment = list(equipment)
-        self.equipment: dict[str, Equipment] = {
+        self.equipment: dict[str, Fixture] = {
             need: one for one in equipment for need in (*one.gives, one.need)
         }
 
@@ -394,9 +394,9 @@ class OwnCluster(LocalCluster):
         for name in self.names:
             host = self.hosts[name]
             if host.alive and not host.paused:
-                said = self.leader_seen_by(name)
-                if said in self.hosts:
-                    votes[said] = votes.get(said, 0) + 1
+                reported_leader = self.leader_seen_by(name)
+                if reported_leader in self.hosts:
+                    votes[reported_leader] = votes.get(reported_leader, 0) + 1
         return max(votes, key=lambda n: votes[n]) if votes else None
 
     def await_leader(self, *, seconds: float = 40.0) -> str:

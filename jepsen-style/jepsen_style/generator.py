@@ -16,7 +16,7 @@ from nomadpy.faults.schedule import CALM_S, FAULT_S, GRACE_S, Requests, Step, ch
 PhaseName = Literal["safety", "heal", "liveness", "final"]
 
 # Faults that overlap.
-MOST_AT_ONCE = 3
+MAX_AT_ONCE = 3
 NEXT_S = (1.0, 5.0)
 CALM_EVERY = 4
 
@@ -64,7 +64,7 @@ def overlapping(
         active = [step for step in steps if step.end_s > now]
         busy = {families[step.nemesis] for step in active}
         free = [name for name in waiting if families[name] not in busy]
-        if not free or len(active) >= MOST_AT_ONCE:
+        if not free or len(active) >= MAX_AT_ONCE:
             now = min(step.end_s for step in active)
             continue
         waiting.remove(free[-1])

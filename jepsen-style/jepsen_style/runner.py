@@ -15,7 +15,7 @@ import psutil
 from jepsen_style import generator
 from jepsen_style.cluster import Cluster, OwnCluster
 from jepsen_style.fixtures.managed_cluster import ManagedCa, ManagedCluster
-from jepsen_style.fixtures.registry import AGENTS, equipment_for, missing
+from jepsen_style.fixtures.registry import AGENTS, fixtures_for, missing
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.registry import NEMESES, family_of
@@ -140,7 +140,7 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
     try:
         workload = WORKLOADS[options.workload]
         needed = needs(options.workload, options.nemeses)
-        equipment = [kind(folder / kind.need, undo) for kind in equipment_for(needed)]
+        equipment = [kind(folder / kind.need, undo) for kind in fixtures_for(needed)]
         cluster = (ManagedCluster if ManagedCa.need in needed else OwnCluster)(
             folder / "nodes",
             options.nodes,
@@ -283,20 +283,20 @@ class Runner:
         if not isinstance(cluster, OwnCluster) or not options.nemeses:
             return
 
-        def tell(what: str, step: Step, words: str, at: int) -> None:
+        def record_step(what: str, step: Step, words: str, at: int) -> None:
             self._record(NEMESIS, "info", what, key=step.nemesis, value=words or None, time=at)
-            told = {
+            details = {
                 "start": f": {words}",
                 "stop": " ended",
                 "missed": f" was skipped: {words}",
                 UNVERIFIED: f" failed verification: {words}",
             }[what]
-            say(f"{self._time.seconds():6.1f} s  {step.nemesis}{told}")
+            say(f"{self._time.seconds():6.1f} s  {step.nemesis}{details}")
 
         def make(name: str) -> Nemesis:
             return NEMESES[name].make(cluster, self._note)
 
-        strikes = Strikes(options.seed, make, self._time.ns, tell)
+        strikes = Strikes(options.seed, make, self._time.ns, record_step)
         strikes.run(steps_of(options), self._wait_until)
 
     def _heal(self) -> None:
@@ -333,10 +333,12 @@ class Runner:
         last = None
         while not self._over.wait(self.workload.observe_s):
             asked = self._time.ns()
-            said = self.cluster.leader_seen_by(name)
-            if said != last:
-                last = said
-                self._record(OBSERVER, "info", "leader", node=name, value=said, time=asked)
+            reported_leader = self.cluster.leader_seen_by(name)
+            if reported_leader != last:
+                last = reported_leader
+                self._record(
+                    OBSERVER, "info", "leader", node=name, value=reported_leader, time=asked
+                )
 
     def _weigh(self, _: object) -> None:
         """What every node's process takes of the machine."""

@@ -34,7 +34,7 @@ class Plan(msgspec.Struct, frozen=True):
     liveness_s: float = 0.0
 
     @property
-    def told(self) -> str:
+    def describe(self) -> str:
         """The faults, and what is broken."""
         broken = (
             [self.mutation] if self.mutation else ["stale reads"] if self.reads == "stale" else []
@@ -226,7 +226,7 @@ def table(outcomes: Sequence[Outcome]) -> Iterator[str]:
                 for name, facts in result.facts.items():
                     outages.setdefault(name, []).append(msgspec.convert(facts, Longest))
         plan = outcome.plan
-        rows.append((outcome.word, plan.workload, rate, silence, plan.told))
+        rows.append((outcome.word, plan.workload, rate, silence, plan.describe))
     yield from _aligned(rows)
     if outages:
         yield ""

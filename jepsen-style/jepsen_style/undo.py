@@ -194,7 +194,7 @@ def _nobody(_: str) -> bool:
 
 def heal(
     folder: Path | None = None,
-    told: Callable[[str], None] = lambda _: None,
+    report: Callable[[str], None] = lambda _: None,
     remove_written: Callable[[str], bool] = _nobody,
 ) -> list[Undo]:
     """Undo what runs left behind whose process is gone; return it. told: is given a line for what is left alone.
@@ -206,7 +206,7 @@ def heal(
     if not home.is_dir():
         return healed
     if home.stat().st_uid != os.geteuid():
-        told(f"skipped {home}: it belongs to another user")
+        report(f"skipped {home}: it belongs to another user")
         return healed
     for file in sorted(home.glob("*.json")):
         run = _read(file)
@@ -220,7 +220,7 @@ def heal(
                 continue
             reason = _foreign(entry, run.pid)
             if reason:
-                told(f"skipped {entry.kind} {entry.name}: {reason}")
+                report(f"skipped {entry.kind} {entry.name}: {reason}")
             else:
                 entries.append(entry)
         undo(entries, run.started)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from nomadpy.acl.policy import DENY, LevelRules, Rules
 from nomadpy.acl.rights import Rights
 
-MOST_KNOWN = 10_000
+MAX_KNOWN = 10_000
 """The size of the cache of decisions."""
 
 Granted = frozenset[str]
@@ -106,7 +106,7 @@ class CompiledRights:
         asked = (capability, place)
         known = self._known.get(asked)
         if known is None:
-            if len(self._known) >= MOST_KNOWN:
+            if len(self._known) >= MAX_KNOWN:
                 # Names come from requests.
                 self._known.clear()
             known = self._known[asked] = self._decide(capability, place)

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import MAX_SHOWN, Fault, HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import MAX_SHOWN, Diagnostic, HclError, NamedText
 from nomadpy.hcl.lenient import Document, Entry, Part, Place, read_either
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.base import Wire
@@ -149,7 +149,7 @@ _WITH_CAPABILITIES = {
 
 Levels = Mapping[str, tuple[str, ...]]
 Known = frozenset[str]
-Found = tuple[NamedText, Fault]
+Found = tuple[NamedText, Diagnostic]
 
 FAILED = "Failed to parse ACL Policy: "
 INVALID_KEYS = "Invalid or duplicate policy keys: "
@@ -228,23 +228,23 @@ def parse_rules(text: str) -> Rules:
     """
     try:
         reader = _read(text, "rules")
-        if reader.faults:
-            raise HclFaultsError(reader.faults)
-    except HclFaultsError as fault:
-        raise InvalidRequestError(f"{FAILED}{fault.message}") from fault
+        if reader.problems:
+            raise HclError(reader.problems)
+    except HclError as problem:
+        raise InvalidRequestError(f"{FAILED}{problem.message}") from problem
     return Rules(**reader.found, raw=text, extra_keys_hcl=reader.passed_over or None)
 
 
 def check_rules(text: str, *, name: str = "rules") -> None:
-    """Strictly validate new rules, raising HclFaultsError with every error and its position.
+    """Strictly validate new rules, raising HclError with every error and its position.
 
     Unlike `parse_rules`, this also rejects unknown keys, because a typo in `capabilities = ["deny"]` would leave
     access open. `name` identifies the source in errors. Raises InvalidRequestError if the text is too long or
     contains only comments.
     """
     reader = _read(text, name)
-    if reader.faults or reader.unknown:
-        raise HclFaultsError(_in_order([*reader.faults, *reader.unknown]))
+    if reader.problems or reader.unknown:
+        raise HclError(_in_order([*reader.problems, *reader.unknown]))
 
 
 def _read(text: str, name: str) -> _Reader:
@@ -253,17 +253,17 @@ def _read(text: str, name: str) -> _Reader:
     reader = _Reader(read_either(text, name=name))
     reader.read()
     # Clients create policies with an empty string as their rules; those grant nothing.
-    if text and not (reader.found or reader.faults):
+    if text and not (reader.found or reader.problems):
         raise InvalidRequestError("Invalid policy: it has no rules")
     return reader
 
 
-def _in_order(faults: list[Found]) -> list[Found]:
-    return sorted(faults, key=lambda found: found[1].start)
+def _in_order(problems: list[Found]) -> list[Found]:
+    return sorted(problems, key=lambda found: found[1].start)
 
 
 @dataclass(slots=True)
-class _Said:
+class _Fields:
     """The settings in a block. `places` maps each setting, and each individual capability, to its source position."""
 
     part: Part
@@ -277,14 +277,14 @@ class _Said:
 class _Reader:
     """Parses one policy and continues after errors. Every message starts with the same text as Nomad's.
 
-    found: the Rules fields that the policy sets. faults: its errors. unknown: unrecognized keys inside rules, which
+    found: the Rules fields that the policy sets. errors: its errors. unknown: unrecognized keys inside rules, which
     are ignored.
     """
 
     def __init__(self, document: Document) -> None:
         self._document = document
         self.found: dict[str, Any] = {}
-        self.faults: list[Found] = []
+        self.problems: list[Found] = []
         self.unknown: list[Found] = []
         self.passed_over: list[str] = []
 
@@ -307,21 +307,21 @@ class _Reader:
                 continue
             if entry.name in self.found or len(parts) != 1 or entry.labels:
                 hint = did_you_mean(entry.name, (*places, *_ONCE)) if not known else ""
-                self._fault(entry, f"{INVALID_KEYS}{entry.name}", hint)
+                self._problem(entry, f"{INVALID_KEYS}{entry.name}", hint)
                 continue
             self.found[entry.name] = self._once(entry.name, parts[0])
-        self.faults = _in_order(self.faults)
+        self.problems = _in_order(self.problems)
 
     def _namespace(self, name: str, part: Part, entry: Entry) -> NamespaceRules:
         self._check_name(_PLACE, name, entry, "namespace")
-        said = self._said(part, ("policy", "capabilities", "variables"), namespace=name)
+        fields = self._fields(part, ("policy", "capabilities", "variables"), namespace=name)
         return NamespaceRules(
             name=name,
-            policy=said.policy,
+            policy=fields.policy,
             capabilities=self._capabilities(
-                said, "namespace", NAMESPACE_POLICIES, NAMESPACE_CAPABILITIES
+                fields, "namespace", NAMESPACE_POLICIES, NAMESPACE_CAPABILITIES
             ),
-            variables=said.variables,
+            variables=fields.variables,
         )
 
     def _node_pool(self, name: str, part: Part, entry: Entry) -> PlaceRules:
@@ -335,67 +335,69 @@ class _Reader:
         )
 
     def _place(self, name: str, part: Part, what: str, levels: Levels, known: Known) -> PlaceRules:
-        said = self._said(part, ("policy", "capabilities"))
+        fields = self._fields(part, ("policy", "capabilities"))
         return PlaceRules(
             name=name,
-            policy=said.policy,
-            capabilities=self._capabilities(said, what, levels, known),
+            policy=fields.policy,
+            capabilities=self._capabilities(fields, what, levels, known),
         )
 
     def _once(self, name: str, part: Part) -> LevelRules | OperatorRules:
         if name in _WITH_CAPABILITIES:
-            said = self._said(part, ("policy", "capabilities"))
+            fields = self._fields(part, ("policy", "capabilities"))
             return OperatorRules(
-                policy=said.policy,
-                capabilities=self._capabilities(said, name, *_WITH_CAPABILITIES[name]),
+                policy=fields.policy,
+                capabilities=self._capabilities(fields, name, *_WITH_CAPABILITIES[name]),
             )
-        said = self._said(part, ("policy",))
-        self._check_level(said, name, _ONCE[name])
-        return LevelRules(policy=said.policy)
+        fields = self._fields(part, ("policy",))
+        self._check_level(fields, name, _ONCE[name])
+        return LevelRules(policy=fields.policy)
 
-    def _check_level(self, said: _Said, what: str, levels: Iterable[str]) -> None:
-        if said.policy not in levels:
-            place = said.places.get("policy", said.part)
-            hint = did_you_mean(said.policy, levels) or _one_of(levels)
-            self._fault(place, f'Invalid {what} policy: "{said.policy}"', hint)
+    def _check_level(self, fields: _Fields, what: str, levels: Iterable[str]) -> None:
+        if fields.policy not in levels:
+            place = fields.places.get("policy", fields.part)
+            hint = did_you_mean(fields.policy, levels) or _one_of(levels)
+            self._problem(place, f'Invalid {what} policy: "{fields.policy}"', hint)
 
     def _capabilities(
-        self, said: _Said, what: str, levels: Levels, known: Known
+        self, fields: _Fields, what: str, levels: Levels, known: Known
     ) -> list[str] | None:
         """Return the explicit capabilities, then those from the policy level, plus any that they imply."""
-        if said.policy:
-            self._check_level(said, what, levels)
-        self._check_capabilities(said, what, known)
-        named = said.capabilities or []
+        if fields.policy:
+            self._check_level(fields, what, levels)
+        self._check_capabilities(fields, what, known)
+        named = fields.capabilities or []
         brought = [more for one in named for more in _WITH.get(one, ())]
-        return [*named, *levels.get(said.policy, ()), *brought] or None
+        return [*named, *levels.get(fields.policy, ()), *brought] or None
 
-    def _check_capabilities(self, said: _Said, what: str, known: Known) -> None:
-        for capability, place in zip(said.capabilities or (), said.capability_places, strict=True):
+    def _check_capabilities(self, fields: _Fields, what: str, known: Known) -> None:
+        for capability, place in zip(
+            fields.capabilities or (), fields.capability_places, strict=True
+        ):
             if capability not in known:
                 hint = did_you_mean(capability, known) or _one_of(known)
-                self._fault(place, f"Invalid {what} capability '{capability}'", hint)
+                self._problem(place, f"Invalid {what} capability '{capability}'", hint)
 
     def _variables(self, part: Part, namespace: str) -> Iterator[VariablePath]:
         for entry in part.entries:
             if entry.name != "path":
                 what = f"Invalid variables rule: {entry.name}"
-                self._fault(entry, what, 'Write path "..." { ... }.')
+                self._problem(entry, what, 'Write path "..." { ... }.')
                 continue
             for path, inner in self._labelled(entry):
                 if not path:
                     what = f"Invalid missing variable path in namespace {namespace}"
-                    self._fault(entry, what)
+                    self._problem(entry, what)
                 elif path.startswith("/"):
-                    self._fault(
+                    self._problem(
                         entry, f'Invalid variable path "{path}": it must not start with "/"'
                     )
-                said = self._said(inner, ("capabilities",))
-                self._check_capabilities(said, "variable", VARIABLE_CAPABILITIES)
-                yield VariablePath(path_spec=path, capabilities=_of_variables(said.capabilities))
+                fields = self._fields(inner, ("capabilities",))
+                self._check_capabilities(fields, "variable", VARIABLE_CAPABILITIES)
+                yield VariablePath(path_spec=path, capabilities=_of_variables(fields.capabilities))
 
-    def _said(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Said:
-        said = _Said(part)
+    def _fields(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Fields:
+        fields = _Fields(part)
         for entry in part.entries:
             name, value = entry.name, entry.value
             if name not in known:
@@ -404,59 +406,59 @@ class _Reader:
                     hint = did_you_mean(name, known) or f"Valid keys: {', '.join(known)}."
                     self.unknown.append(self._found(entry, f"{INVALID_KEYS}{name}", hint))
             elif entry.labels:
-                self._fault(entry, f"Invalid rule: {name} does not take a label")
+                self._problem(entry, f"Invalid rule: {name} does not take a label")
             elif name == "variables":
                 for inner in self._blocks(entry) or ():
-                    before = (said.variables or VariableRules()).paths or []
+                    before = (fields.variables or VariableRules()).paths or []
                     paths = [*before, *self._variables(inner, namespace)]
-                    said.variables = VariableRules(paths=paths or None)
+                    fields.variables = VariableRules(paths=paths or None)
             elif name == "capabilities":
                 if isinstance(value, ast.Items):
                     named = [self._text(one, DENY) for one in value.items]
-                    said.capabilities = [*(said.capabilities or ()), *named]
-                    said.capability_places += value.items
+                    fields.capabilities = [*(fields.capabilities or ()), *named]
+                    fields.capability_places += value.items
                 else:
-                    self._fault(value, "capabilities must be a list of strings")
+                    self._problem(value, "capabilities must be a list of strings")
             else:
-                said.policy = self._text(value, "")
-                said.places[name] = value
-        return said
+                fields.policy = self._text(value, "")
+                fields.places[name] = value
+        return fields
 
     def _text(self, value: ast.Node, otherwise: str) -> str:
         """otherwise: taken for what is no text, which is a mistake."""
         if isinstance(value, ast.Literal) and isinstance(value.value, str):
             return value.value
-        self._fault(value, "the value must be a double-quoted string")
+        self._problem(value, "the value must be a double-quoted string")
         return otherwise
 
     def _check_name(self, allowed: re.Pattern[str], name: str, place: Place, what: str) -> None:
         if allowed.fullmatch(name) is None:
             hint = f"It must match {allowed.pattern}; * is a wildcard."
-            self._fault(place, f'Invalid {what} name: "{name}"', hint)
+            self._problem(place, f'Invalid {what} name: "{name}"', hint)
 
     def _blocks(self, entry: Entry) -> list[Part] | None:
         """None for what is no block, which is a mistake."""
         try:
             return self._document.blocks(entry)
-        except HclFaultsError as error:
-            self.faults += error.faults
+        except HclError as error:
+            self.problems += error.problems
             return None
 
     def _labelled(self, entry: Entry) -> list[tuple[str, Part]]:
         try:
             return self._document.labelled_blocks(entry)
-        except HclFaultsError as error:
-            self.faults += error.faults
+        except HclError as error:
+            self.problems += error.problems
             return []
 
-    def _fault(self, place: Place, what: str, hint: str = "") -> None:
-        """Record an error, raising HclFaultsError once there are too many to show so that bad input stays cheap."""
-        self.faults.append(self._found(place, what, hint))
-        if len(self.faults) >= MAX_SHOWN:
-            raise HclFaultsError(_in_order(self.faults))
+    def _problem(self, place: Place, what: str, hint: str = "") -> None:
+        """Record an error, raising HclError once there are too many to show so that bad input stays cheap."""
+        self.problems.append(self._found(place, what, hint))
+        if len(self.problems) >= MAX_SHOWN:
+            raise HclError(_in_order(self.problems))
 
     def _found(self, place: Place, what: str, hint: str) -> Found:
-        return self._document.text, Fault(place.start, place.end, what, hint)
+        return self._document.text, Diagnostic(place.start, place.end, what, hint)
 
 
 def _of_variables(named: list[str] | None) -> list[str] | None:

@@ -16,7 +16,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 log = logs.get(__name__)
 
-MOST_KEPT = 1000
+MAX_KEPT = 1000
 """The number of rule sets to cache. The oldest is evicted first."""
 
 
@@ -35,7 +35,7 @@ class SharedRights:
         if known is None:
             known = compile_rights([_parsed(text) for text in key])
             self._compiled[key] = known
-            if len(self._compiled) > MOST_KEPT:
+            if len(self._compiled) > MAX_KEPT:
                 self._compiled.popitem(last=False)
         return known
 

@@ -36,11 +36,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     except Exception as error:  # last resort: print a message instead of a traceback
         if os.environ.get("NOMADPY_DEBUG"):
             raise
-        warn(_told(error))
+        warn(_describe(error))
         return 1
 
 
-def _told(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     """Describe an uncaught exception, which is either a file system error or a bug."""
     if isinstance(error, OSError) and error.filename is not None:
         return f"{error.filename}: {error.strerror}. Check the path, its permissions, and the available disk space."

@@ -26,11 +26,11 @@ def listen_addresses(
     interfaces: needed only where a setting is a `{{ GetInterfaceIP "eth0" }}` template.
     Raises ConfigError for what is no address.
     """
-    said = getattr(config.addresses, service) or config.bind_addr
+    configured = getattr(config.addresses, service) or config.bind_addr
     port = getattr(config.ports, service)
     path = f"addresses.{service}" if getattr(config.addresses, service) else "bind_addr"
     out: list[str] = []
-    for one in _resolve(said, path, config, interfaces or {}).split():
+    for one in _resolve(configured, path, config, interfaces or {}).split():
         if service == "http" and one.startswith("unix://"):
             out.append(one)
         else:
@@ -51,9 +51,9 @@ def advertise_address(
     known = interfaces or {}
     port = int(getattr(config.ports, service))
     path = f"advertise.{service}"
-    said = getattr(config.advertise, service)
-    if said:
-        host, own_port = split_host_port(_resolve(said, path, config, known))
+    configured = getattr(config.advertise, service)
+    if configured:
+        host, own_port = split_host_port(_resolve(configured, path, config, known))
         return join_host_port(_host(host, path, config), own_port or port)
     for address in listen_addresses(config, service, known):
         if address.startswith("unix://"):
@@ -137,7 +137,7 @@ def _host(text: str, path: str, config: Config) -> str:
     return host
 
 
-def _resolve(said: str, path: str, config: Config, interfaces: Interfaces) -> str:
+def _resolve(configured: str, path: str, config: Config, interfaces: Interfaces) -> str:
     """Replace address templates."""
 
     def value(found: re.Match[str]) -> str:
@@ -157,7 +157,7 @@ def _resolve(said: str, path: str, config: Config, interfaces: Interfaces) -> st
             )
         return address
 
-    return _TEMPLATE.sub(value, said)
+    return _TEMPLATE.sub(value, configured)
 
 
 def first_private_address(interfaces: Interfaces) -> str:

@@ -13,52 +13,52 @@ GUARANTEES = ("enforced", "best-effort")
 STAGES = ("*", "OperationReceived", "OperationComplete")
 
 
-def audit_faults(config: Config) -> list[str]:
+def audit_errors(config: Config) -> list[str]:
     """Return the errors in the audit settings, with their locations."""
     sinks = config.audit.sink
-    faults = [fault for name, sink in sinks.items() for fault in _sink(config, name, sink)]
+    problems = [problem for name, sink in sinks.items() for problem in _sink(config, name, sink)]
     if len(sinks) > 1:
-        faults.append(
+        problems.append(
             f"{config.origin('audit.sink')}audit has {len(sinks)} sinks, but only one is supported"
         )
     for name, one in config.audit.filter.items():
-        faults += _filter(config, name, one)
-    return faults
+        problems += _filter(config, name, one)
+    return problems
 
 
 def _sink(config: Config, name: str, sink: AuditSink) -> list[str]:
     path = f"audit.sink.{name}"
-    faults: list[str] = []
+    problems: list[str] = []
 
     def must(setting: str, allowed: tuple[str, ...]) -> None:
         value = getattr(sink, setting)
         if value not in allowed:
             place = config.origin(f"{path}.{setting}")
-            faults.append(f"{place}{path}.{setting} {value!r} is not one of {', '.join(allowed)}")
+            problems.append(f"{place}{path}.{setting} {value!r} is not one of {', '.join(allowed)}")
 
     must("type", ("file",))
     must("format", ("json",))
     must("delivery_guarantee", GUARANTEES)
     if sink.path and not sink.path.startswith("/"):
-        faults.append(f"{config.origin(f'{path}.path')}{path}.path must be an absolute path")
+        problems.append(f"{config.origin(f'{path}.path')}{path}.path must be an absolute path")
     if not (sink.mode.isdigit() and set(sink.mode) <= set("01234567") and len(sink.mode) <= 4):
         place = config.origin(f"{path}.mode")
-        faults.append(f'{place}{path}.mode must be an octal file mode, such as "0600"')
+        problems.append(f'{place}{path}.mode must be an octal file mode, such as "0600"')
     if min(sink.rotate_bytes, sink.rotate_duration, sink.rotate_max_files) < 0:
-        faults.append(f"{config.origin(path)}{path}: rotation limits must not be negative")
-    return faults
+        problems.append(f"{config.origin(path)}{path}: rotation limits must not be negative")
+    return problems
 
 
 def _filter(config: Config, name: str, one: AuditFilter) -> list[str]:
     path = f"audit.filter.{name}"
-    faults: list[str] = []
+    problems: list[str] = []
     if one.type != "HTTPEvent":
-        faults.append(f"{config.origin(f'{path}.type')}{path}.type must be HTTPEvent")
+        problems.append(f"{config.origin(f'{path}.type')}{path}.type must be HTTPEvent")
     unknown = [stage for stage in one.stages if stage not in STAGES]
     if unknown:
         place = config.origin(f"{path}.stages")
-        faults.append(f"{place}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}")
+        problems.append(f"{place}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}")
     if not (one.endpoints and one.stages and one.operations):
         # An event must match all three lists, so an empty list would filter nothing.
-        faults.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
-    return faults
+        problems.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
+    return problems

@@ -100,71 +100,71 @@ def headers_of(apm: Apm) -> dict[str, str]:
     return headers
 
 
-def autoscaler_faults(block: AutoscalerBlock) -> list[tuple[str, str]]:
+def autoscaler_errors(block: AutoscalerBlock) -> list[tuple[str, str]]:
     """Return the errors, each with the setting's name within the block."""
-    faults: list[tuple[str, str]] = []
+    problems: list[tuple[str, str]] = []
     if block.default_cooldown < 0:
-        faults.append(("default_cooldown", "must not be negative"))
+        problems.append(("default_cooldown", "must not be negative"))
     if block.default_evaluation_interval < _S:
-        faults.append(("default_evaluation_interval", "must be at least 1s"))
+        problems.append(("default_evaluation_interval", "must be at least 1s"))
     for name, apm in block.apm.items():
-        faults += [(f"apm.{name}", fault) for fault in _apm_faults(name, apm)]
+        problems += [(f"apm.{name}", problem) for problem in _apm_errors(name, apm)]
     sizing = block.dynamic_application_sizing
     if sizing.evaluate_after < 0:
-        faults.append(("dynamic_application_sizing.evaluate_after", "must not be negative"))
+        problems.append(("dynamic_application_sizing.evaluate_after", "must not be negative"))
     if not _S <= sizing.sample_interval <= 3600 * _S:
-        faults.append(("dynamic_application_sizing.sample_interval", "must be between 1s and 1h"))
+        problems.append(("dynamic_application_sizing.sample_interval", "must be between 1s and 1h"))
     for name, pool in block.node_pool.items():
         if name == "all" or not re.fullmatch(r"[a-zA-Z0-9_-]{1,128}", name):
-            faults.append(
+            problems.append(
                 (f"node_pool.{name}", "must be labeled with the name of a pool that nodes can join")
             )
-        faults += [(f"node_pool.{name}.{key}", fault) for key, fault in _pool_faults(pool)]
-    return faults
+        problems += [(f"node_pool.{name}.{key}", problem) for key, problem in _pool_errors(pool)]
+    return problems
 
 
-def _pool_faults(pool: ScaledPool) -> list[tuple[str, str]]:
-    faults: list[tuple[str, str]] = []
+def _pool_errors(pool: ScaledPool) -> list[tuple[str, str]]:
+    problems: list[tuple[str, str]] = []
     if not pool.command.startswith("/"):
-        faults.append(
+        problems.append(
             ("command", "must be the absolute path of the script that adds and removes nodes")
         )
     if pool.max < max(1, pool.min):
-        faults.append(("max", "is required, and must be at least 1 and no less than min"))
+        problems.append(("max", "is required, and must be at least 1 and no less than min"))
     for key, least, most in (
         ("min", 0, 100_000),
         ("max_step", 1, 100),
         ("unneeded_percent", 0, 100),
     ):
         if not least <= getattr(pool, key) <= most:
-            faults.append((key, f"must be between {least} and {most}"))
-    faults += [
+            problems.append((key, f"must be between {least} and {most}"))
+    problems += [
         (key, "must be between 1s and 8760h")
         for key in _POOL_TIMES
         if not _S <= getattr(pool, key) <= 8760 * 3600 * _S
     ]
-    return faults
+    return problems
 
 
-def _apm_faults(name: str, apm: Apm) -> list[str]:
-    faults: list[str] = []
+def _apm_errors(name: str, apm: Apm) -> list[str]:
+    problems: list[str] = []
     if name in RESERVED:
-        faults.append("has the name of a built-in source; choose another name")
+        problems.append("has the name of a built-in source; choose another name")
     driver = driver_of(name, apm)
     if driver not in DRIVERS:
-        faults.append(f"driver must be one of {', '.join(DRIVERS)}, not {driver!r}")
+        problems.append(f"driver must be one of {', '.join(DRIVERS)}, not {driver!r}")
     for key, value in apm.config.items():
         if key not in _CONFIG and not key.startswith(_HEADER):
             hint = did_you_mean(key, _CONFIG)
-            faults.append(f"config has no setting {key!r}. {hint}".rstrip())
+            problems.append(f"config has no setting {key!r}. {hint}".rstrip())
         elif not isinstance(value, str | int | float) or any(c in str(value) for c in "\r\n\0"):
-            faults.append(f"config.{key} must be a single-line string")
+            problems.append(f"config.{key} must be a single-line string")
     if not _is_address(str(apm.config.get("address") or "")):
-        faults.append(
+        problems.append(
             "requires config.address, a URL such as http://10.0.0.5:9090; put credentials in "
             "basic_auth_user, not in the URL"
         )
-    return faults
+    return problems
 
 
 def _is_address(url: str) -> bool:

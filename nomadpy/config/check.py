@@ -8,10 +8,10 @@ import re
 import shlex
 
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
-from nomadpy.config.audit import audit_faults
-from nomadpy.config.autoscaler import autoscaler_faults
-from nomadpy.config.devices import device_faults, plugin_faults
-from nomadpy.config.keyring import keyring_faults
+from nomadpy.config.audit import audit_errors
+from nomadpy.config.autoscaler import autoscaler_errors
+from nomadpy.config.devices import device_errors, plugin_errors
+from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
 from nomadpy.hcl.suggest import did_you_mean
@@ -24,15 +24,16 @@ PRIORITY_CAP = 32_766
 
 def check(config: Config) -> None:
     """Raise ConfigError that lists everything wrong with the configuration, each with file and line where known."""
-    faults = _mode(config) + _names(config) + _server(config) + _client(config) + _ports(config)
-    faults += _regions(config)
-    faults += audit_faults(config)
-    faults += keyring_faults(config) + snapshot_agent_errors(config)
-    if len(faults) == 1:
-        raise ConfigError(faults[0])
-    if faults:
+    problems = _mode(config) + _names(config) + _server(config) + _client(config) + _ports(config)
+    problems += _regions(config)
+    problems += audit_errors(config)
+    problems += keyring_errors(config) + snapshot_agent_errors(config)
+    if len(problems) == 1:
+        raise ConfigError(problems[0])
+    if problems:
         raise ConfigError(
-            "the configuration has these errors:\n" + "\n".join(f"  - {fault}" for fault in faults)
+            "the configuration has these errors:\n"
+            + "\n".join(f"  - {problem}" for problem in problems)
         )
 
 
@@ -42,7 +43,7 @@ def check_tls(config: Config) -> list[str]:
     Raises ConfigError if a listener would be reachable from other hosts without TLS, or a TLS
     file is missing.
     """
-    faults: list[str] = []
+    problems: list[str] = []
     exposed = [
         (service, address)
         for service, protected in (("http", config.tls.http), ("rpc", config.tls.rpc))
@@ -62,26 +63,26 @@ def check_tls(config: Config) -> list[str]:
             '  tls { rpc = true  http = true  ca_file = "..."  cert_file = "..."  key_file = "..." }'
         )
     if config.tls.rpc or config.tls.http:
-        faults += [
+        problems += [
             f"tls.{name} is required when TLS is enabled"
             for name in ("ca_file", "cert_file", "key_file")
             if not getattr(config.tls, name)
         ]
     if config.tls.tls_min_version.lower() not in ("tls12", "tls13"):
-        faults.append(
+        problems.append(
             f'{config.origin("tls.tls_min_version")}tls.tls_min_version must be "tls12" or "tls13", '
             f"not {config.tls.tls_min_version!r}"
         )
-    if faults:
-        raise ConfigError("\n".join(faults))
+    if problems:
+        raise ConfigError("\n".join(problems))
     return _tls_warnings(config) + _acl_warnings(config)
 
 
 def listen_addresses_for(config: Config, service: str) -> list[str]:
     """Where a service listens, with address templates taken as reachable from outside."""
-    said = getattr(config.addresses, service) or config.bind_addr
-    if "{{" in said:
-        return [said]
+    configured = getattr(config.addresses, service) or config.bind_addr
+    if "{{" in configured:
+        return [configured]
     return listen_addresses(config, "http" if service == "http" else "rpc")
 
 
@@ -130,48 +131,48 @@ def _local(address: str) -> bool:
 
 
 def _mode(config: Config) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if not (config.server.enabled or config.client.enabled):
-        faults.append(
+        problems.append(
             "Must specify either server, client or dev mode for the agent: server { enabled = true }, "
             "client { enabled = true }, or -dev"
         )
     if not config.dev_mode:
         if not config.data_dir:
-            faults.append(
+            problems.append(
                 'Must specify "data_dir", the directory where the agent persists its state'
             )
         elif not config.data_dir.startswith("/"):
-            faults.append(
+            problems.append(
                 f"{config.origin('data_dir')}data_dir must be given as an absolute path, not {config.data_dir!r}"
             )
     if config.server.bootstrap_expect and not config.server.enabled:
-        faults.append(
+        problems.append(
             f"{config.origin('server.bootstrap_expect')}bootstrap_expect requires server mode to be enabled"
         )
-    return faults
+    return problems
 
 
 def _regions(config: Config) -> list[str]:
     others, source = config.other_regions, config.server.authoritative_region
-    faults = [
+    problems = [
         f"{config.origin('server.federated_regions')}server.federated_regions contains an invalid "
         f"region name: {name!r}"
         for name in others
         if not re.fullmatch(r"[A-Za-z0-9_-]+", name)
     ]
     if others and source not in ("", config.region, *others):
-        faults.append(
+        problems.append(
             f"{config.origin('server.authoritative_region')}server.authoritative_region "
             f"{source!r} must also be listed in server.federated_regions"
         )
-    return faults
+    return problems
 
 
 def _names(config: Config) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if not config.region or any(char in config.region for char in "/\0 \t\n"):
-        faults.append(
+        problems.append(
             f"{config.origin('region')}region must be a name without slashes or spaces, not "
             f"{config.region!r}"
         )
@@ -180,32 +181,32 @@ def _names(config: Config) -> list[str]:
         or "*" in config.datacenter
         or any(c in config.datacenter for c in "\0 \t\n")
     ):
-        faults.append(
+        problems.append(
             f"{config.origin('datacenter')}datacenter must be a name without spaces or '*', not "
             f"{config.datacenter!r}"
         )
     if any(char in config.name for char in "\0 \t\n/"):
-        faults.append(
+        problems.append(
             f"{config.origin('name')}name must not contain spaces or slashes: {config.name!r}"
         )
     if config.log_level.upper() not in LOG_LEVELS:
         hint = did_you_mean(config.log_level, [level.lower() for level in LOG_LEVELS])
-        faults.append(
+        problems.append(
             f"{config.origin('log_level')}log_level {config.log_level!r} is not one of {', '.join(LOG_LEVELS)}. {hint}".rstrip()
         )
     if config.client.node_pool == "all" or not config.client.node_pool:
-        faults.append(
+        problems.append(
             f"{config.origin('client.node_pool')}client.node_pool must be a node pool other than 'all'"
         )
-    return faults
+    return problems
 
 
 def _server(config: Config) -> list[str]:
     server = config.server
-    faults: list[str] = []
+    problems: list[str] = []
 
     def refuse(name: str, what: str) -> None:
-        faults.append(f"{config.origin(f'server.{name}')}server.{name} {what}")
+        problems.append(f"{config.origin(f'server.{name}')}server.{name} {what}")
 
     if server.bootstrap_expect < 0:
         refuse("bootstrap_expect", "must not be negative")
@@ -251,8 +252,8 @@ def _server(config: Config) -> list[str]:
     for namespace, share in server.fair_share.namespace.items():
         if not 0 < share.weight < float("inf"):
             refuse(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
-    for name, fault in autoscaler_faults(server.autoscaler):
-        refuse(f"autoscaler.{name}", fault)
+    for name, problem in autoscaler_errors(server.autoscaler):
+        refuse(f"autoscaler.{name}", problem)
     tracker = server.plan_rejection_tracker
     if tracker.enabled and (tracker.node_threshold <= 0 or tracker.node_window <= 0):
         refuse(
@@ -272,15 +273,15 @@ def _server(config: Config) -> list[str]:
             "default_scheduler_config.scheduler_algorithm",
             f"must be one of {', '.join(SCHEDULER_ALGORITHMS)}, not {algorithm!r}",
         )
-    return faults
+    return problems
 
 
 def _client(config: Config) -> list[str]:
     client = config.client
-    faults: list[str] = []
+    problems: list[str] = []
 
     def refuse(name: str, what: str) -> None:
-        faults.append(f"{config.origin(f'client.{name}')}client.{name} {what}")
+        problems.append(f"{config.origin(f'client.{name}')}client.{name} {what}")
 
     if not 0 < client.min_dynamic_port <= client.max_dynamic_port < 65536:
         refuse(
@@ -313,8 +314,8 @@ def _client(config: Config) -> list[str]:
             refuse(f"host_volume.{label}", f"requires an absolute path, not {volume.path!r}")
     for name, version in (("bridge_network_subnet", 4), ("bridge_network_subnet_ipv6", 6)):
         subnet = getattr(client, name)
-        if (subnet or version == 4) and (fault := _network_fault(subnet, version)):
-            refuse(name, fault)
+        if (subnet or version == 4) and (problem := _network_error(subnet, version)):
+            refuse(name, problem)
     if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", client.bridge_network_name):
         refuse(
             "bridge_network_name",
@@ -322,24 +323,24 @@ def _client(config: Config) -> list[str]:
             f"{client.bridge_network_name!r}",
         )
     for label, network in client.host_network.items():
-        if network.cidr and (fault := _network_fault(network.cidr, 0)):
-            refuse(f"host_network.{label}.cidr", fault)
-        for fault in reserved_port_faults(network.reserved_ports):
-            refuse(f"host_network.{label}.reserved_ports", f"is invalid: {fault}")
+        if network.cidr and (problem := _network_error(network.cidr, 0)):
+            refuse(f"host_network.{label}.cidr", problem)
+        for problem in reserved_port_errors(network.reserved_ports):
+            refuse(f"host_network.{label}.reserved_ports", f"is invalid: {problem}")
     for label, device in client.device.items():
-        for fault in device_faults(label, device):
-            refuse(f"device.{label}", fault)
+        for problem in device_errors(label, device):
+            refuse(f"device.{label}", problem)
     for label, plugin in client.device_plugin.items():
-        for fault in plugin_faults(plugin):
-            refuse(f"device_plugin.{label}", fault)
-    faults += [
-        f"{config.origin('client.reserved.reserved_ports')}client.reserved.reserved_ports: {fault}"
-        for fault in reserved_port_faults(client.reserved.reserved_ports)
+        for problem in plugin_errors(plugin):
+            refuse(f"device_plugin.{label}", problem)
+    problems += [
+        f"{config.origin('client.reserved.reserved_ports')}client.reserved.reserved_ports: {problem}"
+        for problem in reserved_port_errors(client.reserved.reserved_ports)
     ]
-    return faults
+    return problems
 
 
-def _network_fault(text: str, version: int) -> str:
+def _network_error(text: str, version: int) -> str:
     """Return why a CIDR block is invalid. `version` is 4, 6, or 0 to accept either family and host
     addresses.
     """
@@ -354,9 +355,9 @@ def _network_fault(text: str, version: int) -> str:
 
 def reserved_ports(text: str) -> list[int]:
     """Return the ports of "22,80,8000-8010", sorted. Raises ConfigError."""
-    faults = reserved_port_faults(text)
-    if faults:
-        raise ConfigError(f"reserved ports {text!r}: {faults[0]}")
+    problems = reserved_port_errors(text)
+    if problems:
+        raise ConfigError(f"reserved ports {text!r}: {problems[0]}")
     out: set[int] = set()
     for part in text.replace(" ", "").split(","):
         if part:
@@ -365,9 +366,9 @@ def reserved_ports(text: str) -> list[int]:
     return sorted(out)
 
 
-def reserved_port_faults(text: str) -> list[str]:
+def reserved_port_errors(text: str) -> list[str]:
     """Return what is wrong with a list of ports."""
-    faults: list[str] = []
+    problems: list[str] = []
     for part in text.replace(" ", "").split(","):
         ends = part.split("-")
         if not part:
@@ -375,22 +376,22 @@ def reserved_port_faults(text: str) -> list[str]:
         if len(ends) > 2 or not all(
             end.isascii() and end.isdigit() and len(end) < 6 for end in ends
         ):
-            faults.append(f"{part!r} is not a port or a range")
+            problems.append(f"{part!r} is not a port or a range")
         elif not 0 < int(ends[0]) <= int(ends[-1]) < 65536:
-            faults.append(f"{part!r} must be within 1-65535, with the lower port first")
-    return faults
+            problems.append(f"{part!r} must be within 1-65535, with the lower port first")
+    return problems
 
 
 def _ports(config: Config) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     for name in ("http", "rpc", "serf"):
         port = getattr(config.ports, name)
         if not 0 <= port < 65536:
-            faults.append(
+            problems.append(
                 f"{config.origin(f'ports.{name}')}ports.{name} must be between 0 and 65535, not {port}"
             )
     if config.ports.http == config.ports.rpc != 0:
-        faults.append(
+        problems.append(
             f"{config.origin('ports.rpc')}ports.http and ports.rpc are both {config.ports.rpc}"
         )
-    return faults
+    return problems

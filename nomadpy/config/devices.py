@@ -57,22 +57,22 @@ class DevicePlugin(msgspec.Struct, frozen=True, kw_only=True):
     timeout: Duration = 5 * _S
 
 
-def device_faults(name: str, device: Device) -> list[str]:
+def device_errors(name: str, device: Device) -> list[str]:
     """Return a declared device's errors, each worded to follow its setting path."""
-    faults: list[str] = []
+    problems: list[str] = []
     parts = name.split("/")
     if len(parts) != 3 or not all(part.strip() for part in parts):
-        faults.append("must be named VENDOR/TYPE/MODEL")
+        problems.append("must be named VENDOR/TYPE/MODEL")
     if not device.instances:
-        faults.append("has no devices; list them in ids or in instance blocks")
+        problems.append("has no devices; list them in ids or in instance blocks")
     twice = sorted(
         {one for one in device.ids if device.ids.count(one) > 1 or one in device.instance}
     )
-    faults += [f"lists device {one!r} twice" for one in twice]
+    problems += [f"lists device {one!r} twice" for one in twice]
     if any(not one or "," in one for one in device.instances):
-        faults.append("has a device ID that is empty or contains a comma")
+        problems.append("has a device ID that is empty or contains a comma")
     if not device.permissions or set(device.permissions) - set("rwm"):
-        faults.append(
+        problems.append(
             f"permissions must be a combination of r, w and m, not {device.permissions!r}"
         )
     for node in (
@@ -80,29 +80,29 @@ def device_faults(name: str, device: Device) -> list[str]:
         *(n for i in device.instance.values() for n in i.device_nodes),
     ):
         if not all(path.startswith("/") for path in node_paths(node)):
-            faults.append(
+            problems.append(
                 f"device node {node!r} must be an absolute path, or two separated by a colon"
             )
     for path, mount in device.mount.items():
         if not path.startswith("/") or (mount.target and not mount.target.startswith("/")):
-            faults.append(f"mount {path!r} must use absolute paths")
+            problems.append(f"mount {path!r} must use absolute paths")
     for one, instance in device.instance.items():
         if instance.numa_node >= 0 and not instance.pci_bus_id:
-            faults.append(f"instance {one!r} sets numa_node, which requires pci_bus_id")
-    return faults
+            problems.append(f"instance {one!r} sets numa_node, which requires pci_bus_id")
+    return problems
 
 
-def plugin_faults(plugin: DevicePlugin) -> list[str]:
+def plugin_errors(plugin: DevicePlugin) -> list[str]:
     """Return an external plugin's errors."""
-    faults: list[str] = []
+    problems: list[str] = []
     if not plugin.command.startswith("/"):
-        faults.append(f"command must be an absolute path, not {plugin.command!r}")
-    faults += [
+        problems.append(f"command must be an absolute path, not {plugin.command!r}")
+    problems += [
         f"{name} must be greater than zero"
         for name in ("fingerprint_interval", "timeout")
         if getattr(plugin, name) <= 0
     ]
-    return faults
+    return problems
 
 
 def node_paths(text: str) -> tuple[str, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from nomadpy.config.read import Said, read_flag
+from nomadpy.config.read import ParsedSettings, read_flag
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.runtime.errors import ConfigError
 
@@ -56,23 +56,23 @@ products.
 """
 
 
-def read_flags(flags: Mapping[str, Any]) -> Said:
+def read_flags(flags: Mapping[str, Any]) -> ParsedSettings:
     """Return the settings from flags. None, False and empty values count as unset.
 
     Flag names use "-" or "_" between words, and a dotted name is a setting path. Raises
     ConfigError for an unknown flag or an invalid value.
     """
-    said = Said()
+    parsed = ParsedSettings()
     for name, value in flags.items():
         flag = name.replace("_", "-") if "." not in name else name
         if value is None or value is False or value in ("", (), [], {}):
             continue
         path = SETTINGS.get(flag, name if "." in name else "")
         if path:
-            said.put(path, _read(path, value, flag), f"-{flag}")
+            parsed.put(path, _read(path, value, flag), f"-{flag}")
         elif flag not in WITHOUT_EFFECT and not flag.startswith(("consul-", "vault-")):
             raise ConfigError(f"unknown flag -{flag}. {did_you_mean(flag, SETTINGS)}".rstrip())
-    return said
+    return parsed
 
 
 def _read(path: str, value: Any, flag: str) -> Any:

@@ -27,29 +27,29 @@ class KeyringSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 def keyring_settings(config: Config) -> KeyringSettings:
     """Return the settings. Raises ConfigError with the first error."""
-    faults = keyring_faults(config)
-    if faults:
-        raise ConfigError(faults[0])
+    problems = keyring_errors(config)
+    if problems:
+        raise ConfigError(problems[0])
     active = [name for name, block in config.keyring.items() if block.get("active")]
     file = config.keyring.get("file", {}).get("path", "")
     return KeyringSettings(active=active[0] if active else "aead", file=file)
 
 
-def keyring_faults(config: Config) -> list[str]:
+def keyring_errors(config: Config) -> list[str]:
     """Return everything wrong with the keyring blocks, with file and line where known."""
-    faults: list[str] = []
+    problems: list[str] = []
     active: list[str] = []
     for name, block in config.keyring.items():
         place = f'keyring "{name}"'
         origin = config.origin("keyring")
         if name in ELSEWHERE:
-            faults.append(
+            problems.append(
                 f'{origin}{place}: this key provider is not supported; use keyring "file" to keep '
                 "keys out of the cluster state"
             )
             continue
         if name not in PROVIDERS:
-            faults.append(
+            problems.append(
                 f"{origin}{place}: the provider must be one of {', '.join(PROVIDERS)}. "
                 f"{did_you_mean(name, PROVIDERS)}".rstrip()
             )
@@ -57,16 +57,16 @@ def keyring_faults(config: Config) -> list[str]:
         for field, value in block.items():
             if field not in _FIELDS[name]:
                 hint = did_you_mean(field, _FIELDS[name])
-                faults.append(f"{origin}{place} has no setting {field!r}. {hint}".rstrip())
+                problems.append(f"{origin}{place} has no setting {field!r}. {hint}".rstrip())
             elif field == "active" and not isinstance(value, bool):
-                faults.append(f"{origin}{place}: active must be true or false")
+                problems.append(f"{origin}{place}: active must be true or false")
         path = block.get("path", "")
         if name == "file" and not (isinstance(path, str) and path.startswith("/")):
-            faults.append(
+            problems.append(
                 f'{origin}{place} requires path = "...", the absolute path of the key file'
             )
         if block.get("active") is True:
             active.append(name)
     if len(active) > 1:
-        faults.append(f"only one keyring block can be active, not both {' and '.join(active)}")
-    return faults
+        problems.append(f"only one keyring block can be active, not both {' and '.join(active)}")
+    return problems

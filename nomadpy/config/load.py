@@ -22,9 +22,9 @@ from nomadpy.config.check import check, check_tls
 from nomadpy.config.flags import read_flags
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.config.model import Config
-from nomadpy.config.read import Said, read_settings
+from nomadpy.config.read import ParsedSettings, read_settings
 from nomadpy.config.unused import unused_settings
-from nomadpy.hcl.diagnostics import HclFaultsError
+from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.lenient import read_either
 from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.errors import ConfigError
@@ -76,27 +76,27 @@ def load(
     `paths` are files (JSON if `.json`, otherwise HCL) and directories. See flags.py for
     `flags`, and `read_paths` for `planned`. Raises ConfigError with the file, line and fix.
     """
-    said = _base(dev)
-    said.merge(read_paths(paths, planned))
+    parsed = _base(dev)
+    parsed.merge(read_paths(paths, planned))
     if dev:
-        _keep_on(said)
-    said.merge(read_flags(flags))
+        _keep_on(parsed)
+    parsed.merge(read_flags(flags))
     sources = tuple(map(os.path.abspath, paths))
-    return msgspec.structs.replace(_finish(said, dev=dev), sources=sources)
+    return msgspec.structs.replace(_finish(parsed, dev=dev), sources=sources)
 
 
-def read_paths(paths: Sequence[str], planned: Mapping[Path, str] | None = None) -> Said:
+def read_paths(paths: Sequence[str], planned: Mapping[Path, str] | None = None) -> ParsedSettings:
     """Return what the files set, without defaults or consistency checks. Raises ConfigError.
 
     planned: the contents of files to read as if they were already written.
     """
-    said, planned = Said(), planned or {}
+    parsed, planned = ParsedSettings(), planned or {}
     for path in paths:
         unwritten = {file for file in planned if Path(path) in (file, file.parent)}
         written = _files(path) if not unwritten or Path(path).exists() else []
         for file in sorted({*written, *unwritten}, key=lambda one: one.name):
-            said.merge(_parse(planned[file], str(file)) if file in planned else _read(file))
-    return said
+            parsed.merge(_parse(planned[file], str(file)) if file in planned else _read(file))
+    return parsed
 
 
 def load_text(
@@ -107,26 +107,26 @@ def load_text(
     dev: bool = False,
 ) -> Config:
     """Return the checked configuration that one text makes; for tests and `config validate` of standard input."""
-    said = _base(dev)
-    said.merge(_parse(text, name))
+    parsed = _base(dev)
+    parsed.merge(_parse(text, name))
     if dev:
-        _keep_on(said)
-    said.merge(read_flags(flags or {}))
-    return _finish(said, dev=dev)
+        _keep_on(parsed)
+    parsed.merge(read_flags(flags or {}))
+    return _finish(parsed, dev=dev)
 
 
-def _base(dev: bool) -> Said:
-    said = Said()
+def _base(dev: bool) -> ParsedSettings:
+    parsed = ParsedSettings()
     if dev:
-        said.merge(Said(copy.deepcopy(DEV), {}))
-        said.settings["client"]["network_interface"] = _loopback()
-        said.origins = dict.fromkeys(
+        parsed.merge(ParsedSettings(copy.deepcopy(DEV), {}))
+        parsed.settings["client"]["network_interface"] = _loopback()
+        parsed.origins = dict.fromkeys(
             ("bind_addr", "server.enabled", "client.enabled", "server.bootstrap_expect"), "-dev"
         )
-    return said
+    return parsed
 
 
-def _keep_on(said: Said) -> None:
+def _keep_on(parsed: ParsedSettings) -> None:
     """As in Nomad, false or zero in a file does not disable what -dev enables.
 
     Driver settings are the exception, because a plugin's `config` block replaces the default
@@ -136,10 +136,10 @@ def _keep_on(said: Said) -> None:
     for name, value in switched_on.items():
         blocks = value.items() if isinstance(value, dict) else [("", value)]
         for inner, on in blocks:
-            holder = said.settings[name] if inner else said.settings
+            holder = parsed.settings[name] if inner else parsed.settings
             if not holder[inner or name]:
                 holder[inner or name] = on
-                said.origins[f"{name}.{inner}" if inner else name] = "-dev"
+                parsed.origins[f"{name}.{inner}" if inner else name] = "-dev"
 
 
 def _loopback() -> str:
@@ -172,7 +172,7 @@ def _temporary(name: str) -> bool:
     )
 
 
-def _read(file: Path) -> Said:
+def _read(file: Path) -> ParsedSettings:
     try:
         if file.stat().st_size > MAX_FILE_BYTES:
             raise ConfigError(
@@ -182,24 +182,24 @@ def _read(file: Path) -> Said:
         text = read_text(file.read_bytes())
     except OSError as cause:
         raise ConfigError(f"cannot read {file}: {cause.strerror}") from cause
-    except ValueError as fault:
-        raise ConfigError(f"{file}: {fault}") from fault
+    except ValueError as problem:
+        raise ConfigError(f"{file}: {problem}") from problem
     return _parse(text, str(file))
 
 
-def _parse(text: str, name: str) -> Said:
+def _parse(text: str, name: str) -> ParsedSettings:
     try:
         return read_settings(read_either(text, name=name))
-    except HclFaultsError as fault:
-        raise ConfigError(fault.message) from fault
+    except HclError as problem:
+        raise ConfigError(problem.message) from problem
 
 
-def _finish(said: Said, *, dev: bool) -> Config:
+def _finish(parsed: ParsedSettings, *, dev: bool) -> Config:
     try:
-        config = msgspec.convert(said.settings, Config)
-    except msgspec.ValidationError as fault:
-        raise ConfigError(f"the configuration is invalid: {fault}") from fault
-    config = msgspec.structs.replace(config, dev_mode=dev, origins=said.origins)
+        config = msgspec.convert(parsed.settings, Config)
+    except msgspec.ValidationError as problem:
+        raise ConfigError(f"the configuration is invalid: {problem}") from problem
+    config = msgspec.structs.replace(config, dev_mode=dev, origins=parsed.origins)
     check(config)
     return _complete(config)
 

@@ -19,7 +19,7 @@ import msgspec
 from nomadpy.config.blocks import Plugin
 from nomadpy.config.model import Settings
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import HclFaultsError
+from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.lenient import Document, Entry, Part, integer
 from nomadpy.hcl.suggest import did_you_mean
@@ -51,7 +51,7 @@ ZERO_IS_UNSET = frozenset(
 
 
 @dataclass
-class Said:
+class ParsedSettings:
     """The settings from one source."""
 
     settings: Layer = field(default_factory=dict)
@@ -66,17 +66,17 @@ class Said:
         here[last] = value
         self.origins[path] = origin
 
-    def merge(self, later: Said) -> None:
+    def merge(self, later: ParsedSettings) -> None:
         """Merge a later source over this one."""
         _merge(self.settings, later.settings, "")
         self.origins.update(later.origins)
 
 
-def read_settings(document: Document) -> Said:
-    """Return the file's settings. Raises HclFaultsError with the file, line and a suggestion."""
-    said = Said()
-    _Reader(document, said).block(Settings, document.body, "", said.settings)
-    return said
+def read_settings(document: Document) -> ParsedSettings:
+    """Return the file's settings. Raises HclError with the file, line and a suggestion."""
+    parsed = ParsedSettings()
+    _Reader(document, parsed).block(Settings, document.body, "", parsed.settings)
+    return parsed
 
 
 def _merge(under: Layer, over: Layer, path: str) -> None:
@@ -94,9 +94,9 @@ def _merge(under: Layer, over: Layer, path: str) -> None:
 class _Reader:
     """Reads one file."""
 
-    def __init__(self, document: Document, said: Said) -> None:
+    def __init__(self, document: Document, parsed: ParsedSettings) -> None:
         self._document = document
-        self._said = said
+        self._parsed = parsed
 
     def block(self, kind: type[msgspec.Struct], part: Part, path: str, out: Layer) -> None:
         """Read the settings of a block into `out`."""
@@ -106,7 +106,7 @@ class _Reader:
             origin = f"{text.name}:{text.place(entry.start)[0]}"
             if known is None and kind is Plugin:
                 # Nomad ignores driver settings outside of `config`; unused.py warns about them.
-                self._said.origins[f"{path}.{entry.name}"] = origin
+                self._parsed.origins[f"{path}.{entry.name}"] = origin
                 continue
             if known is None:
                 where = f" in {path}" if path else ""
@@ -118,7 +118,7 @@ class _Reader:
                 )
             wire, hint_type = known
             inner = f"{path}.{wire}" if path else wire
-            self._said.origins[inner] = origin
+            self._parsed.origins[inner] = origin
             self._setting(hint_type, wire, entry, inner, out)
 
     def _setting(self, hint: Any, name: str, entry: Entry, path: str, out: Layer) -> None:
@@ -214,11 +214,11 @@ class _Reader:
         reader, wanted = _READERS[kind]
         try:
             return reader(plain)
-        except ValueError as fault:
-            detail = f": {fault}" if str(fault) else ""
+        except ValueError as problem:
+            detail = f": {problem}" if str(problem) else ""
             raise self._document.error(value, f"{path} must be {wanted}{detail}") from None
 
-    def _unquoted(self, word: ast.Node) -> HclFaultsError:
+    def _unquoted(self, word: ast.Node) -> HclError:
         text = self._document.typed(word)
         return self._document.error(
             word,
@@ -337,8 +337,8 @@ def read_flag(path: str, value: Any, flag: str) -> Any:
     reader, wanted = _READERS[kind]
     try:
         return reader(value)
-    except ValueError as fault:
-        detail = f": {fault}" if str(fault) else ""
+    except ValueError as problem:
+        detail = f": {problem}" if str(problem) else ""
         raise ConfigError(f"-{flag} must be {wanted}{detail}, not {value!r}") from None
 
 

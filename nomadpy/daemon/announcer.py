@@ -70,7 +70,7 @@ class Announcer:
 
         async def work(session: aiohttp.ClientSession) -> None:
             for node in waiting:
-                await self._tell(session, node)
+                await self._announce_to(session, node)
 
         async with (
             aiohttp.ClientSession(
@@ -82,7 +82,7 @@ class Announcer:
             for _ in range(min(CONCURRENCY, len(nodes))):
                 group.create_task(work(session), name="announce")
 
-    async def _tell(self, session: aiohttp.ClientSession, node: Node) -> None:
+    async def _announce_to(self, session: aiohttp.ClientSession, node: Node) -> None:
         address = self._process.server.settings.rpc_address
         try:
             # The node chose its HTTP address, so nothing is sent unless a client certificate of this cluster answers there.

@@ -26,7 +26,7 @@ from nomadpy.agent.network.plugins import Plugins, search_path
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request
-from nomadpy.agent.state.orphaned_tasks import end_stray
+from nomadpy.agent.state.orphaned_tasks import stop_orphan
 from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
 from nomadpy.daemon.settings import network_settings
@@ -71,7 +71,7 @@ async def _remove_workloads(config: Config, report: Report) -> list[str]:
     drivers = build(driver_plugins(config.plugins), SystemClock(), options=client.options)
     try:
         for alloc_id in allocs:
-            if not await end_stray(drivers, directories, alloc_id):
+            if not await stop_orphan(drivers, directories, alloc_id):
                 raise DefiniteError(
                     f"cannot remove the tasks of allocation {alloc_id}. If Docker is installed, start it and retry."
                 )

@@ -210,7 +210,7 @@ class LocalNode:
             raise PermissionDeniedError
         if agent is not None and servers is not None:
             servers.prefer(address)
-            agent.registration.anew()
+            agent.registration.request_reregistration()
 
     async def join(self, addresses: list[str]) -> int:
         """Say hello to other servers; how many answered."""

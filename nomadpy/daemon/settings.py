@@ -147,28 +147,28 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
 
 
 def _snapshots(config: Config) -> SnapshotSettings | None:
-    said = config.snapshot_agent
-    if not said.enabled:
+    configured = config.snapshot_agent
+    if not configured.enabled:
         return None
     return SnapshotSettings(
-        path=said.local_storage.path,
-        interval_s=said.interval / 1e9,
-        retain=said.retain,
-        prefix=said.prefix,
-        s3=said.aws_storage if said.aws_storage.s3_bucket else None,
+        path=configured.local_storage.path,
+        interval_s=configured.interval / 1e9,
+        retain=configured.retain,
+        prefix=configured.prefix,
+        s3=configured.aws_storage if configured.aws_storage.s3_bucket else None,
     )
 
 
 def _autoscaler(config: Config) -> AutoscalerSettings | None:
-    said = config.server.autoscaler
-    if not said.enabled:
+    configured = config.server.autoscaler
+    if not configured.enabled:
         return None
     return AutoscalerSettings(
-        interval_s=said.default_evaluation_interval / 1e9,
-        cooldown_s=said.default_cooldown / 1e9,
-        sample_interval_s=said.dynamic_application_sizing.sample_interval / 1e9,
-        evaluate_after_s=said.dynamic_application_sizing.evaluate_after / 1e9,
-        pools=tuple(pool_rules(name, pool) for name, pool in said.node_pool.items()),
+        interval_s=configured.default_evaluation_interval / 1e9,
+        cooldown_s=configured.default_cooldown / 1e9,
+        sample_interval_s=configured.dynamic_application_sizing.sample_interval / 1e9,
+        evaluate_after_s=configured.dynamic_application_sizing.evaluate_after / 1e9,
+        pools=tuple(pool_rules(name, pool) for name, pool in configured.node_pool.items()),
         apm={
             name: ApmSettings(
                 driver=driver_of(name, apm),
@@ -176,26 +176,26 @@ def _autoscaler(config: Config) -> AutoscalerSettings | None:
                 ca_file=str(apm.config.get("ca_cert") or ""),
                 headers=headers_of(apm),
             )
-            for name, apm in said.apm.items()
+            for name, apm in configured.apm.items()
         },
     )
 
 
-def pool_rules(name: str, said: ScaledPool) -> PoolRules:
+def pool_rules(name: str, configured: ScaledPool) -> PoolRules:
     """Build a node pool's scaling rules."""
     return PoolRules(
         name=name,
-        command=(said.command, *said.args),
-        min=said.min,
-        max=said.max,
-        max_step=said.max_step,
-        unneeded_below=said.unneeded_percent / 100,
-        interval_ns=said.evaluation_interval,
-        cooldown_ns=said.cooldown,
-        unneeded_ns=said.unneeded_time,
-        timeout_ns=said.timeout,
-        node_timeout_ns=said.node_timeout,
-        drain_timeout_ns=said.drain_timeout,
+        command=(configured.command, *configured.args),
+        min=configured.min,
+        max=configured.max,
+        max_step=configured.max_step,
+        unneeded_below=configured.unneeded_percent / 100,
+        interval_ns=configured.evaluation_interval,
+        cooldown_ns=configured.cooldown,
+        unneeded_ns=configured.unneeded_time,
+        timeout_ns=configured.timeout,
+        node_timeout_ns=configured.node_timeout,
+        drain_timeout_ns=configured.drain_timeout,
     )
 
 
@@ -285,34 +285,34 @@ def _stored_intro_token(config: Config) -> str:
 
 
 def template_settings(
-    said: ClientTemplate, private: PrivatePaths | None = None
+    configured: ClientTemplate, private: PrivatePaths | None = None
 ) -> TemplateSettings:
     """What templates may do on this node."""
-    bounds = said.wait_bounds
+    bounds = configured.wait_bounds
     return TemplateSettings(
-        wait=TemplateWait(least_s=said.wait.min / 1e9, most_s=said.wait.max / 1e9),
+        wait=TemplateWait(least_s=configured.wait.min / 1e9, most_s=configured.wait.max / 1e9),
         bounds=None
         if bounds is None
         else TemplateWait(least_s=bounds.min / 1e9, most_s=bounds.max / 1e9),
-        denied=(*said.function_denylist, *said.function_blacklist),
-        host_files=said.disable_file_sandbox,
+        denied=(*configured.function_denylist, *configured.function_blacklist),
+        host_files=configured.disable_file_sandbox,
         private=private or PrivatePaths(),
-        query_s=said.block_query_wait / 1e9,
-        retry_s=said.nomad_retry.backoff / 1e9,
-        retry_most_s=said.nomad_retry.max_backoff / 1e9,
+        query_s=configured.block_query_wait / 1e9,
+        retry_s=configured.nomad_retry.backoff / 1e9,
+        retry_most_s=configured.nomad_retry.max_backoff / 1e9,
     )
 
 
 def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSettings:
-    said, options = config.client.artifact, config.client.options
+    configured, options = config.client.artifact, config.client.options
     usual = ArtifactSettings()
     try:
         settings = ArtifactSettings(
-            most_bytes=parse_size(said.http_max_size),
-            most_unpacked_bytes=parse_size(said.decompression_size_limit),
-            most_files=said.decompression_file_count_limit,
-            web_timeout_s=said.http_read_timeout / 1e9,
-            git_timeout_s=said.git_timeout / 1e9,
+            most_bytes=parse_size(configured.http_max_size),
+            most_unpacked_bytes=parse_size(configured.decompression_size_limit),
+            most_files=configured.decompression_file_count_limit,
+            web_timeout_s=configured.http_read_timeout / 1e9,
+            git_timeout_s=configured.git_timeout / 1e9,
             denied=_listed(options, "artifacts.deny", usual.denied),
             local_paths=_listed(options, "artifacts.local_paths", ()),
             cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),

@@ -44,8 +44,8 @@ def processes_of(folder: Path) -> list[int]:
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
             continue
         try:
-            told = (entry / "cmdline").read_bytes() + b"\0" + (entry / "environ").read_bytes()
-            told += b"\0" + os.fsencode((entry / "cwd").readlink())
+            identity = (entry / "cmdline").read_bytes() + b"\0" + (entry / "environ").read_bytes()
+            identity += b"\0" + os.fsencode((entry / "cwd").readlink())
             # A container's root may be under the directory, in which case its processes see different paths.
             inside = any(
                 mount.point == b"/" and mount.device == device and _is_within(mount.root, place)
@@ -53,7 +53,7 @@ def processes_of(folder: Path) -> list[int]:
             )
         except OSError:
             continue
-        if (inside or named.search(told)) and is_alive(int(entry.name)):
+        if (inside or named.search(identity)) and is_alive(int(entry.name)):
             found.append(int(entry.name))
     return sorted(found)
 

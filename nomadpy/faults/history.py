@@ -69,7 +69,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
             return "conflict"
         return done.type if done.type != "invoke" else "info"
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """One line for a person."""
         i, d = self.invoke, self.done
         asked = i.f + (f" {i.key}" if i.key else "")

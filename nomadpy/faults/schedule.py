@@ -15,8 +15,8 @@ FAULT_S = (4.0, 9.0)
 CALM_S = (4.0, 8.0)
 LENGTH_S = 5.0
 """How long a fault lasts when the schedule does not say."""
-MOST_FAULTS = 1000
-MOST_S = 86_400.0
+MAX_FAULTS = 1000
+MAX_S = 86_400.0
 NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 """The name of a fault."""
 
@@ -84,8 +84,8 @@ def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
     names: the faults that there are. Raises ValueError that names the entry and says what is wrong with it.
     """
     entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
-    if len(entries) > MOST_FAULTS:
-        raise ValueError(f"the schedule has {len(entries)} faults, but the limit is {MOST_FAULTS}")
+    if len(entries) > MAX_FAULTS:
+        raise ValueError(f"the schedule has {len(entries)} faults, but the limit is {MAX_FAULTS}")
     steps = [_step(entry, names, place) for place, entry in enumerate(entries) if entry]
     if not steps:
         raise ValueError("the schedule is empty: write it as NAME@10s+5s, NAME@20s")
@@ -116,7 +116,7 @@ def _step(entry: str, names: Collection[str], place: int) -> Step:
     length_s = _seconds(length, shown) if plus else LENGTH_S
     if length_s <= 0:
         raise ValueError(f'"{shown}": the duration must be greater than zero')
-    if start_s + length_s > MOST_S:
+    if start_s + length_s > MAX_S:
         raise ValueError(f'"{shown}" ends more than 24 hours after the run starts')
     return Step(name, start_s, start_s + length_s, str(place))
 

@@ -71,8 +71,8 @@ def _process(entry: Path, job_prefix: bytes) -> _Process | None:
     except (OSError, ValueError):
         # Ended while we looked.
         return None
-    said = dict(pair.partition(b"=")[::2] for pair in environment.split(b"\0"))
-    alloc, job, task, name = (said.get(key, b"").decode() for key in _WANTED)
+    variables = dict(pair.partition(b"=")[::2] for pair in environment.split(b"\0"))
+    alloc, job, task, name = (variables.get(key, b"").decode() for key in _WANTED)
     fields = stat.rpartition(")")[2].split()
     if not alloc or not job.encode().startswith(job_prefix) or fields[0] in ("Z", "X"):
         return None

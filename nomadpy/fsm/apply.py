@@ -85,7 +85,7 @@ class StateMachine:
     def apply(self, index: int, data: bytes) -> Applied | NomadError:
         """Apply one entry; an error is a returned value.
 
-        Raises ValueError when the entry at this index was applied already: that is raft's fault, not the entry's. Raises
+        Raises ValueError when the entry at this index was applied already: that is raft's error, not the entry's. Raises
         LogFormatError when it is of a format that other servers read and this one does not, and what is in LOCAL_FAILURES: it
         must go no further.
         """
@@ -116,9 +116,9 @@ class StateMachine:
         """How many requests are remembered: servers of two versions must forget the same ones."""
         metadata = self.store.snapshot().cluster_metadata()
         # Without metadata the cluster has just been formed, and its log is shorter than either bound.
-        if metadata is None or metadata.log_format >= dedup.MOST_SINCE:
-            return dedup.MOST_REQUESTS
-        return dedup.MAX_REQUESTS
+        if metadata is None or metadata.log_format >= dedup.MAX_REQUESTS_FORMAT:
+            return dedup.MAX_REQUESTS
+        return dedup.EARLY_FORMAT_MAX_REQUESTS
 
     def _check_readable(self, index: int, command: Command) -> None:
         version = formats.format_of(type(command))

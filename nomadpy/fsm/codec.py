@@ -68,7 +68,7 @@ class EntryCodec:
 
 _REMEMBERED_PLANS = 16
 _ZLIB_NO_MEMORY = "Error -4 "
-"""How zlib says Z_MEM_ERROR, which is no fault of the entry."""
+"""How zlib says Z_MEM_ERROR, which is no error of the entry."""
 
 
 class _Tagged(msgspec.Struct, frozen=True):

@@ -1,7 +1,7 @@
 """Deduplicate requests by remembering their results.
 
 Results are kept for MAX_AGE_NS of log time, which is far above every timeout, so all servers expire them identically. A request
-takes about 500 bytes, and MOST_REQUESTS caps the table at 64 MB. Above a sustained 145 writes per second, the oldest results
+takes about 500 bytes, and MAX_REQUESTS caps the table at 64 MB. Above a sustained 145 writes per second, the oldest results
 are dropped early. Writes that servers start themselves have no ID and are not recorded.
 """
 
@@ -15,10 +15,10 @@ import msgspec
 from nomadpy.fsm.commands import Applied
 from nomadpy.runtime.errors import NomadError
 
-MAX_REQUESTS = 16_384
-"""In logs before format MOST_SINCE. On a busy cluster that was less than a minute of writes."""
-MOST_REQUESTS = 131_072
-MOST_SINCE = 4
+EARLY_FORMAT_MAX_REQUESTS = 16_384
+"""In logs before format MAX_REQUESTS_FORMAT. On a busy cluster that was less than a minute of writes."""
+MAX_REQUESTS = 131_072
+MAX_REQUESTS_FORMAT = 4
 MAX_AGE_NS = 15 * 60 * 1_000_000_000
 
 _PIECE = 512
@@ -64,8 +64,8 @@ class Requests:
         *,
         most: int | None = None,
     ) -> None:
-        """Keep a result, and forget what is beyond the bounds. most: how many are kept, None for MAX_REQUESTS."""
-        most = MAX_REQUESTS if most is None else most
+        """Keep a result, and forget what is beyond the bounds. most: how many are kept, None for EARLY_FORMAT_MAX_REQUESTS."""
+        most = EARLY_FORMAT_MAX_REQUESTS if most is None else most
         self._latest_ns = max(self._latest_ns, now_ns)
         if request_id:
             self._by_id[request_id] = Request(

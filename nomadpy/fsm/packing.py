@@ -38,7 +38,7 @@ class Placed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - like: a template allocation with those fields blank.
     - at: indexes into `nodes`, which holds IDs and names.
     - metric_at: indexes into `metrics`, which have no scores, or -1.
-    - told: each allocation's number of scores, or -1 for no list.
+    - score_counts: each allocation's number of scores, or -1 for no list.
     - scored: the concatenated indexes into `scores`.
     """
 
@@ -50,7 +50,7 @@ class Placed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     names: list[str]
     at: list[int]
     metric_at: list[int]
-    told: list[int]
+    score_counts: list[int]
     scored: list[int]
 
 
@@ -100,20 +100,20 @@ def _placed(like: Allocation, allocs: list[Allocation]) -> Placed:
     nodes: dict[tuple[str, str], int] = {}
     metrics: list[AllocationMetric] = []
     metric_at: list[int] = []
-    told: list[int] = []
+    score_counts: list[int] = []
     scored: list[NodeScoreMeta] = []
     newest: AllocationMetric | None = None
     for alloc in allocs:
         metric = alloc.metrics
         if metric is None:
             metric_at.append(-1)
-            told.append(-1)
+            score_counts.append(-1)
             continue
         scores = metric.score_meta_data
         if scores is None:
-            told.append(-1)
+            score_counts.append(-1)
         else:
-            told.append(len(scores))
+            score_counts.append(len(scores))
             scored += scores
         plain = msgspec.structs.replace(metric, score_meta_data=None)
         if plain != newest:
@@ -133,7 +133,7 @@ def _placed(like: Allocation, allocs: list[Allocation]) -> Placed:
         ids=[alloc.id for alloc in allocs],
         names=[alloc.name for alloc in allocs],
         metric_at=metric_at,
-        told=told,
+        score_counts=score_counts,
         scored=[places[one] for one in identities],
     )
 
@@ -195,17 +195,17 @@ def _allocations(placed: Placed) -> Iterator[Allocation]:
     nodes = [(interning.text(node_id), interning.text(name)) for node_id, name in placed.nodes]
     scores = _scores(placed.scores)
     scored = [scores[place] for place in placed.scored]
-    if sum(told for told in placed.told if told > 0) != len(scored):
+    if sum(score_counts for score_counts in placed.score_counts if score_counts > 0) != len(scored):
         raise ValueError("the number of scores does not match the declared count")
     read = 0
-    columns = (placed.ids, placed.names, placed.at, placed.metric_at, placed.told)
-    for alloc_id, name, at, metric_at, told in zip(*columns, strict=True):
+    columns = (placed.ids, placed.names, placed.at, placed.metric_at, placed.score_counts)
+    for alloc_id, name, at, metric_at, score_counts in zip(*columns, strict=True):
         metric = None
         if metric_at >= 0:
             shown = None
-            if told >= 0:
-                shown = scored[read : read + told]
-                read += told
+            if score_counts >= 0:
+                shown = scored[read : read + score_counts]
+                read += score_counts
             metric = replace(metrics[metric_at], score_meta_data=shown)
         node_id, node_name = nodes[at]
         yield replace(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import Fault, FaultError
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
 from nomadpy.hcl.expression_parser import ExpressionParser
 from nomadpy.hcl.scanner import END, MAX_NESTING, NAME, NEWLINE, QUOTE, TEXT, UNQUOTE, Token
 from nomadpy.hcl.template_parser import unescaped
@@ -11,8 +11,8 @@ from nomadpy.hcl.template_parser import unescaped
 _CLOSED_BY = {"{": "}", "[": "]", "(": ")"}
 
 
-def parse_body(text: str, found: list[Fault] | None = None) -> ast.Body:
-    """Parse a whole file. Raises FaultError on the first error.
+def parse_body(text: str, found: list[Diagnostic] | None = None) -> ast.Body:
+    """Parse a whole file. Raises DiagnosticError on the first error.
 
     found: if given, collects errors instead whenever the parser can resume on the next line.
     """
@@ -22,7 +22,7 @@ def parse_body(text: str, found: list[Fault] | None = None) -> ast.Body:
 class _BodyParser(ExpressionParser):
     """Parses the attributes and blocks of a body. Values are expressions."""
 
-    def __init__(self, text: str, found: list[Fault] | None) -> None:
+    def __init__(self, text: str, found: list[Diagnostic] | None) -> None:
         super().__init__(text)
         self._found = found
         self._gave_up = False
@@ -31,7 +31,7 @@ class _BodyParser(ExpressionParser):
         """Items up to the closing brace, or to the end of the file when nothing opened the body."""
         found = ast.Body()
         if depth > MAX_NESTING:
-            raise self.fault(
+            raise self.problem(
                 self.peek(), "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         while True:
@@ -45,7 +45,7 @@ class _BodyParser(ExpressionParser):
                 found.closed = token.start
                 return found
             if token.kind == END and opening is not None:
-                raise self.fault(
+                raise self.problem(
                     opening,
                     "Unclosed configuration block",
                     "There is no closing brace for this block before the end of the file. "
@@ -58,10 +58,10 @@ class _BodyParser(ExpressionParser):
         first, levels = self.at - 1, self._depth
         try:
             self._item(token, into, depth)
-        except FaultError as error:
+        except DiagnosticError as error:
             if self._found is None:
                 raise
-            self._found.append(error.fault)
+            self._found.append(error.problem)
             self._depth = levels
             self.over_lines(False)
             self._go_on(first)
@@ -86,7 +86,7 @@ class _BodyParser(ExpressionParser):
 
     def _item(self, name: Token, into: ast.Body, depth: int) -> None:
         if name.kind != NAME:
-            raise self.fault(
+            raise self.problem(
                 name,
                 "Argument or block definition required",
                 "An argument or block definition is required here.",
@@ -98,7 +98,7 @@ class _BodyParser(ExpressionParser):
             self._line_end("argument")
             return
         if following.kind not in ("{", QUOTE, NAME):
-            raise self.fault(
+            raise self.problem(
                 following,
                 "Argument or block definition required",
                 "An argument or block definition is required here. "
@@ -114,7 +114,7 @@ class _BodyParser(ExpressionParser):
     def _add(self, attribute: ast.Attribute, into: ast.Body) -> None:
         before = into.attributes.setdefault(attribute.name, attribute)
         if before is not attribute:
-            raise FaultError(
+            raise DiagnosticError(
                 attribute.start,
                 attribute.end,
                 "Attribute redefined",
@@ -132,7 +132,7 @@ class _BodyParser(ExpressionParser):
             elif token.kind == QUOTE:
                 labels.append(self._label(token))
             else:
-                raise self.fault(
+                raise self.problem(
                     token,
                     "Invalid block definition",
                     'Either a quoted string block label or an opening brace ("{") is expected here.',
@@ -150,7 +150,7 @@ class _BodyParser(ExpressionParser):
             text = unescaped(self.word(token), token.start, self.letters)
             token = self.next()
         if token.kind != UNQUOTE:
-            raise self.fault(
+            raise self.problem(
                 token,
                 "Invalid string literal",
                 "Template sequences are not allowed in a block label.",
@@ -165,7 +165,7 @@ class _BodyParser(ExpressionParser):
             following = self.next()
             if following.kind != "=":
                 word = self.word(token)
-                raise FaultError(
+                raise DiagnosticError(
                     token.start,
                     following.end,
                     "Argument definition required",
@@ -176,7 +176,7 @@ class _BodyParser(ExpressionParser):
             self._add(self._attribute(token), found)
             token = self.next()
         if token.kind != "}":
-            raise self.fault(
+            raise self.problem(
                 token,
                 "Invalid single-argument block definition",
                 "A single-line block definition must end with a closing brace immediately after its single argument definition.",
@@ -188,12 +188,12 @@ class _BodyParser(ExpressionParser):
         token = self.peek()
         if token.kind not in (NEWLINE, END):
             if what == "argument":
-                raise self.fault(
+                raise self.problem(
                     token,
                     "Missing newline after argument",
                     "An argument definition must end with a newline.",
                 )
-            raise self.fault(
+            raise self.problem(
                 token,
                 "Missing newline after block definition",
                 "A block definition must end with a newline.",
@@ -214,25 +214,27 @@ def json_body(value: ast.Fields) -> ast.Body:
 def json_blocks(attribute: ast.Attribute, labels: int) -> list[ast.Block]:
     """Return the blocks that a JSON attribute represents: an object, or a list of objects, under each label."""
 
-    def unpack(node: ast.Node, said: list[ast.Label]) -> list[ast.Block]:
+    def unpack(node: ast.Node, written_labels: list[ast.Label]) -> list[ast.Block]:
         if isinstance(node, ast.Literal) and node.value is None:
             return []
         if isinstance(node, ast.Items):
-            return [block for item in node.items for block in unpack(item, said)]
+            return [block for item in node.items for block in unpack(item, written_labels)]
         if not isinstance(node, ast.Fields):
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Incorrect JSON value type",
                 "Either a JSON object or a JSON array is required here.",
             )
-        if len(said) == labels:
+        if len(written_labels) == labels:
             start, end = attribute.start, attribute.end
-            return [ast.Block(attribute.name, start, end, said, node.start, json_body(node))]
+            return [
+                ast.Block(attribute.name, start, end, written_labels, node.start, json_body(node))
+            ]
         out: list[ast.Block] = []
         for key, item in node.entries:
             text = str(key.value) if isinstance(key, ast.Literal) else ""
-            out += unpack(item, [*said, ast.Label(text, key.start, key.end)])
+            out += unpack(item, [*written_labels, ast.Label(text, key.start, key.end)])
         return out
 
     return unpack(attribute.value, [])

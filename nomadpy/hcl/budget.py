@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 
 MAX_STEPS = 200_000
 """Evaluated nodes and made elements of one file."""
@@ -20,10 +20,10 @@ class Budget:
         self._left = steps
 
     def spend(self, steps: int, node: ast.Node) -> None:
-        """Raises FaultError at `node` when the file needs too much."""
+        """Raises DiagnosticError at `node` when the file needs too much."""
         self._left -= steps
         if self._left < 0:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Too much work",

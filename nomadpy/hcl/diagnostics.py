@@ -15,7 +15,7 @@ MAX_WIDTH = 200
 """Characters of a source line that are shown; a longer one is cut around the mistake."""
 
 
-class Fault(NamedTuple):
+class Diagnostic(NamedTuple):
     """One error. `start` and `end` are source offsets, or -1 if the error has no position."""
 
     start: int
@@ -51,23 +51,23 @@ class NamedText:
         end = self.text.find("\n", start)
         return self.text[start : end if end >= 0 else len(self.text)].rstrip("\r")
 
-    def brief(self, fault: Fault) -> str:
+    def brief(self, problem: Diagnostic) -> str:
         """The mistake in one line, as Nomad's API writes it: `input.hcl:4,7-12: Summary; Detail`."""
-        what = f"{fault.summary}; {fault.detail}"
-        if fault.start < 0:
+        what = f"{problem.summary}; {problem.detail}"
+        if problem.start < 0:
             return f"<nil>: {what}"
-        line, column = self.place(fault.start)
-        end_line, end_column = self.place(fault.end)
+        line, column = self.place(problem.start)
+        end_line, end_column = self.place(problem.end)
         until = str(end_column) if end_line == line else f"{end_line},{end_column}"
         return f"{self.name}:{line},{column}-{until}: {what}"
 
-    def shown(self, fault: Fault) -> str:
+    def shown(self, problem: Diagnostic) -> str:
         """The mistake with its source line and a caret below the place."""
-        what = f"{fault.summary}: {fault.detail}" if fault.detail else fault.summary
-        if fault.start < 0:
+        what = f"{problem.summary}: {problem.detail}" if problem.detail else problem.summary
+        if problem.start < 0:
             return f"{self.name}: {what}"
-        line, column = self.place(fault.start)
-        end_line, end_column = self.place(fault.end)
+        line, column = self.place(problem.start)
+        end_line, end_column = self.place(problem.end)
         text = self.line(line)
         first = 0 if len(text) <= MAX_WIDTH else max(0, column - 1 - MAX_WIDTH // 2)
         text = text[first : first + MAX_WIDTH]
@@ -83,28 +83,28 @@ class NamedText:
         )
 
 
-class HclFaultsError(DefiniteError):
+class HclError(DefiniteError):
     """The source has syntax or schema errors. The message shows each error with its source line."""
 
     code = "hcl"
     status = 400
 
-    def __init__(self, found: Iterable[tuple[NamedText, Fault]]) -> None:
+    def __init__(self, found: Iterable[tuple[NamedText, Diagnostic]]) -> None:
         every = list(dict.fromkeys(found))
-        shown = [text.shown(fault) for text, fault in every[:MAX_SHOWN]]
+        shown = [text.shown(problem) for text, problem in every[:MAX_SHOWN]]
         if len(every) > MAX_SHOWN:
             shown.append(f"{len(every) - MAX_SHOWN} more errors are not shown.")
         super().__init__("\n".join(shown))
-        self.faults = every
+        self.problems = every
 
     def brief(self) -> str:
         """One line for each mistake, as Nomad's API answers."""
-        return "\n".join(text.brief(fault) for text, fault in self.faults[:MAX_SHOWN])
+        return "\n".join(text.brief(problem) for text, problem in self.problems[:MAX_SHOWN])
 
 
-class FaultError(Exception):
+class DiagnosticError(Exception):
     """Carries one error up to the code that collects them."""
 
     def __init__(self, start: int, end: int, summary: str, detail: str) -> None:
         super().__init__(summary)
-        self.fault = Fault(start, end, summary, detail)
+        self.problem = Diagnostic(start, end, summary, detail)

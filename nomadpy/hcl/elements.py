@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.values import NUMBER, ConversionError, MapOf, SetOf, convert, kind_of, to_text
 
 
@@ -20,8 +20,8 @@ def pairs(collection: Any) -> Iterator[tuple[Any, Any]]:
     return iter([(Decimal(at), item) for at, item in enumerate(collection)])
 
 
-def no_index(start: int, end: int) -> FaultError:
-    return FaultError(start, end, "Invalid index", "This value does not have any indices.")
+def no_index(start: int, end: int) -> DiagnosticError:
+    return DiagnosticError(start, end, "Invalid index", "This value does not have any indices.")
 
 
 def element_at(value: Any, key: Any, step: ast.Step) -> Any:
@@ -33,17 +33,17 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
             if step.is_attribute
             else "Attempt to index null value"
         )
-        raise FaultError(start, end, summary, "This value is null, so it has no elements.")
+        raise DiagnosticError(start, end, summary, "This value is null, so it has no elements.")
     if isinstance(value, dict):
         if key is None or isinstance(key, (tuple, dict)):
-            raise FaultError(
+            raise DiagnosticError(
                 start, end, "Invalid index", "The given key is not valid: string required."
             )
         name = to_text(key)
         if name in value:
             return value[name]
         if isinstance(value, MapOf) or not step.is_attribute:
-            raise FaultError(
+            raise DiagnosticError(
                 start,
                 end,
                 "Invalid index",
@@ -52,7 +52,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
         raise unsupported_attribute(name, start, end)
     if isinstance(value, tuple) and not isinstance(value, SetOf):
         if step.is_attribute:
-            raise FaultError(
+            raise DiagnosticError(
                 start,
                 end,
                 "Unsupported attribute",
@@ -61,7 +61,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
         try:
             number = convert(key, NUMBER)
         except ConversionError as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 start,
                 end,
                 "Invalid index",
@@ -73,7 +73,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
                 if number is not None and number < 0
                 else ""
             )
-            raise FaultError(
+            raise DiagnosticError(
                 start,
                 end,
                 "Invalid index",
@@ -81,7 +81,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
             )
         return value[int(number)]
     if step.is_attribute:
-        raise FaultError(
+        raise DiagnosticError(
             start,
             end,
             "Unsupported attribute",
@@ -90,9 +90,9 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
     raise no_index(start, end)
 
 
-def unsupported_attribute(name: str, start: int, end: int) -> FaultError:
+def unsupported_attribute(name: str, start: int, end: int) -> DiagnosticError:
     """The error of a name that an object does not have."""
-    return FaultError(
+    return DiagnosticError(
         start,
         end,
         "Unsupported attribute",

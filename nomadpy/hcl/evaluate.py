@@ -9,7 +9,7 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.budget import Budget
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.elements import element_at, no_index, pairs
 from nomadpy.hcl.functions.signature import ArgumentError, Function, FunctionError
 from nomadpy.hcl.operators import OPERATORS
@@ -57,7 +57,7 @@ class Evaluator:
         )
 
     def value(self, node: ast.Node) -> Any:
-        """The value of an expression. Raises FaultError."""
+        """The value of an expression. Raises DiagnosticError."""
         self.budget.spend(1, node)
         return _EVALUATE[type(node)](self, node)
 
@@ -128,7 +128,7 @@ class Evaluator:
         try:
             return OPERATORS[sign](left, right)
         except decimal.InvalidOperation as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Operation failed",
@@ -138,7 +138,7 @@ class Evaluator:
     def _operand(self, node: ast.Node, kind: Any, side: str, whole: ast.Node) -> Any:
         value = self.value(node)
         if value is None:
-            raise FaultError(
+            raise DiagnosticError(
                 whole.start,
                 whole.end,
                 "Operation failed",
@@ -147,7 +147,7 @@ class Evaluator:
         try:
             return convert(value, kind)
         except ConversionError as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Invalid operand",
@@ -165,7 +165,7 @@ class Evaluator:
         self.budget.made((yes, no), node)
         common = unified([type_of(yes), type_of(no)])
         if common is None:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Inconsistent conditional result types",
@@ -178,7 +178,7 @@ class Evaluator:
         """A condition: true or false."""
         value = self.value(node)
         if value is None:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Null condition",
@@ -187,7 +187,7 @@ class Evaluator:
         try:
             return bool(convert(value, BOOL))
         except ConversionError as cause:
-            raise FaultError(node.start, node.end, summary, detail) from cause
+            raise DiagnosticError(node.start, node.end, summary, detail) from cause
 
     # -- text
 
@@ -201,14 +201,14 @@ class Evaluator:
             return str(part.value)
         value = self.value(part)
         if value is None:
-            raise FaultError(
+            raise DiagnosticError(
                 part.start,
                 part.end,
                 "Invalid template interpolation value",
                 "The expression result is null. Cannot include a null value in a string template.",
             )
         if not isinstance(value, (str, bool, Decimal)):
-            raise FaultError(
+            raise DiagnosticError(
                 part.start,
                 part.end,
                 "Invalid template interpolation value",
@@ -252,7 +252,7 @@ class Evaluator:
         if isinstance(node, ast.Traversal) and not node.steps:
             return node.root
         if isinstance(node, ast.Traversal):
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Ambiguous attribute key",
@@ -262,13 +262,13 @@ class Evaluator:
 
     def _key_text(self, value: Any, node: ast.Node) -> str:
         if value is None:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start, node.end, "Null value as key", "Can't use a null value as a key."
             )
         try:
             return str(convert(value, STRING))
         except ConversionError as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Incorrect key type",
@@ -298,7 +298,7 @@ class Evaluator:
             if node.groups:
                 fields.setdefault(name, []).append(value)
             elif name in fields:
-                raise FaultError(
+                raise DiagnosticError(
                     node.result_key.start,
                     node.result_key.end,
                     "Duplicate object key",
@@ -315,14 +315,14 @@ class Evaluator:
 
     def _each(self, collection: Any, node: ast.Node) -> Iterator[tuple[Any, Any]]:
         if collection is None:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Iteration over null value",
                 "A null value cannot be used as the collection in a 'for' expression.",
             )
         if not isinstance(collection, (tuple, dict)):
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Iteration over non-iterable value",
@@ -341,7 +341,7 @@ class Evaluator:
         function = self._functions.get(node.name)
         name_end = node.start + len(node.name)
         if function is None:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 name_end,
                 "Call to unknown function",
@@ -352,7 +352,7 @@ class Evaluator:
             last = values.pop()
             if not isinstance(last, tuple):
                 place = node.arguments[-1]
-                raise FaultError(
+                raise DiagnosticError(
                     place.start,
                     place.end,
                     "Invalid expanding argument value",
@@ -367,7 +367,7 @@ class Evaluator:
             self._bad_argument(node, cause)
             raise
         except (FunctionError, ConversionError) as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.opened,
                 "Error in function call",
@@ -380,7 +380,7 @@ class Evaluator:
         else:
             place = node.arguments[min(cause.position, len(node.arguments) - 1)]
             start, end = place.start, place.head
-        raise FaultError(start, end, cause.summary, str(cause)) from cause
+        raise DiagnosticError(start, end, cause.summary, str(cause)) from cause
 
     def _convert(self, node: ast.Call) -> Any:
         """`convert(value, type)`: the second argument is no value."""
@@ -389,7 +389,7 @@ class Evaluator:
             return self.budget.made(convert(self.value(node.arguments[0]), wanted), node)
         except ConversionError as cause:
             place = node.arguments[0]
-            raise FaultError(
+            raise DiagnosticError(
                 place.start,
                 place.head,
                 "Invalid function argument",
@@ -397,20 +397,20 @@ class Evaluator:
             ) from cause
 
     def _attempt(self, node: ast.Call) -> Any:
-        said = []
+        written = []
         for argument in node.arguments:
             try:
                 value = self.value(argument)
-            except FaultError as error:
-                if error.fault.summary == "Too much work":
+            except DiagnosticError as error:
+                if error.problem.summary == "Too much work":
                     raise
-                said.append(error.fault)
+                written.append(error.problem)
             else:
                 return True if node.name == "can" else value
         if node.name == "can":
             return False
-        reasons = "".join(f" {fault.summary}: {fault.detail}" for fault in said)
-        raise FaultError(
+        reasons = "".join(f" {problem.summary}: {problem.detail}" for problem in written)
+        raise DiagnosticError(
             node.start,
             node.opened,
             "Error in function call",

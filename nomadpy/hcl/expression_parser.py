@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.scanner import (
     COMMENT,
     END,
@@ -34,7 +34,7 @@ _COMMA = "A comma is required to separate each function argument from the next."
 
 
 class ExpressionParser:
-    """A recursive descent parser for one source file. Methods raise FaultError."""
+    """A recursive descent parser for one source file. Methods raise DiagnosticError."""
 
     def __init__(self, text: str, *, is_json: bool = False, lenient: bool = False) -> None:
         self.text = text
@@ -79,13 +79,13 @@ class ExpressionParser:
         """Take a token of that kind."""
         token = self.next()
         if token.kind != kind:
-            raise self.fault(token, summary, detail)
+            raise self.problem(token, summary, detail)
         return token
 
-    def fault(self, token: Token, summary: str, detail: str) -> FaultError:
+    def problem(self, token: Token, summary: str, detail: str) -> DiagnosticError:
         """A mistake at a token."""
         end = token.end if token.kind != END else token.start
-        return FaultError(token.start, end, summary, detail)
+        return DiagnosticError(token.start, end, summary, detail)
 
     # -- expressions
 
@@ -93,7 +93,7 @@ class ExpressionParser:
         """The next expression, a conditional included."""
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(
+            raise self.problem(
                 self.peek(), "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         found = self._binary(0)
@@ -128,7 +128,7 @@ class ExpressionParser:
         self.next()
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(
+            raise self.problem(
                 token, "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         operand = self._unary()
@@ -164,7 +164,7 @@ class ExpressionParser:
             )
             self.over_lines(before)
             return ast.Parentheses(token.start, closing.end, inner)
-        raise self.fault(
+        raise self.problem(
             token,
             "Invalid expression",
             "Expected the start of an expression, but found an invalid expression token.",
@@ -183,7 +183,7 @@ class ExpressionParser:
                 expands = True
                 token = self.peek()
                 if token.kind != ")":
-                    raise self.fault(
+                    raise self.problem(
                         token,
                         "Missing closing parenthesis",
                         "An expanded function argument (with ...) must be immediately followed by closing parentheses.",
@@ -191,7 +191,7 @@ class ExpressionParser:
             elif token.kind == ",":
                 self.next()
             elif token.kind != ")":
-                raise self.fault(token, "Missing argument separator", _COMMA)
+                raise self.problem(token, "Missing argument separator", _COMMA)
         closing = self.next()
         self.over_lines(before)
         return ast.Call(
@@ -211,7 +211,7 @@ class ExpressionParser:
             if token.kind == ",":
                 self.next()
             elif token.kind != "]":
-                raise self.fault(
+                raise self.problem(
                     token,
                     "Missing item separator",
                     "Expected a comma to mark the beginning of the next item.",
@@ -233,7 +233,7 @@ class ExpressionParser:
             key = self.expression()
             token = self.next()
             if token.kind not in ("=", ":"):
-                raise self.fault(
+                raise self.problem(
                     token,
                     "Missing attribute value",
                     'Expected an attribute value, introduced by an equals sign ("=").',
@@ -241,7 +241,7 @@ class ExpressionParser:
             entries.append((key, self.expression()))
             token = self.peek()
             if token.kind not in (",", NEWLINE, "}"):
-                raise self.fault(
+                raise self.problem(
                     token,
                     "Missing attribute separator",
                     "Expected a newline or comma to mark the beginning of the next attribute.",
@@ -302,7 +302,7 @@ class ExpressionParser:
             key, value = value, self.word(self.expect(NAME, "Invalid 'for' expression", wanted))
         token = self.next()
         if not self.is_word(token, "in"):
-            raise self.fault(
+            raise self.problem(
                 token,
                 "Invalid 'for' expression",
                 "For expression requires the 'in' keyword after its names.",
@@ -339,7 +339,7 @@ class ExpressionParser:
                 return found
         if token.kind == "*":
             return self._splat(found, token, attributes_only=True)
-        raise self.fault(
+        raise self.problem(
             token, "Invalid attribute name", "An attribute name is required after a dot."
         )
 
@@ -383,7 +383,7 @@ def _stepped(found: ast.Node, step: ast.Step) -> ast.Node:
 
 
 def parse_expression(text: str, *, is_json: bool = False) -> ast.Node:
-    """Parse a text that is one expression, such as the value of -var. Raises FaultError.
+    """Parse a text that is one expression, such as the value of -var. Raises DiagnosticError.
 
     is_json: the text is HCL's JSON form, which has more escapes.
     """
@@ -392,7 +392,7 @@ def parse_expression(text: str, *, is_json: bool = False) -> ast.Node:
     found = parser.expression()
     token = parser.peek()
     if token.kind != END:
-        raise parser.fault(
+        raise parser.problem(
             token,
             "Extra characters after expression",
             "An expression was successfully parsed, but extra characters were found after it.",

@@ -48,7 +48,7 @@ class _Line:
 
 
 def format_text(text: str) -> str:
-    """Return the text in the usual layout. Raises FaultError when it is not HCL."""
+    """Return the text in the usual layout. Raises DiagnosticError when it is not HCL."""
     parse_body(text)
     lines = list(_lines(scan(text)))
     _indent(lines)

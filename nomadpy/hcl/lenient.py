@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import Fault, FaultError, HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError, HclError, NamedText
 from nomadpy.hcl.expression_parser import ExpressionParser
 from nomadpy.hcl.scanner import END, HEREDOC, MAX_NESTING, NAME, NEWLINE, NUMBER, QUOTE, Token
 from nomadpy.hcl.template_parser import template
@@ -59,12 +59,12 @@ class Document:
         """Return the original source text, since 1.10 and 0755 would change if formatted as numbers."""
         return self.text.text[node.start : node.end]
 
-    def error(self, place: Place, what: str, suggestion: str = "") -> HclFaultsError:
+    def error(self, place: Place, what: str, suggestion: str = "") -> HclError:
         """An error that shows the place. suggestion: what to write instead."""
-        return HclFaultsError([(self.text, Fault(place.start, place.end, what, suggestion))])
+        return HclError([(self.text, Diagnostic(place.start, place.end, what, suggestion))])
 
     def blocks(self, entry: Entry) -> list[Part]:
-        """The blocks of an entry: itself, or a list of them. Raises HclFaultsError for a value."""
+        """The blocks of an entry: itself, or a list of them. Raises HclError for a value."""
         return self._parts(entry, entry.value)
 
     def labelled_blocks(self, entry: Entry) -> list[tuple[str, Part]]:
@@ -97,12 +97,12 @@ class Document:
 
 
 def read(text: str, *, name: str = "input.hcl") -> Document:
-    """Read a text. name: what errors call it. Raises HclFaultsError."""
+    """Read a text. name: what errors call it. Raises HclError."""
     return _read(text, name, as_json=False)
 
 
 def read_json(text: str, *, name: str = "input.json") -> Document:
-    """Read a text that is one JSON object. Raises HclFaultsError."""
+    """Read a text that is one JSON object. Raises HclError."""
     return _read(text, name, as_json=True)
 
 
@@ -117,12 +117,12 @@ def _read(text: str, name: str, *, as_json: bool) -> Document:
     try:
         parser = _Parser(text)
         return Document(named, parser.one_object() if as_json else parser.body(None))
-    except FaultError as error:
-        raise HclFaultsError([(named, error.fault)]) from error
+    except DiagnosticError as error:
+        raise HclError([(named, error.problem)]) from error
 
 
 class _Parser(ExpressionParser):
-    """A recursive descent parser for one source file. Methods raise FaultError."""
+    """A recursive descent parser for one source file. Methods raise DiagnosticError."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text, lenient=True)
@@ -133,17 +133,17 @@ class _Parser(ExpressionParser):
         token = self.peek()
         value = self._value()
         if not isinstance(value, Part):
-            raise self.fault(token, "the configuration must be an object: { ... }", "")
+            raise self.problem(token, "the configuration must be an object: { ... }", "")
         if self.peek().kind != END:
             found = self._called(self.peek())
-            raise self.fault(self.peek(), f"expected the end of the file, found {found}", "")
+            raise self.problem(self.peek(), f"expected the end of the file, found {found}", "")
         return value
 
     def body(self, opening: Token | None, *, is_block: bool = True) -> Part:
         """Entries up to the closing brace, or to the end of the file when nothing opened the body."""
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(self.peek(), f"nested more than {MAX_NESTING} levels deep", "")
+            raise self.problem(self.peek(), f"nested more than {MAX_NESTING} levels deep", "")
         before = self.over_lines(not is_block)
         part = Part((opening or self.peek()).start, 0, [], is_block)
         while True:
@@ -154,12 +154,12 @@ class _Parser(ExpressionParser):
                 if opening is not None:
                     kind = "block" if is_block else "object"
                     what = f"this {kind} has no closing brace"
-                    raise self.fault(opening, what, 'Close it with "}".')
+                    raise self.problem(opening, what, 'Close it with "}".')
                 break
             if token.kind == "}":
                 if opening is None:
                     what = "unexpected closing brace"
-                    raise self.fault(token, what, "Remove it, or add the matching opening brace.")
+                    raise self.problem(token, what, "Remove it, or add the matching opening brace.")
                 break
             part.entries.append(self._entry(token))
         part.end = token.end
@@ -170,19 +170,21 @@ class _Parser(ExpressionParser):
     def _entry(self, name: Token) -> Entry:
         if name.kind not in (NAME, QUOTE, NUMBER):
             found = self._called(name)
-            raise self.fault(name, f"expected the name of a setting or block, found {found}", "")
+            raise self.problem(name, f"expected the name of a setting or block, found {found}", "")
         text = self._text(name)
         end, token, labels = self._last_end(), self._next_or_opening(), []
         if token.kind in ("=", ":"):
             if self.peek().kind in (NEWLINE, END) and not self._skip_lines_before(_VALUE_STARTS):
                 found = self._called(self.peek())
-                raise self.fault(token, f'expected a value after "{token.kind}", found {found}', "")
+                raise self.problem(
+                    token, f'expected a value after "{token.kind}", found {found}', ""
+                )
             return Entry(text, name.start, end, (), self._value())
         while token.kind in (NAME, QUOTE):
             labels.append(self._text(token))
             token = self._next_or_opening()
         if token.kind != "{":
-            raise self.fault(
+            raise self.problem(
                 token,
                 f'expected "=" or "{{" after "{text}", found {self._called(token)}',
                 f"Write a setting as {text} = value, or a block as {text} {{ ... }}.",
@@ -215,11 +217,11 @@ class _Parser(ExpressionParser):
             return self._bare_word(token)
         number = self.next() if token.kind == "-" and self.peek().kind == NUMBER else token
         if number.kind != NUMBER:
-            raise self.fault(token, f"expected a value, found {self._called(token)}", "")
+            raise self.problem(token, f"expected a value, found {self._called(token)}", "")
         following = self.tokens[self.at]
         if following.kind == NAME and following.start == number.end:
             unit, whole = self.word(following), self.text[number.start : following.end]
-            raise FaultError(
+            raise DiagnosticError(
                 number.start,
                 following.end,
                 f"a number cannot be followed by {unit!r}",
@@ -237,19 +239,19 @@ class _Parser(ExpressionParser):
     def _list(self, opening: Token) -> ast.Node:
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(opening, f"nested more than {MAX_NESTING} levels deep", "")
+            raise self.problem(opening, f"nested more than {MAX_NESTING} levels deep", "")
         before = self.over_lines(True)
         items: list[ast.Node] = []
         while self.peek().kind != "]":
             if self.peek().kind == END:
                 what = "this list has no closing bracket"
-                raise self.fault(opening, what, 'Close it with "]".')
+                raise self.problem(opening, what, 'Close it with "]".')
             items.append(self._value())
             if self.peek().kind == ",":
                 self.next()
             elif self.peek().kind not in ("]", END):
                 found = self._called(self.peek())
-                raise self.fault(self.peek(), f'expected "," or "]" in a list, found {found}', "")
+                raise self.problem(self.peek(), f'expected "," or "]" in a list, found {found}', "")
         closing = self.next()
         self.over_lines(before)
         self._depth -= 1

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 
 MAX_NESTING = 100
 """Deepest nesting of templates, brackets and blocks."""
@@ -61,7 +61,7 @@ _HEREDOC_LINE = re.compile(r"(?:[^\n$%]|\$\$\{|%%\{|[$%](?!\{))+")
 
 
 def scan(text: str, *, lenient: bool = False) -> list[Token]:
-    """Return the tokens of the text, ended by an `end` token. Raises FaultError."""
+    """Return the tokens of the text, ended by an `end` token. Raises DiagnosticError."""
     scanner = _Scanner(text, lenient=lenient)
     scanner.code(0, in_template=False)
     scanner.tokens.append(Token(END, len(text), len(text)))
@@ -128,7 +128,7 @@ class _Scanner:
                 self.tokens.append(Token(UNQUOTE, at, at + 1))
                 return at + 1
             if char in "\n\\":
-                raise FaultError(
+                raise DiagnosticError(
                     at,
                     min(at + 1, len(text)),
                     "Invalid multi-line string",
@@ -147,7 +147,7 @@ class _Scanner:
                 self.tokens.append(Token(HEREDOC_END, at, line_end))
                 return line_end
             at = self._heredoc_line(at)
-        raise FaultError(
+        raise DiagnosticError(
             opening,
             opening + 2 + len(marker),
             "Unterminated template string",
@@ -181,13 +181,15 @@ class _Scanner:
         self.tokens.append(Token(self._text[at : at + 2], at, end))
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise FaultError(
+            raise DiagnosticError(
                 at, end, "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         end = self.code(end, in_template=True)
         self._depth -= 1
         if self.tokens[-1].kind != SEQUENCE_END:
-            raise FaultError(at, at + 2, "Unterminated template sequence", 'Close it with "}".')
+            raise DiagnosticError(
+                at, at + 2, "Unterminated template sequence", 'Close it with "}".'
+            )
         return end
 
     def _verbatim(self, at: int) -> int:
@@ -199,17 +201,17 @@ class _Scanner:
             if depth == 0:
                 self.tokens.append(Token(VERBATIM, at, end))
                 return end
-        raise FaultError(at, at + 2, "Unterminated template sequence", 'Close it with "}".')
+        raise DiagnosticError(at, at + 2, "Unterminated template sequence", 'Close it with "}".')
 
-    def _unexpected(self, at: int) -> FaultError:
+    def _unexpected(self, at: int) -> DiagnosticError:
         char = self._text[at]
         if self._text.startswith("/*", at):
-            return FaultError(at, at + 2, "Unterminated comment", 'Close it with "*/".')
+            return DiagnosticError(at, at + 2, "Unterminated comment", 'Close it with "*/".')
         if char in "'`“”":
-            return FaultError(
+            return DiagnosticError(
                 at, at + 1, "Invalid character", 'Strings must use double quotes: "...".'
             )
-        return FaultError(
+        return DiagnosticError(
             at,
             at + 1,
             "Invalid character",

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.scanner import (
     HEREDOC,
     HEREDOC_END,
@@ -49,7 +49,7 @@ class Parser(Protocol):
     def word(self, token: Token) -> str: ...
     def over_lines(self, skips: bool) -> bool: ...
     def expect(self, kind: str, summary: str, detail: str) -> Token: ...
-    def fault(self, token: Token, summary: str, detail: str) -> FaultError: ...
+    def problem(self, token: Token, summary: str, detail: str) -> DiagnosticError: ...
     def expression(self) -> ast.Node: ...
     def for_head(self) -> tuple[str, str, ast.Node]: ...
 
@@ -69,7 +69,7 @@ _Part = ast.Node | _Directive
 
 
 def template(parser: Parser, opening: Token) -> ast.Node:
-    """The text that begins with `opening`, which is taken already. Raises FaultError."""
+    """The text that begins with `opening`, which is taken already. Raises DiagnosticError."""
     heredoc = opening.kind == HEREDOC
     parts: list[_Part] = []
     line_starts: list[ast.Literal] = []
@@ -144,7 +144,7 @@ def _directive(parser: Parser, opening: Token) -> _Directive:
         return _Directive(word, opening.start, collection.end, key, value, collection)
     if word in ("else", "endif", "endfor"):
         return _Directive(word, opening.start, end)
-    raise parser.fault(
+    raise parser.problem(
         token,
         "Invalid template directive",
         f'"{word}" is not a valid template directive. Use if, else, endif, for, or endfor.',
@@ -163,7 +163,7 @@ class _Tree:
         """All parts."""
         found, stop = self._until()
         if stop is not None:
-            raise FaultError(
+            raise DiagnosticError(
                 stop.start,
                 stop.end,
                 "Unexpected template directive",
@@ -201,14 +201,14 @@ class _Tree:
     def _body(self, opening: _Directive, words: tuple[str, ...]) -> tuple[ast.Template, _Directive]:
         found, stop = self._until()
         if stop is None:
-            raise FaultError(
+            raise DiagnosticError(
                 self._end - 1,
                 self._end,
                 "Unexpected end of template",
                 f"The {opening.word} directive is missing its corresponding end{opening.word} directive.",
             )
         if stop.word not in words:
-            raise FaultError(
+            raise DiagnosticError(
                 stop.start,
                 stop.end,
                 "Unexpected template directive",
@@ -231,7 +231,7 @@ def _plain(text: str) -> str:
 
 
 def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
-    """The text that a quoted one stands for. start: its offset, for errors. Raises FaultError."""
+    """The text that a quoted one stands for. start: its offset, for errors. Raises DiagnosticError."""
     if "\\" not in text:
         return _plain(text) if "{" in text else text
 
@@ -246,7 +246,7 @@ def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
         known = letters.get(code)
         if known is None:
             at = start + found.start()
-            raise FaultError(
+            raise DiagnosticError(
                 at,
                 at + 2,
                 "Invalid escape sequence",

@@ -48,8 +48,8 @@ def _encoding(data: bytes) -> tuple[str, bytes]:
 
 def _undecodable(data: bytes, cause: UnicodeDecodeError) -> str:
     if cause.encoding != "utf-8":
-        said = cause.encoding.upper()
-        return f"is neither valid UTF-8 nor the {said} that its byte order mark indicates; save it as UTF-8"
+        encoding_name = cause.encoding.upper()
+        return f"is neither valid UTF-8 nor the {encoding_name} that its byte order mark indicates; save it as UTF-8"
     line = data.count(b"\n", 0, cause.start) + 1
     # Report only the position, because the content may be a secret.
     column = len(data[data.rfind(b"\n", 0, cause.start) + 1 : cause.start].decode()) + 1

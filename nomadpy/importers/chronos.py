@@ -108,18 +108,20 @@ def _period_s(workload: Workload) -> int:
 
 
 def _schedule(spec: Field, now_ns: int) -> Schedule:
-    said, zone = spec["schedule"], spec["scheduleTimeZone"].text()
+    schedule_field, zone = spec["schedule"], spec["scheduleTimeZone"].text()
     zone = _JAVA_ZONES.get(zone, zone)
     if zone and not known_zone(zone):
         raise spec["scheduleTimeZone"].invalid("a time zone such as Europe/Berlin")
     soon = datetime.fromtimestamp(now_ns // SECOND_NS + START_DELAY_S, UTC)
-    text = said.required().strip().replace("//", f"/{soon:%Y-%m-%dT%H:%M:%SZ}/")
+    text = schedule_field.required().strip().replace("//", f"/{soon:%Y-%m-%dT%H:%M:%SZ}/")
     try:
         start = parse_repeats(text).start
     except ValueError as cause:
-        raise said.error(f"is not a valid ISO 8601 repeating interval: {cause}") from cause
-    if "//" in said.text():
-        said.differs(
+        raise schedule_field.error(
+            f"is not a valid ISO 8601 repeating interval: {cause}"
+        ) from cause
+    if "//" in schedule_field.text():
+        schedule_field.differs(
             f"the schedule has no start time, so it starts {START_DELAY_S} seconds after each import"
         )
     elif zone:
@@ -127,7 +129,7 @@ def _schedule(spec: Field, now_ns: int) -> Schedule:
         count, _, period = text.split("/")
         text = f"{count}/{start.replace(tzinfo=None).isoformat()}/{period}"
     if next_launch(text, now_ns, zone or "UTC") is None:
-        said.differs(
+        schedule_field.differs(
             "the schedule has no launches left; run the job with `nomadpy job periodic force`"
         )
     return Schedule(text, zone, spec["concurrent"].flag(), enabled=not spec["disabled"].flag())

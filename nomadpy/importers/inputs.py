@@ -63,8 +63,8 @@ class Inputs:
         """The text of a file in any encoding that says what it is."""
         try:
             return read_text(self.content(path, named_by))
-        except ValueError as fault:
-            raise InvalidRequestError(f"{path} {fault}") from fault
+        except ValueError as problem:
+            raise InvalidRequestError(f"{path} {problem}") from problem
 
     def parse(self, path: str, named_by: Field | None = None) -> list[Field]:
         """The documents of a file in JSON or YAML; at least one."""

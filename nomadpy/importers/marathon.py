@@ -92,10 +92,10 @@ def _workload(app: _App, paths: list[str]) -> Workload:
         disk_mb=spec["disk"].number(),
         meta=spec["labels"].mapping(),
     )
-    for needed, said in app.needs.items():
+    for needed, source_field in app.needs.items():
         within = [one for one in paths if f"{one}/".startswith(f"{needed}/") and one != app.path]
         if not within:
-            said.differs(
+            source_field.differs(
                 f'the dependency is not in the imported files, so the job waits for a job named "{slug(needed)}"'
             )
         group.waits += [Wait(slug(one), "healthy") for one in within or [needed]]

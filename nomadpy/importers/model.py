@@ -184,10 +184,10 @@ class Port:
     static: int = 0
     protocols: set[str] = field(default_factory=set)
 
-    def map_from(self, static: int, said: Field) -> None:
+    def map_from(self, static: int, source_field: Field) -> None:
         """Take this port of the node, and report at `said` when it replaces another. 0 changes nothing."""
         if static and self.static not in (0, static):
-            said.differs(
+            source_field.differs(
                 f"this mapping replaces port {self.static} because a port can be mapped only once"
             )
         self.static = static or self.static

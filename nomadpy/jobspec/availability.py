@@ -27,22 +27,22 @@ def uses_availability(job: Job) -> bool:
     return any(group.availability is not None for group in job.task_groups or ())
 
 
-def availability_faults(availability: Availability, job_type: str) -> list[str]:
+def availability_errors(availability: Availability, job_type: str) -> list[str]:
     """What is wrong with the block."""
-    faults = []
+    problems = []
     if job_type != "service":
-        faults.append(f"Job type {go_quote(job_type)} does not allow availability block")
+        problems.append(f"Job type {go_quote(job_type)} does not allow availability block")
     text = availability.min_up
     number = text.removesuffix("%")
     if not (number.isascii() and number.isdecimal() and 0 < len(number) <= 9) or (
         text.endswith("%") and int(number) > 100
     ):
-        faults.append(
+        problems.append(
             f'availability: min_up {go_quote(text)} must be a number such as "3" or a percentage from "0%" to "100%"'
         )
     if availability.window < 0:
-        faults.append("availability: window must not be negative")
-    return faults
+        problems.append("availability: window must not be negative")
+    return problems
 
 
 def availability_warnings(group: TaskGroup) -> list[str]:

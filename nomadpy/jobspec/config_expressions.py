@@ -40,7 +40,7 @@ def evaluated(references: Iterable[str], names: Mapping[str, str]) -> dict[str, 
 def _value(expression: str, names: Mapping[str, str]) -> str | None:
     # Few tasks have expressions, so most agents never load the evaluator.
     from nomadpy.hcl.budget import Budget
-    from nomadpy.hcl.diagnostics import FaultError
+    from nomadpy.hcl.diagnostics import DiagnosticError
     from nomadpy.hcl.evaluate import Evaluator
     from nomadpy.hcl.expression_parser import parse_expression
     from nomadpy.hcl.functions.library import library
@@ -62,6 +62,6 @@ def _value(expression: str, names: Mapping[str, str]) -> str | None:
     functions = {name: one for name, one in library(str, bytes).items() if name in _FUNCTIONS}
     try:
         value = Evaluator(text, functions, scope, Budget(_MAX_STEPS)).value(parse_expression(text))
-    except FaultError:
+    except DiagnosticError:
         return None
     return to_text(value) if isinstance(value, bool | Decimal | str) else None

@@ -55,25 +55,25 @@ def uses_queue_or_dependencies(job: Job) -> bool:
     )
 
 
-def dependency_faults(job: Job) -> list[str]:
+def dependency_errors(job: Job) -> list[str]:
     """What is wrong with the dependencies of a job, as far as the job itself says."""
     number = sum(1 for _ in all_dependencies(job))
     if number > MAX_DEPENDENCIES:
         return [f"job has {number} dependencies, more than the limit of {MAX_DEPENDENCIES}"]
-    faults: list[str] = []
+    problems: list[str] = []
     seen: set[tuple[str, JobKey, str, str]] = set()
     for holder, dependency in all_dependencies(job):
         where = f"Task group {holder}: depends_on" if holder else "depends_on"
         target = target_of(job, dependency)
         key = (holder, target, dependency.group, dependency.service)
         if key in seen:
-            faults.append(f"{where}: {_named(job, dependency)} is listed twice")
+            problems.append(f"{where}: {_named(job, dependency)} is listed twice")
         seen.add(key)
-        faults += (f"{where}: {fault}" for fault in _faults(job, holder, dependency))
-    return faults
+        problems += (f"{where}: {problem}" for problem in _problems(job, holder, dependency))
+    return problems
 
 
-def _faults(job: Job, holder: str, one: Dependency) -> Iterator[str]:
+def _problems(job: Job, holder: str, one: Dependency) -> Iterator[str]:
     if one.condition and one.condition not in CONDITIONS:
         yield f'condition {go_quote(one.condition)} must be "complete", "healthy", or "running"'
     if one.on_failure and one.on_failure not in ON_FAILURE:
@@ -169,7 +169,7 @@ def _shown(circle: list[_Node], job: Job) -> str:
     return " -> ".join(names)
 
 
-def cycle_fault(job: Job, find: FindJob) -> list[str]:
+def cycle_error(job: Job, find: FindJob) -> list[str]:
     """The same as the text of an error, in a list."""
     if next(all_dependencies(job), None) is None:
         return []

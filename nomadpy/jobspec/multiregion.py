@@ -17,37 +17,37 @@ ON_FAILURE = ("", "fail_all", "fail_local")
 Block = dict[str, Any]
 
 
-def multiregion_faults(block: Multiregion, job_type: str) -> list[str]:
+def multiregion_errors(block: Multiregion, job_type: str) -> list[str]:
     """Return what is wrong with the block."""
-    names, faults = block.names, []
+    names, problems = block.names, []
     if not 1 <= len(names) <= MAX_REGIONS:
         return [f"multiregion requires 1 to {MAX_REGIONS} region blocks; got {len(names)}"]
     for place, region in enumerate(block.regions or ()):
         if region.name in names[:place]:
-            faults.append(f"multiregion lists region {go_quote(region.name)} twice")
+            problems.append(f"multiregion lists region {go_quote(region.name)} twice")
         if (region.count or 0) < 0:
-            faults.append(f"count for region {go_quote(region.name)} must not be negative")
+            problems.append(f"count for region {go_quote(region.name)} must not be negative")
     if block.strategy is not None:
         if (block.strategy.max_parallel or 0) < 0:
-            faults.append(
+            problems.append(
                 "multiregion max_parallel must not be negative; use 0 to deploy to all regions in parallel"
             )
-        if (said := block.strategy.on_failure or "") not in ON_FAILURE:
-            faults.append(
-                f'on_failure must be "fail_all", "fail_local", or unset; got {go_quote(said)}'
+        if (on_failure := block.strategy.on_failure or "") not in ON_FAILURE:
+            problems.append(
+                f'on_failure must be "fail_all", "fail_local", or unset; got {go_quote(on_failure)}'
             )
     if block.failover is not None:
         if job_type != "service":
-            faults.append("failover is supported only for service jobs; remove the block")
+            problems.append("failover is supported only for service jobs; remove the block")
         if block.failover.after < MIN_FAILOVER_NS:
-            faults.append(
+            problems.append(
                 "failover `after` must be at least 10s because a leader election can take several seconds"
             )
     counts = [*(block.rollout.counts.values() if block.rollout else ())]
     counts += block.taken_over.own.values() if block.taken_over else ()
     if any(count < 0 for count in counts):
-        faults.append("Rollout or TakenOver has a negative count; submit the job file instead")
-    return faults
+        problems.append("Rollout or TakenOver has a negative count; submit the job file instead")
+    return problems
 
 
 def file_counts(raw: Block) -> dict[str, int]:

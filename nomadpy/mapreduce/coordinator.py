@@ -63,10 +63,10 @@ class Coordinator:
         self._connected: set[str] = set()
         self._over = False
         self._had_worker_s = self._clock.monotonic()
-        self._trouble = (
+        self._problem = (
             f"none have started. For details, run: nomadpy job explain {run.workers.job_id}"
         )
-        self._told: set[str] = set()
+        self._known_problems: set[str] = set()
         self._progress = ""
 
     def complete(self) -> None:
@@ -117,17 +117,17 @@ class Coordinator:
         waited_s = self._clock.monotonic() - self._had_worker_s
         if waited_s > self._run.wait_s:
             raise DefiniteError(
-                f"no workers available for {self._run.wait_s:g}s (-wait): {self._trouble}"
+                f"no workers available for {self._run.wait_s:g}s (-wait): {self._problem}"
             )
-        if waited_s > HINT_AFTER_S and not self._told:
-            self._told.add(self._trouble)
-            self._report(f"Waiting for workers: {self._trouble}")
+        if waited_s > HINT_AFTER_S and not self._known_problems:
+            self._known_problems.add(self._problem)
+            self._report(f"Waiting for workers: {self._problem}")
 
-    def _note(self, trouble: str) -> None:
-        if trouble not in self._told:
-            self._told.add(trouble)
-            self._trouble = trouble
-            self._report(trouble)
+    def _note(self, problem: str) -> None:
+        if problem not in self._known_problems:
+            self._known_problems.add(problem)
+            self._problem = problem
+            self._report(problem)
 
     def _show_progress(self) -> None:
         schedule = self._schedule
@@ -136,10 +136,10 @@ class Coordinator:
             self._progress = progress
             self._report(progress)
 
-    def _left(self, alloc_id: str, trouble: str) -> None:
+    def _left(self, alloc_id: str, problem: str) -> None:
         self._connected.discard(alloc_id)
         self._schedule.workers.pop(alloc_id, None)
-        self._note(trouble)
+        self._note(problem)
 
     def _reported(self, attempt: Attempt, report: dict[str, Any]) -> None:
         if "error" not in report:

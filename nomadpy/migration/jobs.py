@@ -92,15 +92,15 @@ class Jobs(Kind):
 
     def _validate(self, item: Item, job: Json) -> None:
         found = self.setting.target.put("/v1/validate/job", {"Job": job}, item.query)
-        faults = found["ValidationErrors"] or list(filter(None, [found["Error"]]))
+        problems = found["ValidationErrors"] or list(filter(None, [found["Error"]]))
         # A dry run does not actually create the namespaces and pools that it reports as created.
         expected = tuple(
             f'in nonexistent {kind.replace("-", " ")} "{name}"'
             for kind in ("namespace", "node-pool")
             for name in self.setting.planned[kind]
         )
-        if faults := [fault for fault in faults if not fault.endswith(expected)]:
-            raise NotTakenError("; ".join(faults))
+        if problems := [problem for problem in problems if not problem.endswith(expected)]:
+            raise NotTakenError("; ".join(problems))
         lines = map(str.strip, found["Warnings"].splitlines())
         planned = self.setting.planned
         coming = [

@@ -19,7 +19,7 @@ from nomadpy.runtime.errors import ConfigError
 
 CA_NAME = "Nomad Agent CA"
 CA_DAYS = 1825
-MOST_DAYS = 1_000_000  # dates in certificates end with the year 9999
+MAX_DAYS = 1_000_000  # dates in certificates end with the year 9999
 
 UNREADABLE = (
     ValueError,
@@ -65,8 +65,8 @@ def create_ca(
     `uri` is a workload CA's trust domain (`spiffe://global.nomad`). `subject` adds the fields
     in SUBJECT_PARTS. `domains` restricts the names that it can sign for.
     """
-    if not 0 < days <= MOST_DAYS:
-        raise ConfigError(f"CA validity must be between 1 and {MOST_DAYS:,} days, not {days}")
+    if not 0 < days <= MAX_DAYS:
+        raise ConfigError(f"CA validity must be between 1 and {MAX_DAYS:,} days, not {days}")
     key = ec.generate_private_key(ec.SECP256R1())
     try:
         parts = [(SUBJECT_PARTS[part], value) for part, value in (subject or {}).items()]

@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from nomadpy.pki.certificate_authority import (
     CA_DAYS,
     CA_NAME,
-    MOST_DAYS,
+    MAX_DAYS,
     PublicKey,
     authority_identifier,
     certificate_builder,
@@ -97,7 +97,7 @@ def certify(
     """
     name = common_name(role, region)
     authority, signer = load_ca(ca_cert, ca_key)
-    life = min(timedelta(days=min(days, MOST_DAYS)), authority.not_valid_after_utc - moment(now_ns))
+    life = min(timedelta(days=min(days, MAX_DAYS)), authority.not_valid_after_utc - moment(now_ns))
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     alternatives = x509.SubjectAlternativeName(_alternative_names(name, names, ips))
     usage = key_usage(authority=False, encipher=isinstance(public, rsa.RSAPublicKey))

@@ -39,9 +39,9 @@ class JoinText(msgspec.Struct, frozen=True, array_like=True):
         return f"JoinText(id={self.id!r}, role={self.role!r}, servers={self.servers!r})"
 
 
-def encode(said: JoinText) -> str:
+def encode(contents: JoinText) -> str:
     """The token as users paste it."""
-    data = msgspec.msgpack.encode(said)
+    data = msgspec.msgpack.encode(contents)
     return PREFIX + base64.urlsafe_b64encode(_sum(data) + data).decode().rstrip("=")
 
 

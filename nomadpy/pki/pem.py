@@ -21,7 +21,7 @@ _MFD_CLOEXEC = 1
 def plain_pem(data: bytes) -> bytes:
     """Return only the blocks, in the strict form of RFC 7468.
 
-    Data without blocks, or with an incomplete one, is returned unchanged, so that its reader reports the fault.
+    Data without blocks, or with an incomplete one, is returned unchanged, so that its reader reports the error.
     """
     # Blocks are ASCII, which UTF-16 and UTF-32 only pad with zero bytes.
     text = data.replace(b"\0", b"")

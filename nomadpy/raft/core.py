@@ -318,8 +318,8 @@ class RaftCore(Replica):
             rest_s = self.settings.election_min_s / 4 if idle else 0.0
             self.postpone_heartbeat(now + max(self.settings.heartbeat_s, rest_s))
         head = Head(self.term(), self.commit_index(), self.reads.round)
-        all_told = self.replicator.replicate(head, heartbeat=heartbeat)
-        if heartbeat or all_told:
+        all_notified = self.replicator.replicate(head, heartbeat=heartbeat)
+        if heartbeat or all_notified:
             self._spread_at = None
 
     # ---- reads
@@ -374,7 +374,7 @@ class RaftCore(Replica):
             contact is not None and self.clock.monotonic() - contact < self.settings.election_min_s
         )
 
-    def _hear_leader(self, peer: PeerSpec, term: int, leader_round: int) -> bool:
+    def _note_leader_contact(self, peer: PeerSpec, term: int, leader_round: int) -> bool:
         """Follow the sender of an append or a snapshot; return False when its term is over (M3)."""
         if term < self.term():
             self.outbox.send(peer.id, wire.TermHint(self.term()))
@@ -384,11 +384,11 @@ class RaftCore(Replica):
         self.leader_contact = self.clock.monotonic()
         self._pre_votes, self._pre_vote_won = None, False
         self._echo_round = leader_round
-        self.hear_append(peer, term)
+        self.handle_append(peer, term)
         return True
 
     def _on_append(self, peer: PeerSpec, message: wire.AppendEntries) -> None:
-        if not self._hear_leader(peer, message.term, message.round):
+        if not self._note_leader_contact(peer, message.term, message.round):
             return
         journal = self.journal
         prev_index, prev_term = message.prev_index, message.prev_term
@@ -461,7 +461,7 @@ class RaftCore(Replica):
         return progress
 
     def _on_snapshot_chunk(self, peer: PeerSpec, message: wire.SnapshotChunk) -> None:
-        if not self._hear_leader(peer, message.term, message.round):
+        if not self._note_leader_contact(peer, message.term, message.round):
             return
         if self._holds(message.index, message.snapshot_term):
             self._agree(peer, message.index)
@@ -501,13 +501,13 @@ class RaftCore(Replica):
     def _on_vote_request(self, peer: PeerSpec, message: wire.VoteRequest) -> None:
         if not message.transfer and self._leader_is_fresh():
             return
-        self.hear_vote_request(peer, message.term, message.last_index, message.last_term)
+        self.handle_vote_request(peer, message.term, message.last_index, message.last_term)
 
     def _on_vote_reply(self, peer: PeerSpec, message: wire.VoteReply) -> None:
         key = (message.term, peer.id)
         if key not in self._voters and self._votes(peer):
             self._voters.add(key)
-            self.hear_vote(peer, message.term)
+            self.handle_vote(peer, message.term)
 
     def _on_pre_vote_request(self, peer: PeerSpec, message: wire.PreVoteRequest) -> None:
         mine = (self.journal.last_term, self.journal.last_index)
@@ -540,7 +540,7 @@ class RaftCore(Replica):
 
     def _on_timeout_now(self, peer: PeerSpec, message: wire.TimeoutNow) -> None:
         if not self.is_leader() and self.is_voter():
-            self.hear_timeout_now(peer, message.term)
+            self.handle_timeout_now(peer, message.term)
 
 
 _HANDLERS: dict[type, Callable[[RaftCore, PeerSpec, Any], None]] = {

@@ -236,7 +236,7 @@ class RoundLoop:
         core.tick()
         self.transport.flush_early()
         await self.persist_and_promise(installed)
-        self._tell_roles()
+        self._report_roles()
         self._start_snapshot()
         if core.more_to_do or (not core.members() and core.commit_index() < core.durable_index):
             self._wake.set()
@@ -297,7 +297,7 @@ class RoundLoop:
         for call in waiting:
             call()
 
-    def _tell_roles(self) -> None:
+    def _report_roles(self) -> None:
         changes, self.core.role_changes = self.core.role_changes, []
         loop = asyncio.get_running_loop()
         for leads, term in changes:

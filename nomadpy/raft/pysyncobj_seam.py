@@ -241,12 +241,12 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         self.enter()
         self.doTick(0.0)
 
-    def hear_append(self, leader: PeerSpec, term: int) -> None:
+    def handle_append(self, leader: PeerSpec, term: int) -> None:
         """Handle the part of a leader's message that PySyncObj owns: the term, the current leader and the election deadline."""
         message = {"type": "append_entries", "term": term, "commit_index": self.commit_index()}
         self._SyncObj__onMessageReceived(NodeRef(leader), message)
 
-    def hear_vote_request(
+    def handle_vote_request(
         self, candidate: PeerSpec, term: int, last_index: int, last_term: int
     ) -> None:
         """Vote or not, by PySyncObj's rules."""
@@ -258,11 +258,11 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         }
         self._SyncObj__onMessageReceived(NodeRef(candidate), message)
 
-    def hear_vote(self, voter: PeerSpec, term: int) -> None:
+    def handle_vote(self, voter: PeerSpec, term: int) -> None:
         """Count a vote; with a majority this server leads when the call returns."""
         self._SyncObj__onMessageReceived(NodeRef(voter), {"type": "response_vote", "term": term})
 
-    def hear_timeout_now(self, leader: PeerSpec, term: int) -> None:
+    def handle_timeout_now(self, leader: PeerSpec, term: int) -> None:
         """Campaign in the next tick if `leader` is the leader."""
         self._SyncObj__onMessageReceived(NodeRef(leader), {"type": "timeout_now", "term": term})
 

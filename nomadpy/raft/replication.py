@@ -76,7 +76,7 @@ class Replicator:
         """Send what can be sent; with `heartbeat` every follower hears something. True when all got entries or are
         not connected, so that all who listen know the commit index."""
         self._shared = {}
-        all_told = True
+        all_notified = True
         for server_id, progress in self.progress.items():
             if not self._outbox.is_connected(server_id):
                 progress.transfer = None
@@ -87,8 +87,8 @@ class Replicator:
                 sent = self._send_entries(server_id, progress, head)
             if heartbeat and not sent:
                 self._send_heartbeat(server_id, progress, head)
-            all_told = all_told and sent
-        return all_told
+            all_notified = all_notified and sent
+        return all_notified
 
     def _send_heartbeat(self, server_id: str, progress: Progress, head: Head) -> None:
         if progress.transfer is not None:

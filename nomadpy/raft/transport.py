@@ -262,9 +262,9 @@ class RaftTransport:
             stream.write(encode_frame(welcome))
             if refusal:
                 # The other side tries again every second: once for each reason is enough.
-                tell = log.debug if self._refused.get(hello.id) == refusal else log.warning
+                log_at_level = log.debug if self._refused.get(hello.id) == refusal else log.warning
                 self._refused[hello.id] = refusal
-                tell("raft connection refused", peer=stream.peer_address, reason=refusal)
+                log_at_level("raft connection refused", peer=stream.peer_address, reason=refusal)
                 await stream.drain()
                 return
             peer = PeerSpec(hello.id, hello.name, hello.address)
@@ -332,7 +332,7 @@ class RaftTransport:
 
     async def _dial(self, dialer: _Dialer) -> None:
         delay = BACKOFF_MIN_S
-        said = ""
+        logged_reason = ""
         while True:
             address = self._found.get(dialer.peer.id, dialer.peer.address)
             try:
@@ -341,17 +341,17 @@ class RaftTransport:
                 # Fall back to the configured address until the server is seen again.
                 self._found.pop(dialer.peer.id, None)
                 reason = str(cause) or type(cause).__name__
-                if reason != said:
-                    said = reason
-                    tell = log.error if isinstance(cause, UnreadableLogError) else log.info
-                    tell(
+                if reason != logged_reason:
+                    logged_reason = reason
+                    log_at_level = log.error if isinstance(cause, UnreadableLogError) else log.info
+                    log_at_level(
                         "raft peer is not reachable",
                         peer=dialer.peer.name,
                         address=address,
                         reason=reason,
                     )
             else:
-                delay, said = BACKOFF_MIN_S, ""
+                delay, logged_reason = BACKOFF_MIN_S, ""
                 dialer.link = link
                 self._on_link(dialer.peer, True)
                 try:
@@ -390,7 +390,7 @@ class RaftTransport:
                 stream.write(FIRST_BYTE + encode_frame(hello))
                 welcome = await _next_message(stream, link.decoder)
                 if not isinstance(welcome, Welcome):
-                    raise ValueError("the peer does not speak raft")  # noqa: TRY004 - a peer's fault, not a type
+                    raise ValueError("the peer does not speak raft")  # noqa: TRY004 - a peer's error, not a type
                 if welcome.needs_format > self._formats[1]:
                     raise UnreadableLogError(
                         f"the peer's log is in format {welcome.needs_format}, but this server reads "

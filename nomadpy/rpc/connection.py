@@ -98,8 +98,8 @@ class Connection:
         self._out_size = 0
         self._flush_planned = False
         self._send_turn = asyncio.Lock()
-        self._heard_lately = False
-        self.heard = False
+        self._received_recently = False
+        self.received_data = False
         """Whether the peer has said anything at all yet."""
         self._context = CallContext(peer=stream.peer, address=stream.peer_address, connection=self)
 
@@ -161,7 +161,7 @@ class Connection:
                 if not data:
                     self._lost(self._ended_text("the peer closed the connection"))
                     return
-                self._heard_lately = self.heard = True
+                self._received_recently = self.received_data = True
                 for frame in self._frames.receive(data):
                     self._handle(frame)
             except ProtocolError as error:
@@ -180,7 +180,7 @@ class Connection:
     def _ended_text(self, text: str) -> str:
         return (
             text
-            if self.heard
+            if self.received_data
             else f"{text} before sending anything; it may have rejected our certificate"
         )
 
@@ -188,8 +188,8 @@ class Connection:
         misses = 0
         while True:
             await asyncio.sleep(self._keepalive_s)
-            if self._heard_lately:
-                self._heard_lately, misses = False, 0
+            if self._received_recently:
+                self._received_recently, misses = False, 0
                 continue
             if misses >= MISSES_ALLOWED:
                 log.warning(

@@ -73,11 +73,11 @@ class _Tail:
         for line in list(logs.ring.lines):
             if line.level >= self._level:
                 self._add(line)
-        logs.ring.attach(self._heard, self._level)
+        logs.ring.attach(self._on_line, self._level)
         return self
 
     def __exit__(self, *_: object) -> None:
-        logs.ring.detach(self._heard)
+        logs.ring.detach(self._on_line)
 
     async def next_text(self, timeout_s: float) -> bytes:
         """All lines since the last call; b"" when none came in time."""
@@ -98,7 +98,7 @@ class _Tail:
             self._lost = 0
         return ("\n".join(lines) + "\n").encode("utf-8", "replace")
 
-    def _heard(self, line: Line) -> None:
+    def _on_line(self, line: Line) -> None:
         # Threads log too.
         self._loop.call_soon_threadsafe(self._add, line)
 

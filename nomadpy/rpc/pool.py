@@ -179,7 +179,7 @@ class Pool:
         finally:
             if peer.connection is connection:
                 peer.connection = None
-            if connection.heard:
+            if connection.received_data:
                 peer.failures = 0
             else:
                 # It took our connection and said nothing: it may refuse our certificate, or be going down.

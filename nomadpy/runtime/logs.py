@@ -130,7 +130,7 @@ class Line(NamedTuple):
         return f"{head}{between}{self.caller}: {message}"
 
 
-Heard = Callable[[Line], None]
+Listener = Callable[[Line], None]
 
 
 class RingHandler(logging.Handler):
@@ -142,7 +142,7 @@ class RingHandler(logging.Handler):
     def __init__(self, size: int = RING_LINES) -> None:
         super().__init__()
         self.lines: collections.deque[Line] = collections.deque(maxlen=size)
-        self.listeners: dict[Heard, int] = {}
+        self.listeners: dict[Listener, int] = {}
         self._level_of_log = logging.NOTSET
         self._as_json = JSONFormatter()
 
@@ -156,14 +156,14 @@ class RingHandler(logging.Handler):
             if line.level >= level:
                 listener(line)
 
-    def attach(self, listener: Heard, level: int) -> None:
+    def attach(self, listener: Listener, level: int) -> None:
         """Call `listener`, in any thread, with each line of this level or above."""
         if not self.listeners:
             self._level_of_log = logging.getLogger().level
         self.listeners[listener] = level
         self._make_enough()
 
-    def detach(self, listener: Heard) -> None:
+    def detach(self, listener: Listener) -> None:
         """Stop that."""
         del self.listeners[listener]
         self._make_enough()

@@ -90,7 +90,7 @@ def pattern_error(text: str) -> str:
 
 def total_error(texts: Iterable[str]) -> str:
     """Return why these patterns together are too much to compile, or "". Stops compiling at the limit."""
-    length, classes, size, first_fault = 0, 0, 0, ""
+    length, classes, size, first_error = 0, 0, 0, ""
     for text in dict.fromkeys(texts):
         length += len(text)
         if length > MAX_TOTAL_LENGTH:
@@ -102,9 +102,9 @@ def total_error(texts: Iterable[str]) -> str:
             size += compile_pattern(text).size
         except ValueError as error:
             size += _FAULTY_SIZE
-            first_fault = first_fault or str(error)
+            first_error = first_error or str(error)
         if size > MAX_TOTAL_SIZE:
-            return first_fault or (
+            return first_error or (
                 f"the regular expressions compile to more than {MAX_TOTAL_SIZE} instructions in total; use fewer "
                 "counted repetitions of Unicode classes such as \\pL"
             )

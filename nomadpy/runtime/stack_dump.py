@@ -15,8 +15,8 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import Any
 
-MOST_FRAMES = 64
-MOST_NAMES = 5
+MAX_FRAMES = 64
+MAX_NAMES = 5
 
 Place = tuple[str, int, str]
 """File, line and function."""
@@ -41,8 +41,8 @@ def _grouped(kind: str, found: Iterable[tuple[str, tuple[Place, ...]]]) -> list[
     return [
         "\n".join(
             [
-                f"{len(names)} {kind}{'s' * (len(names) > 1)}: {', '.join(sorted(names)[:MOST_NAMES])}"
-                f"{', ...' * (len(names) > MOST_NAMES)}",
+                f"{len(names)} {kind}{'s' * (len(names) > 1)}: {', '.join(sorted(names)[:MAX_NAMES])}"
+                f"{', ...' * (len(names) > MAX_NAMES)}",
                 *(f"    {function}  {file}:{line}" for file, line, function in stack),
                 "",
             ]
@@ -54,7 +54,7 @@ def _grouped(kind: str, found: Iterable[tuple[str, tuple[Place, ...]]]) -> list[
 def _of_thread(frame: FrameType | None) -> tuple[Place, ...]:
     """The innermost function first."""
     places: list[Place] = []
-    while frame is not None and len(places) < MOST_FRAMES:
+    while frame is not None and len(places) < MAX_FRAMES:
         places.append(_place(frame))
         frame = frame.f_back
     return tuple(places)
@@ -63,7 +63,7 @@ def _of_thread(frame: FrameType | None) -> tuple[Place, ...]:
 def _of_task(coroutine: Any) -> tuple[Place, ...]:
     """The same for what a task awaits: a task that waits has no stack of its own."""
     places: list[Place] = []
-    while coroutine is not None and len(places) < MOST_FRAMES:
+    while coroutine is not None and len(places) < MAX_FRAMES:
         # Coroutines, generators and asynchronous generators name the same things differently.
         kind = next((k for k in ("cr", "gi", "ag") if hasattr(coroutine, f"{k}_frame")), None)
         if kind is None:

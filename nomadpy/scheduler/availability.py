@@ -71,12 +71,12 @@ def is_up(alloc: Allocation) -> bool:
 
 def up_since_ns(alloc: Allocation) -> int:
     """Return when it came up: the latest of its creation, a running task's last start, and becoming healthy."""
-    told = []
+    explanations = []
     for state in (alloc.task_states or {}).values():
         if state.state == "running":
-            told += [to_ns(state.started_at), to_ns(state.last_restart or "")]
+            explanations += [to_ns(state.started_at), to_ns(state.last_restart or "")]
     status = alloc.deployment_status
     if alloc.deployment_id and status is not None:
-        told.append(to_ns(status.timestamp))
+        explanations.append(to_ns(status.timestamp))
     # These times come from the node's clock, which may be ahead. An event cannot be later than its report.
-    return max(alloc.create_time, min(max(told, default=0), alloc.modify_time))
+    return max(alloc.create_time, min(max(explanations, default=0), alloc.modify_time))

@@ -27,7 +27,7 @@ LONGEST_REASON = 400
 """Characters. A failure passes from job to job, and each adds its name."""
 
 
-class Standing(NamedTuple):
+class DependencyStatus(NamedTuple):
     """A dependency's status.
 
     While it is waiting, `text` completes "waits for ..."; if it failed, `text` is a sentence that explains why.
@@ -37,7 +37,7 @@ class Standing(NamedTuple):
     text: str = ""
 
 
-HOLDS = Standing("holds")
+HOLDS = DependencyStatus("holds")
 
 
 class Dependencies:
@@ -45,9 +45,9 @@ class Dependencies:
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
-        self._known: dict[tuple[object, ...], Standing] = {}
+        self._known: dict[tuple[object, ...], DependencyStatus] = {}
 
-    def standing(self, job: Job, dependency: Dependency) -> Standing:
+    def standing(self, job: Job, dependency: Dependency) -> DependencyStatus:
         """How far a dependency of `job` is."""
         namespace, job_id = target_of(job, dependency)
         target = self._snapshot.job(namespace, job_id)
@@ -56,16 +56,16 @@ class Dependencies:
         if namespace != job.namespace:
             name += f' in namespace "{namespace}"'
         if target is None:
-            return Standing("waits", f"{name} to be registered")
+            return DependencyStatus("waits", f"{name} to be registered")
         if target.parameterized_job is not None and not target.dispatched:
-            return Standing(
+            return DependencyStatus(
                 "waits", f"{name}, which is parameterized and runs only when dispatched"
             )
         if target.periodic is not None:
             launches = self._snapshot.jobs_by_parent(namespace, job_id)
             newest = max(launches, key=lambda one: (one.create_index, one.id), default=None)
             if newest is None:
-                return Standing("waits", f"{name} to be launched")
+                return DependencyStatus("waits", f"{name} to be launched")
             target = newest
         own = (target.namespace, target.id) == (job.namespace, job.id)
         runs = [target] if own else self._runs(target, job.modify_index)
@@ -114,10 +114,10 @@ class Dependencies:
         condition: str,
         *,
         own: bool,
-    ) -> Standing:
+    ) -> DependencyStatus:
         """`own` means the groups belong to the dependent job, so its current version must be running to preserve the order."""
         if not groups:
-            return Standing("waits", f"{name} to exist")
+            return DependencyStatus("waits", f"{name} to exist")
         if condition == COMPLETE:
             if any(self._is_complete(target, run, groups) for run in runs):
                 return HOLDS
@@ -131,13 +131,13 @@ class Dependencies:
                 return HOLDS
             what = "to run"
         if target.stop:
-            return Standing("waits", f"{name}, which is stopped, to be started again")
+            return DependencyStatus("waits", f"{name}, which is stopped, to be started again")
         if target.type not in BATCH_TYPES and not any(group.count for group in groups):
-            return Standing("waits", f"{name}, which is scaled to zero, to be scaled up")
+            return DependencyStatus("waits", f"{name}, which is scaled to zero, to be scaled up")
         failure = self._failure(target, groups)
         if failure:
-            return Standing("failed", f"{name} failed: {failure}"[:LONGEST_REASON])
-        return Standing("waits", f"{name} {what}")
+            return DependencyStatus("failed", f"{name} failed: {failure}"[:LONGEST_REASON])
+        return DependencyStatus("waits", f"{name} {what}")
 
     # -- conditions ---------------------------------------------------------------------------------
 

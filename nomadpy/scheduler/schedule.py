@@ -33,7 +33,7 @@ UNDECIDABLE = (
     ValueError,
 )
 
-MOST_ALLOCATIONS = 1_000_000
+MAX_ALLOCATIONS = 1_000_000
 """Jobs with more allocations are not scheduled.
 
 Registration rejects such jobs, but state from an earlier release may contain one, and its allocation names alone
@@ -90,18 +90,18 @@ def schedule(
 
 
 def _too_many(evaluation: Evaluation, snapshot: Snapshot, now_ns: int) -> Decision | None:
-    """End the evaluation of a job beyond MOST_ALLOCATIONS; its allocations stay as they are."""
+    """End the evaluation of a job beyond MAX_ALLOCATIONS; its allocations stay as they are."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     if job is None or job.stop or job.type not in ("service", "batch"):
         return None
     count = sum(group.count for group in job.task_groups or ())
-    if count <= MOST_ALLOCATIONS:
+    if count <= MAX_ALLOCATIONS:
         return None
     ended = msgspec.structs.replace(
         evaluation,
         status="failed",
         status_description=(
-            f"the job requests {count} allocations, but the limit is {MOST_ALLOCATIONS} "
+            f"the job requests {count} allocations, but the limit is {MAX_ALLOCATIONS} "
             "per job; lower the count or stop the job"
         ),
         modify_time=now_ns,

@@ -159,7 +159,7 @@ class _NodePass:
         for task_group in job.task_groups or ():
             name = task_group.name
             if task_group.count > 0 and name not in there:
-                self._tell_nowhere(placers[name], name, targets, feasible)
+                self._report_no_nodes(placers[name], name, targets, feasible)
         for name in self._outcome.failed:
             if name in self._outcome.no_node:
                 self._outcome.feasibilities.append(placers[name].feasibility)
@@ -386,7 +386,7 @@ class _NodePass:
         cluster.place(state, alloc, choice.grant.amount)
         return True
 
-    def _tell_nowhere(
+    def _report_no_nodes(
         self,
         placer: GroupPlacer,
         group: str,

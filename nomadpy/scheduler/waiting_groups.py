@@ -17,7 +17,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.dependency_wait import Wait
 from nomadpy.models.jobs.job import Dependency, Job
-from nomadpy.scheduler.dependencies import Dependencies, Standing, condition_of
+from nomadpy.scheduler.dependencies import Dependencies, DependencyStatus, condition_of
 from nomadpy.scheduler.reconcile.nodes import NodeWork
 from nomadpy.scheduler.reconcile.reconciled import Reconciled
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
@@ -95,7 +95,7 @@ def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) ->
     return Holds(frozenset(held), waits, next(iter(failed.values()), ""))
 
 
-_Found = tuple[str, Dependency, list[str], Standing]
+_Found = tuple[str, Dependency, list[str], DependencyStatus]
 """A dependency's owner, the dependency, the groups that it holds, and its status."""
 
 
@@ -114,12 +114,12 @@ def _failed(job: Job, found: list[_Found]) -> dict[str, str]:
 
 
 def _within(
-    job: Job, dependency: Dependency, standing: Standing, failed: dict[str, str]
-) -> Standing:
+    job: Job, dependency: Dependency, standing: DependencyStatus, failed: dict[str, str]
+) -> DependencyStatus:
     """How far a dependency is, when some groups of its own job will not be placed."""
     own = target_of(job, dependency) == (job.namespace, job.id)
     if standing.state == "waits" and own and dependency.group in failed:
-        return Standing("failed", failed[dependency.group])
+        return DependencyStatus("failed", failed[dependency.group])
     return standing
 
 

@@ -114,7 +114,7 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
 def shown(one: Remaining, node: Node) -> DrainingAllocation:
     """Return the remaining allocations in API form."""
     alloc, strategy = one.alloc, node.drain_strategy
-    told = one.leaves or one.reason in ("stopping", "replacing")
+    is_leaving = one.leaves or one.reason in ("stopping", "replacing")
     group = find_group(alloc.job, alloc.task_group)
     return DrainingAllocation(
         id=alloc.id,
@@ -126,7 +126,7 @@ def shown(one: Remaining, node: Node) -> DrainingAllocation:
         reason=one.reason,
         description=one.text,
         stops_within=stops_within_ns(group) if group is not None else 0,
-        told_by=ZERO_TIME if told or strategy is None else strategy.force_deadline,
+        told_by=ZERO_TIME if is_leaving or strategy is None else strategy.force_deadline,
     )
 
 

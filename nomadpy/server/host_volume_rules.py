@@ -28,76 +28,78 @@ def check(volume: HostVolume, *, registering: bool) -> None:
     """Raise InvalidRequestError listing the errors in a volume specification, without consulting
     the cluster.
     """
-    faults: list[str] = []
+    problems: list[str] = []
     if not volume.name:
-        faults.append("missing name: set it to the name that jobs use as the volume source")
+        problems.append("missing name: set it to the name that jobs use as the volume source")
     if len(volume.name) > MAX_NAME or not volume.name.isprintable():
-        faults.append(f"name must be at most {MAX_NAME} printable characters")
+        problems.append(f"name must be at most {MAX_NAME} printable characters")
     if volume.id and len(volume.id) != 36:
-        faults.append(
+        problems.append(
             f'invalid ID "{volume.id}": omit it to create a volume, or use the full UUID to '
             "update one"
         )
-    faults += _capability_faults(volume)
+    problems += _capability_errors(volume)
     least, most = volume.requested_capacity_min_bytes, volume.requested_capacity_max_bytes
     if least < 0 or most < 0 or volume.capacity_bytes < 0:
-        faults.append("capacity must not be negative: use a number of bytes, or 0 for no limit")
+        problems.append("capacity must not be negative: use a number of bytes, or 0 for no limit")
     elif most and least > most:
-        faults.append(f"capacity_max ({most}) must not be less than capacity_min ({least})")
+        problems.append(f"capacity_max ({most}) must not be less than capacity_min ({least})")
     for one in volume.constraints or ():
         if one.operand in (DISTINCT_HOSTS, DISTINCT_PROPERTY):
-            faults.append(
+            problems.append(
                 f"constraint {one.operand} is not allowed because a host volume is on a single "
                 "node; use node attribute constraints"
             )
     if registering:
         if not volume.node_id:
-            faults.append("missing node_id: specify the node that has the existing volume")
+            problems.append("missing node_id: specify the node that has the existing volume")
         if not volume.host_path.startswith("/"):
-            faults.append(
+            problems.append(
                 f'host_path must be the absolute path of the directory on the node, not "{volume.host_path}"'
             )
         least, most = volume.requested_capacity_min_bytes, volume.requested_capacity_max_bytes
         if volume.capacity_bytes and not least <= volume.capacity_bytes <= (
             most or volume.capacity_bytes
         ):
-            faults.append(
+            problems.append(
                 f"capacity ({volume.capacity_bytes}) must be between capacity_min ({least}) and capacity_max ({most})"
             )
     elif not volume.plugin_id:
-        faults.append(
+        problems.append(
             'missing plugin_id: use "mkdir" to create a directory; nodes list their plugins in '
             f"the attributes {PLUGIN_ATTRIBUTE.format('<id>')}"
         )
     if not registering and volume.host_path:
-        faults.append("host_path is chosen by the plugin; omit it, or register the volume instead")
-    if faults:
-        raise InvalidRequestError(f'invalid host volume "{volume.name}": {format_errors(faults)}')
+        problems.append(
+            "host_path is chosen by the plugin; omit it, or register the volume instead"
+        )
+    if problems:
+        raise InvalidRequestError(f'invalid host volume "{volume.name}": {format_errors(problems)}')
 
 
-def _capability_faults(volume: HostVolume) -> list[str]:
-    faults = []
+def _capability_errors(volume: HostVolume) -> list[str]:
+    problems = []
     if not volume.requested_capabilities:
-        faults.append(
+        problems.append(
             "must include at least one capability block, which defines how jobs can use the volume"
         )
     for one in volume.requested_capabilities or ():
         if one.attachment_mode not in ATTACHMENT_MODES:
-            faults.append(
+            problems.append(
                 f'invalid attachment mode: "{one.attachment_mode}"; must be one of '
                 f"{', '.join(ATTACHMENT_MODES)}"
             )
         if one.access_mode not in ACCESS_MODES:
-            faults.append(
+            problems.append(
                 f'invalid access mode: "{one.access_mode}"; must be one of '
                 f"{', '.join(ACCESS_MODES)}"
             )
-    return faults
+    return problems
 
 
 def check_change(before: HostVolume, after: HostVolume) -> None:
     """Raise InvalidRequestError if an update changes an immutable field."""
-    faults = [
+    problems = [
         f'{word} cannot be changed from "{was}" to "{now}"; create a new volume instead'
         for word, was, now in (
             ("name", before.name, after.name),
@@ -109,12 +111,12 @@ def check_change(before: HostVolume, after: HostVolume) -> None:
     ]
     most = after.requested_capacity_max_bytes
     if most and most < before.capacity_bytes:
-        faults.append(
+        problems.append(
             f"capacity_max ({most}) must not be less than the current capacity "
             f"({before.capacity_bytes}): volumes cannot shrink"
         )
-    if faults:
-        raise InvalidRequestError(f"cannot update volume {before.id}: {format_errors(faults)}")
+    if problems:
+        raise InvalidRequestError(f"cannot update volume {before.id}: {format_errors(problems)}")
 
 
 def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) -> Node:
@@ -152,7 +154,7 @@ def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) 
     if not chosen:
         raise InvalidRequestError(
             f'no node is available for volume "{volume.name}": '
-            f"{_told(reasons, snapshot.nodes(), volume)}"
+            f"{_describe_reasons(reasons, snapshot.nodes(), volume)}"
         )
     return min(chosen, key=lambda one: one[:2])[2]
 
@@ -201,7 +203,9 @@ def _free_bytes(node: Node, volumes: Iterable[HostVolume]) -> int:
     return disk_mb * _MIB - sum(one.capacity_bytes for one in volumes)
 
 
-def _told(reasons: dict[str, list[str]], nodes: Iterable[Node], volume: HostVolume) -> str:
+def _describe_reasons(
+    reasons: dict[str, list[str]], nodes: Iterable[Node], volume: HostVolume
+) -> str:
     if not reasons:
         return "the cluster has no nodes; start a client first"
     ordered = sorted(reasons.items(), key=lambda pair: (-len(pair[1]), pair[0]))

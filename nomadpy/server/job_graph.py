@@ -14,7 +14,7 @@ from nomadpy.scheduler.dependencies import Dependencies, condition_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey, queue_of
 
-MOST_JOBS = 2_000
+MAX_JOBS = 2_000
 """More are counted and not shown."""
 
 Sees = Callable[[str], bool]
@@ -62,7 +62,7 @@ def _graph(
     snapshot: Snapshot, found: dict[JobKey, None], sees: Sees, *, queue: list[QueuePlace]
 ) -> JobGraph:
     known = Dependencies(snapshot)
-    shown = dict.fromkeys(list(found)[:MOST_JOBS])
+    shown = dict.fromkeys(list(found)[:MAX_JOBS])
     nodes: list[GraphNode] = []
     edges: list[GraphEdge] = []
     for namespace, job_id in sorted(shown):

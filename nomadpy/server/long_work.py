@@ -2,7 +2,7 @@
 
 Job plans, explanations, simulations, slow filters and rebalancing only read a snapshot, so they
 can run in threads. Because of the GIL, each one slows down the event loop and the scheduler. At
-most AT_ONCE run and MOST_WAITING are queued; further requests are rejected.
+most AT_ONCE run and MAX_WAITING are queued; further requests are rejected.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from nomadpy.server.scheduling.worker import RunBlocking
 
 AT_ONCE = 2
 """Two, so that a short plan does not wait for a long simulation."""
-MOST_WAITING = 32
+MAX_WAITING = 32
 
 T = TypeVar("T")
 
@@ -28,7 +28,7 @@ class LongWork:
         """run_blocking: runs a function off the event loop; the simulator runs it inline."""
         self._run_blocking = run_blocking
         self._queue: asyncio.Queue[tuple[Callable[[], Any], asyncio.Future[Any]]] = asyncio.Queue(
-            MOST_WAITING
+            MAX_WAITING
         )
 
     async def run(self) -> None:
@@ -49,7 +49,7 @@ class LongWork:
             self._queue.put_nowait((work, answer))
         except asyncio.QueueFull:
             raise DefiniteError(
-                f"this server already has {MOST_WAITING} plans, explanations, simulations and "
+                f"this server already has {MAX_WAITING} plans, explanations, simulations and "
                 "slow filters queued; try again later",
                 status=429,
             ) from None

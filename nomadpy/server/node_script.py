@@ -32,8 +32,10 @@ async def run_script(command: Sequence[str], variables: Mapping[str, str], timeo
             failure = await _outcome(process, timeout_s)
             if failure:
                 errors.seek(max(0, errors.seek(0, os.SEEK_END) - LOGGED_BYTES))
-                said = errors.read(LOGGED_BYTES).decode(errors="replace").strip()
-                log.warning("node script failed", script=command[0], error=failure, stderr=said)
+                error_output = errors.read(LOGGED_BYTES).decode(errors="replace").strip()
+                log.warning(
+                    "node script failed", script=command[0], error=failure, stderr=error_output
+                )
             return failure
     except FileNotFoundError:
         return (

@@ -83,7 +83,7 @@ class SimAgent:
         self._servers = list(servers)
         self._shares_pool = pool is not None
         self._node_changed = asyncio.Event()
-        self._told: tuple[Node, int] | None = None  # the node, and after which restore
+        self._registered: tuple[Node, int] | None = None  # the node, and after which restore
         self._volumes = volumes
         dispatcher = None
         if volumes is not None:
@@ -118,7 +118,7 @@ class SimAgent:
 
     def assume_registered(self) -> None:
         """Begin with a heartbeat: someone else has registered the node."""
-        self._told = (self._node_now(), self._restored)
+        self._registered = (self._node_now(), self._restored)
 
     def running(self) -> list[Allocation]:
         """Allocations whose tasks run here now."""
@@ -146,7 +146,7 @@ class SimAgent:
 
     def _node_now(self) -> Node:
         ready = msgspec.structs.replace(self.node, status="ready")
-        return ready if self._volumes is None else self._volumes.told(ready)
+        return ready if self._volumes is None else self._volumes.with_volumes(ready)
 
     async def _heartbeat(self) -> None:
         while True:
@@ -154,7 +154,7 @@ class SimAgent:
             self._node_changed.clear()
             node, restored = self._node_now(), self._restored
             try:
-                if self._told == (node, restored):
+                if self._registered == (node, restored):
                     request = NodeHeartbeat(
                         node_id=self.node.id, secret_id=self.node.secret_id, status="ready"
                     )
@@ -163,11 +163,11 @@ class SimAgent:
                     reply = await self._call(
                         nodes.REGISTER, NodeRegister(node=node), CALL_TIMEOUT_S
                     )
-                    self._told = (node, restored)
+                    self._registered = (node, restored)
                 assert isinstance(reply, NodeReply)
                 ttl_s = reply.ttl_ns / 1e9
             except NotFoundError:
-                self._told = None
+                self._registered = None
             except NomadError:
                 ttl_s = 2.0
             with contextlib.suppress(TimeoutError):

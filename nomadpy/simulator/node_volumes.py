@@ -42,7 +42,7 @@ class NodeVolumes:
         dispatcher.register(client.CREATE_VOLUME, self._create)
         dispatcher.register(client.DELETE_VOLUME, self._delete)
 
-    def told(self, node: Node) -> Node:
+    def with_volumes(self, node: Node) -> Node:
         """The node as it registers."""
         return msgspec.structs.replace(
             node,

@@ -31,7 +31,7 @@ from nomadpy.simulator.workloads.jobs import Promise, User
 from nomadpy.simulator.workloads.port_claims import ClaimUsers
 from nomadpy.simulator.workloads.preemption import (
     JOBS,
-    CrowdedUser,
+    PreemptionUser,
     configure,
     preempted,
     waits_for_nothing,
@@ -148,7 +148,7 @@ async def _run(
     watches.append(watch)
     agents = AgentWatch(cluster) if real_agents else None
     faults = (AgentFaults if real_agents else Faults)(cluster, SeededEntropy(f"{seed}-faults"))
-    make, count = (CrowdedUser, len(JOBS)) if crowded else (TaskUser if real_agents else User, 5)
+    make, count = (PreemptionUser, len(JOBS)) if crowded else (TaskUser if real_agents else User, 5)
     if updates:
         make = UpdateUser
     users = [make(cluster, n, SeededEntropy(f"{seed}-user-{n}")) for n in range(count)]

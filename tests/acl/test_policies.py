@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from nomadpy.acl.compiled import CompiledRights, glob_matches
 from nomadpy.acl.policy import MAX_RULES, NAMESPACE_POLICIES, check_rules, parse_rules
-from nomadpy.hcl.diagnostics import MAX_SHOWN, HclFaultsError
+from nomadpy.hcl.diagnostics import MAX_SHOWN, HclError
 from nomadpy.runtime.errors import InvalidRequestError
 
 HCL = """
@@ -97,7 +97,7 @@ def test_an_unknown_name_inside_a_rule_has_no_effect_and_is_reported() -> None:
 
 
 def mistakes(text: str, name: str = "dev.hcl") -> str:
-    with pytest.raises(HclFaultsError) as refusal:
+    with pytest.raises(HclError) as refusal:
         check_rules(text, name=name)
     return refusal.value.message
 
@@ -148,7 +148,7 @@ quota { policy = "reed" }
 def test_no_text_whatever_is_more_than_refused(text: str) -> None:
     try:
         check_rules(text)
-    except (HclFaultsError, InvalidRequestError):
+    except (HclError, InvalidRequestError):
         with contextlib.suppress(InvalidRequestError):
             parse_rules(text)
     else:

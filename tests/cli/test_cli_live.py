@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.core.terminal import LiveBlock, Span, painted, wants_colour
+from nomadpy.cli.core.terminal import LiveBlock, Span, painted, wants_color
 from nomadpy.cli.progress.rollout import Rollout, clock_text, fetch_text
 from tests.cli.commands.job.test_jobs import follow_routes, job_file  # noqa: F401
 from tests.support.cli.faking import answering, recorded, run, sequence
@@ -105,20 +105,20 @@ def test_clocks() -> None:
 def test_colours_are_chosen_by_flags_then_variables(
     flags: dict[str, bool],
     variables: dict[str, str],
-    colour: bool,
+    color: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert wants_colour(Options(flags), io.StringIO()) == colour
+    assert wants_color(Options(flags), io.StringIO()) == color
 
 
 def test_a_line_is_cut_to_the_width_and_steers_nothing() -> None:
     line = [Span("ab\x1b[2J", "red"), Span("日本語" * 9)]
-    assert painted(line, 12, colour=False) == "ab\\u001b[2J…"
-    assert painted([Span("日本語")], 5, colour=False) == "日本…"
-    assert painted([Span("x", "red")], 5, colour=True) == "\x1b[31mx\x1b[0m"
+    assert painted(line, 12, color=False) == "ab\\u001b[2J…"
+    assert painted([Span("日本語")], 5, color=False) == "日本…"
+    assert painted([Span("x", "red")], 5, color=True) == "\x1b[31mx\x1b[0m"
 
 
 def test_a_block_is_painted_over_also_when_the_terminal_became_narrower(
@@ -127,7 +127,7 @@ def test_a_block_is_painted_over_also_when_the_terminal_became_narrower(
     size = (40, 24)
     monkeypatch.setattr("nomadpy.cli.core.terminal.size_of", lambda _stream: size)
     stream = io.StringIO()
-    block = LiveBlock(lambda columns: [[Span("x" * 30)], [Span("y")]], colour=False, stream=stream)
+    block = LiveBlock(lambda columns: [[Span("x" * 30)], [Span("y")]], color=False, stream=stream)
     block.above("before")
     size = (20, 24)
     block.close()

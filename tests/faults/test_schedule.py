@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.faults.schedule import LENGTH_S, MOST_FAULTS, MOST_S, parse_schedule
+from nomadpy.faults.schedule import LENGTH_S, MAX_FAULTS, MAX_S, parse_schedule
 
 NAMES = ("db", "kill-leader", "net.slow")
 
@@ -39,7 +39,7 @@ def test_entries_have_a_beginning_and_a_length_and_come_in_order() -> None:
             "db@10s+5s, db@14s",
             "db starts at 14 s, while it is still active from 10 s to 15 s",
         ),
-        ("db@1s," * (MOST_FAULTS + 1), "the limit is 1000"),
+        ("db@1s," * (MAX_FAULTS + 1), "the limit is 1000"),
     ],
 )
 def test_a_wrong_schedule_says_what_is_wrong(text: str, why: str) -> None:
@@ -64,4 +64,4 @@ def test_any_text_is_a_sound_schedule_or_an_error_of_one_line(text: str) -> None
     assert steps == sorted(steps, key=lambda s: (s.start_s, s.nemesis))
     for step in steps:
         assert step.nemesis in NAMES
-        assert 0 <= step.start_s < step.end_s <= MOST_S
+        assert 0 <= step.start_s < step.end_s <= MAX_S

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from nomadpy.cli.commands.node.faults import FORMS, Wanted, parse_fault
 from nomadpy.config.load import load_text
-from nomadpy.faults.control.active_faults import MOST_FAULTS, SILENT_S, FaultBoard
+from nomadpy.faults.control.active_faults import MAX_FAULTS, SILENT_S, ActiveFaults
 from nomadpy.faults.control.handlers import refusal
 from nomadpy.faults.control.magnitudes import parse_amount
 from nomadpy.faults.injector.iptables_rules import link_of
@@ -103,7 +103,7 @@ def report(fault_id: str, *, ended: bool = False) -> FaultReport:
 
 
 async def test_a_stop_is_answered_when_the_node_has_undone_the_fault() -> None:
-    board = FaultBoard()
+    board = ActiveFaults()
     assert not board.hear(report("a"))
     stopping = asyncio.create_task(board.stop("a"))
     await asyncio.sleep(1)
@@ -117,7 +117,7 @@ async def test_a_stop_is_answered_when_the_node_has_undone_the_fault() -> None:
 
 
 async def test_the_stop_of_a_silent_fault_is_no_success() -> None:
-    board = FaultBoard()
+    board = ActiveFaults()
     board.hear(report("a"))
     with pytest.raises(DeadlineError, match="n1 did not confirm"):
         await board.stop("a")
@@ -126,8 +126,8 @@ async def test_the_stop_of_a_silent_fault_is_no_success() -> None:
 
 
 async def test_the_list_is_limited_and_silent_faults_leave_it() -> None:
-    board = FaultBoard()
-    for number in range(MOST_FAULTS):
+    board = ActiveFaults()
+    for number in range(MAX_FAULTS):
         board.hear(report(str(number)))
     with pytest.raises(InvalidRequestError, match="at most"):
         board.hear(report("more"))

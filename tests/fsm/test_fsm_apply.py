@@ -69,7 +69,7 @@ def test_requests_without_an_id_are_all_applied() -> None:
 def test_requests_are_forgotten_by_number_and_by_age_oldest_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(dedup, "MAX_REQUESTS", 3)
+    monkeypatch.setattr(dedup, "EARLY_FORMAT_MAX_REQUESTS", 3)
     requests = Requests()
     for number in range(5):
         requests.remember(f"r{number}", number, START_NS + number, Applied(index=number))
@@ -107,10 +107,10 @@ def repeated_after(others: int, log_format: int) -> int:
 
 
 def test_a_write_repeated_after_many_others_is_applied_once() -> None:
-    assert repeated_after(dedup.MAX_REQUESTS, 4) == 90
-    assert repeated_after(dedup.MOST_REQUESTS - 2, 4) == 90
+    assert repeated_after(dedup.EARLY_FORMAT_MAX_REQUESTS, 4) == 90
+    assert repeated_after(dedup.MAX_REQUESTS - 2, 4) == 90
     # Servers of the version before forget it here, and those of this one do the same while both run.
-    assert repeated_after(dedup.MAX_REQUESTS, 3) == 10
+    assert repeated_after(dedup.EARLY_FORMAT_MAX_REQUESTS, 3) == 10
 
 
 def test_a_clock_that_runs_behind_makes_no_request_young_again() -> None:

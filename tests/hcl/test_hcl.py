@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import HclFaultsError
+from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.lenient import Part, read, read_json
 
 CONFIG = pathlib.Path(__file__).parents[2] / "config"
@@ -130,7 +130,7 @@ def test_names_and_values_know_their_place() -> None:
 def test_an_error_shows_place_line_caret_and_what_to_do(
     text: str, place: str, what: str, hint: str
 ) -> None:
-    with pytest.raises(HclFaultsError) as refused:
+    with pytest.raises(HclError) as refused:
         read(text, name="server.hcl")
     first, shown, caret = refused.value.message.split("\n")
     assert first.startswith(f"server.hcl:{place}: {what}")
@@ -141,7 +141,7 @@ def test_an_error_shows_place_line_caret_and_what_to_do(
 
 
 def test_tabs_before_a_fault_stay_tabs_under_the_line() -> None:
-    with pytest.raises(HclFaultsError, match=r"\| \t\t    \^"):
+    with pytest.raises(HclError, match=r"\| \t\t    \^"):
         read("\t\ta = ,")
 
 
@@ -150,7 +150,7 @@ def test_tabs_before_a_fault_stay_tabs_under_the_line() -> None:
 )
 def test_nesting_too_deep_is_an_error_and_not_a_crash(text: str) -> None:
     for parser in (read, read_json):
-        with pytest.raises(HclFaultsError):
+        with pytest.raises(HclError):
             parser(text)
 
 
@@ -192,7 +192,7 @@ def test_any_json_object_is_read_as_it_is(value: dict[str, Any], ascii_only: boo
 def test_any_text_is_a_tree_or_an_error_with_a_place(text: str) -> None:
     try:
         read(text)
-    except HclFaultsError as refused:
+    except HclError as refused:
         place = refused.message.split(": ")[0].removeprefix("input.hcl:")
         line, _, column = place.partition(",")
         assert 1 <= int(line) <= text.count("\n") + 1
@@ -200,9 +200,9 @@ def test_any_text_is_a_tree_or_an_error_with_a_place(text: str) -> None:
 
 
 def test_a_json_configuration_must_be_one_object() -> None:
-    with pytest.raises(HclFaultsError, match="the configuration must be an object"):
+    with pytest.raises(HclError, match="the configuration must be an object"):
         read_json("[1]")
-    with pytest.raises(HclFaultsError, match="expected the end of the file"):
+    with pytest.raises(HclError, match="expected the end of the file"):
         read_json("{} {}")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.hcl.diagnostics import Fault, FaultError
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
 from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.expression_parser import parse_expression
 from nomadpy.hcl.functions.library import library
@@ -29,11 +29,11 @@ def evaluate(text: str, **names: object) -> object:
     return Evaluator(text, FUNCTIONS, names).value(parse_expression(text))
 
 
-def fault(text: str, **names: object) -> Fault:
+def fault(text: str, **names: object) -> Diagnostic:
     """The mistake in an expression."""
-    with pytest.raises(FaultError) as caught:
+    with pytest.raises(DiagnosticError) as caught:
         evaluate(text, **names)
-    return caught.value.fault
+    return caught.value.problem
 
 
 @pytest.mark.parametrize("line", RECORDED.read_text().splitlines())
@@ -149,8 +149,8 @@ def _fuzz(seeds: range) -> None:
         text = "".join(chance.choices(_PIECES, k=chance.randint(1, 40)))
         try:
             evaluate(text, local={"a": "b"})
-        except FaultError as error:
-            found = error.fault
+        except DiagnosticError as error:
+            found = error.problem
             assert 0 <= found.start <= found.end <= len(text), (seed, text)
 
 

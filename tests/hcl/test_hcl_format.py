@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.expression_parser import parse_expression
 from nomadpy.hcl.format import format_text
 
@@ -16,7 +16,7 @@ FOLDER = Path(__file__).parents[1] / "jobspec/hcl"
 def test_a_file_has_the_recorded_layout(line: str) -> None:
     case = json.loads(line)
     if "error" in case:
-        with pytest.raises(FaultError):
+        with pytest.raises(DiagnosticError):
             format_text(case["hcl"])
     else:
         assert format_text(case["hcl"]) == case["formatted"]
@@ -27,7 +27,7 @@ def test_a_formatted_file_stays_as_it_is_and_means_the_same() -> None:
         text = json.loads(line)["expression"].replace("\\n", "\n").strip()
         try:
             formatted = format_text(f"x = {text}\n")
-        except FaultError:
+        except DiagnosticError:
             continue
         assert format_text(formatted) == formatted
         parse_expression(formatted.removeprefix("x = "))
@@ -35,7 +35,7 @@ def test_a_formatted_file_stays_as_it_is_and_means_the_same() -> None:
         text = json.loads(line)["hcl"]
         try:
             formatted = format_text(text)
-        except FaultError:
+        except DiagnosticError:
             continue
         assert "".join(formatted.split()) == "".join(text.split())
         assert format_text(formatted) == formatted

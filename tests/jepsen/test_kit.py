@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from jepsen_style import generator
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures import release
-from jepsen_style.fixtures.base import Equipment
-from jepsen_style.fixtures.registry import EQUIPMENT, all_missing, equipment_for
+from jepsen_style.fixtures.base import Fixture
+from jepsen_style.fixtures.registry import FIXTURES, all_missing, fixtures_for
 from jepsen_style.nemesis.base import Nemesis, VerificationError
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.partition import GRUDGES
@@ -23,7 +23,7 @@ from jepsen_style.reports.analysis import judge
 from jepsen_style.runner import Options, Run, steps_of
 
 from nomadpy.faults import task_processes
-from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, check_struck, meets
+from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, check_fault_effects, meets
 from nomadpy.faults.checkers.cluster.logs import check_logs
 from nomadpy.faults.history import FOREVER, NEMESIS, Op, Recorder, read_history
 from nomadpy.faults.schedule import GRACE_S, Step, schedule
@@ -124,7 +124,7 @@ def test_overlapping_faults_are_of_different_families_and_end_before_the_limit(
     for number, step in enumerate(steps):
         assert GRACE_S <= step.start_s < step.end_s <= limit
         others = [s for s in steps[:number] if s.end_s > step.start_s]
-        assert len(others) < generator.MOST_AT_ONCE
+        assert len(others) < generator.MAX_AT_ONCE
         assert families[step.nemesis] not in {families[o.nemesis] for o in others}
     first = [s.nemesis for s in steps[: len(families)]]
     assert len(first) == len(set(first))
@@ -202,7 +202,7 @@ def test_an_operation_without_effect_stops_the_schedule_and_invalidates_the_run(
     Strikes(1, Fragile, itertools.count().__next__, tell).run(steps, lambda _: True)
     assert Fragile.done == [f"{name} begins", f"{name} ends"]
     assert UNVERIFIED in [op.f for (op,) in events]
-    result = check_struck(history(*events), [name], {})
+    result = check_fault_effects(history(*events), [name], {})
     assert (result.valid, result.summary) == (False, f"{name} failed verification")
     assert "the CA did not change" in result.offending[0]
 
@@ -295,12 +295,12 @@ def test_a_run_whose_requested_faults_did_not_strike_is_unknown(
     requested: list[str], struck: list[str], off: dict[str, str], valid: bool | None, told: str
 ) -> None:
     events = [event(5 * n, "start", nemesis) for n, nemesis in enumerate(struck)]
-    result = check_struck(history(*events), requested, off)
+    result = check_fault_effects(history(*events), requested, off)
     assert result.valid is valid
     assert told in result.summary
 
 
-class Stand(Equipment):
+class Stand(Fixture):
     """Equipment for tests."""
 
     need = "stand"
@@ -323,11 +323,11 @@ class Better(Stand):
 def test_equipment_that_gives_more_takes_the_place_of_what_gives_less(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setitem(EQUIPMENT, "stand", Stand)
-    monkeypatch.setitem(EQUIPMENT, "better", Better)
-    assert equipment_for({"stand"}) == [Stand]
-    assert equipment_for({"stand", "better"}) == [Better]
-    assert equipment_for({"agents", "root"}) == []
+    monkeypatch.setitem(FIXTURES, "stand", Stand)
+    monkeypatch.setitem(FIXTURES, "better", Better)
+    assert fixtures_for({"stand"}) == [Stand]
+    assert fixtures_for({"stand", "better"}) == [Better]
+    assert fixtures_for({"agents", "root"}) == []
     assert all_missing({"nothing-like-it"}) == "unknown equipment 'nothing-like-it'"
     assert all_missing({"stand", "agents"}) == ""
 

@@ -15,7 +15,7 @@ import pytest
 from jepsen_style.reports import charts
 from jepsen_style.reports.analysis import judge
 from jepsen_style.reports.report import write_index, write_report
-from jepsen_style.reports.serve import MOST_AT_ONCE, Store
+from jepsen_style.reports.serve import MAX_AT_ONCE, Store
 from jepsen_style.runner import Options, Run
 
 from nomadpy.demo.client import until
@@ -230,7 +230,7 @@ def test_the_store_serves_reports_and_nothing_outside(store: Store) -> None:
 def test_the_store_takes_only_some_requests_at_a_time(store: Store) -> None:
     address = ("127.0.0.1", store.server_address[1])
     with contextlib.ExitStack() as idle:
-        for _ in range(MOST_AT_ONCE):
+        for _ in range(MAX_AT_ONCE):
             idle.enter_context(socket.create_connection(address)).sendall(b"GET / HTTP/1.1\r\n")
         until(lambda: _closed(address), seconds=60, what="a request that is turned away")
     until(lambda: not _closed(address), seconds=60, what="room for a request")

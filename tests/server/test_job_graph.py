@@ -71,5 +71,5 @@ async def test_a_caller_sees_no_state_of_a_namespace_that_it_may_not_read(
         assert shown(graph_of_jobs(world.state, None, lambda _: False)) == {}
         hidden = graph_of_job(world.state, ("default", "b"), lambda _: False)
         assert (shown(hidden), hidden.edges) == ({"b": ""}, ())
-        monkeypatch.setattr(job_graph, "MOST_JOBS", 3)
+        monkeypatch.setattr(job_graph, "MAX_JOBS", 3)
         assert graph_of_jobs(world.state, None, lambda _: True).left_out == 1

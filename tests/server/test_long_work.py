@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
-from nomadpy.server.long_work import AT_ONCE, MOST_WAITING, LongWork
+from nomadpy.server.long_work import AT_ONCE, MAX_WAITING, LongWork
 
 
 class Machine:
@@ -40,14 +40,14 @@ async def test_few_computations_run_at_once_and_too_many_are_refused() -> None:
             await asyncio.sleep(0)
         asked += [
             asyncio.create_task(long_work.do(lambda n=n: n))
-            for n in range(AT_ONCE, AT_ONCE + MOST_WAITING)
+            for n in range(AT_ONCE, AT_ONCE + MAX_WAITING)
         ]
         await asyncio.sleep(0)
         with pytest.raises(DefiniteError) as refused:
             await long_work.do(lambda: None)
         assert refused.value.status == 429
         machine.go_on.set()
-        assert await asyncio.gather(*asked) == list(range(AT_ONCE + MOST_WAITING))
+        assert await asyncio.gather(*asked) == list(range(AT_ONCE + MAX_WAITING))
         assert machine.most == AT_ONCE
         serving.cancel()
 

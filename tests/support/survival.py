@@ -37,7 +37,7 @@ from tests.support.real_cluster import (
 
 BRIDGE = f"nps{os.getpid()}"
 LEASES = Path("/var/lib/cni/networks") / BRIDGE
-MOST_JOBS = 3
+MAX_JOBS = 3
 SETTLED_S = 180.0
 RESTARTS = {"Attempts": 50, "Interval": 3600 * SECOND, "Delay": SECOND // 10, "Mode": "fail"}
 # The shell hears the signal at once; a first process of a container would not.
@@ -192,7 +192,7 @@ class Survival:
         kind = "start"
         if len(names) > 1:
             kind = self._source.choice(("start", "in-place", "destructive", "stop", "nothing"))
-        if kind == "start" and len(names) == MOST_JOBS:
+        if kind == "start" and len(names) == MAX_JOBS:
             kind = "destructive"
         if kind == "start":
             return f"start of {self.add()}"

@@ -38,7 +38,7 @@ LEAST = {
     "events": 5,  # of 6
     "services_and_search": 16,  # of 16
 }
-LEAST_WITH_TOKENS = 28  # of 28
+MIN_WITH_TOKENS = 28  # of 28
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +85,7 @@ def test_an_agent_with_access_control_answers_as_recorded(tmp_path: pathlib.Path
     folder.mkdir()
     config = {"ports": {"http": http, "rpc": rpc, "serf": serf}, "acl": {"enabled": True}}
     with running(folder, config, is_well) as address:
-        check("access_control", address, tmp_path, LEAST_WITH_TOKENS)
+        check("access_control", address, tmp_path, MIN_WITH_TOKENS)
 
 
 def check(scenario: str, address: str, tmp_path: pathlib.Path, least: int) -> None:

@@ -185,7 +185,7 @@ class DockerDriver:
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every config error that can be detected without knowing the node."""
-        return docker_config.config_faults(config)
+        return docker_config.config_errors(config)
 
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
         """See MakesReady: pull or load the image."""
@@ -385,7 +385,7 @@ class DockerDriver:
     async def notices(self, task_id: str) -> AsyncIterator[str]:
         """See GivesNotice: when the health of the container changes."""
         task = self._find(task_id)
-        told, told_s = 0, 0.0
+        reported, reported_s = 0, 0.0
         while task.health is not None:
             await asyncio.sleep(HEALTH_LATER_S if task.health.status == "healthy" else HEALTH_S)
             try:
@@ -397,8 +397,8 @@ class DockerDriver:
             if found is None or found.status in (before, "starting"):
                 continue
             now_s = self._clock.monotonic()
-            if told < HEALTH_NOTICES or now_s - told_s >= HEALTH_QUIET_S:
-                told, told_s = told + 1, now_s
+            if reported < HEALTH_NOTICES or now_s - reported_s >= HEALTH_QUIET_S:
+                reported, reported_s = reported + 1, now_s
                 yield found.sentence
 
     def exec(

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-_MOST_OUTPUT = 200
+_MAX_OUTPUT = 200
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -41,6 +41,6 @@ def health_of(facts: dict[str, Any]) -> Health | None:
     if not last.get("ExitCode"):
         return Health(status)
     output = " ".join(str(last.get("Output") or "").split())
-    if len(output) > _MOST_OUTPUT:
-        output = f"{output[:_MOST_OUTPUT]}..."
+    if len(output) > _MAX_OUTPUT:
+        output = f"{output[:_MAX_OUTPUT]}..."
     return Health(status, f"exit code {last['ExitCode']}{f': {output}' if output else ''}")

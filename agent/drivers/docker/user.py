@@ -13,9 +13,9 @@ import tarfile
 
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 
-_MOST_PASSWD_BYTES = 1 << 20
+_MAX_PASSWD_BYTES = 1 << 20
 _ID = re.compile(r"[0-9]{1,10}")
-_MOST_ID = (1 << 31) - 1
+_MAX_ID = (1 << 31) - 1
 
 
 async def give_secrets(engine: DockerEngine, container: str, secrets: str) -> None:
@@ -25,13 +25,13 @@ async def give_secrets(engine: DockerEngine, container: str, secrets: str) -> No
     facts = await engine.inspect(container)
     user = str(facts["Config"].get("User") or "0").partition(":")[0]
     uid = user if _ID.fullmatch(user) else await _id_in_image(engine, container, user)
-    if _ID.fullmatch(uid) and 0 < int(uid) <= _MOST_ID:
+    if _ID.fullmatch(uid) and 0 < int(uid) <= _MAX_ID:
         await asyncio.to_thread(os.chown, secrets, int(uid), -1, follow_symlinks=False)
 
 
 async def _id_in_image(engine: DockerEngine, container: str, name: str) -> str:
     try:
-        packed = await engine.archive(container, "/etc/passwd", _MOST_PASSWD_BYTES)
+        packed = await engine.archive(container, "/etc/passwd", _MAX_PASSWD_BYTES)
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
             file = archive.extractfile("passwd")
             text = file.read().decode(errors="replace") if file else ""

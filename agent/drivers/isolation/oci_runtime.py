@@ -45,12 +45,12 @@ async def find_runtime(cgroup_parent: str, *, no_pivot: bool = False) -> str:
             continue
         for _ in range(PROBE_ATTEMPTS):
             try:
-                said = await _try_runtime(path, cgroup_parent, no_pivot=no_pivot)
+                output = await _try_runtime(path, cgroup_parent, no_pivot=no_pivot)
             except TimeoutError:
                 continue
-            if not said:
+            if not output:
                 return path
-            reasons.append(f"{name} cannot run a container: {said}")
+            reasons.append(f"{name} cannot run a container: {output}")
             break
         else:
             timed_out = True
@@ -72,13 +72,13 @@ async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
     try:
         await asyncio.to_thread(_write_bundle, folder, cgroup_parent)
         try:
-            said = await _said_by(*common, "run", *pivot, "--bundle", folder, _NAME)
-            ended_well = not said
-            return said
+            output = await _output_of(*common, "run", *pivot, "--bundle", folder, _NAME)
+            ended_well = not output
+            return output
         finally:
             if not ended_well:
                 with contextlib.suppress(TimeoutError):
-                    await _said_by(*common, "delete", "--force", _NAME)
+                    await _output_of(*common, "delete", "--force", _NAME)
     except TimeoutError:
         raise
     except OSError as error:
@@ -102,7 +102,7 @@ def _write_bundle(folder: str, cgroup_parent: str) -> None:
         json.dump(bundle_config(container), file)
 
 
-async def _said_by(*command: str) -> str:
+async def _output_of(*command: str) -> str:
     """Why a command failed; "" when it did not. Raises TimeoutError."""
     child = await asyncio.create_subprocess_exec(
         *command,
@@ -113,11 +113,11 @@ async def _said_by(*command: str) -> str:
     )
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):
-            _, said = await child.communicate()
+            _, output = await child.communicate()
     finally:
         if child.returncode is None:
             child.kill()
             await child.wait()
     if child.returncode == 0:
         return ""
-    return said.decode("utf-8", "replace").strip()[-500:] or f"status {child.returncode}"
+    return output.decode("utf-8", "replace").strip()[-500:] or f"status {child.returncode}"

@@ -41,10 +41,10 @@ class ForkServer:
                 raise DriverError(
                     f"the supervisor did not start: {error}", recoverable=True
                 ) from error
-        told = json.loads(answer or b'{"status": -1, "said": "the fork server ended"}')
-        if told["status"] not in (0, ALREADY_RUNS):
+        reply = json.loads(answer or b'{"status": -1, "error_output": "the fork server ended"}')
+        if reply["status"] not in (0, ALREADY_RUNS):
             raise DriverError(
-                f"the supervisor exited with status {told['status']}: {told['said']}",
+                f"the supervisor exited with status {reply['status']}: {reply['error_output']}",
                 recoverable=True,
             )
 

@@ -51,9 +51,9 @@ def _start(directory: str, cgroups: list[str], agent: socket.socket) -> dict[str
             os._exit(status)
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
-        said = pipe.read(MAX_MESSAGE // 8).decode("utf-8", "replace")
+        error_output = pipe.read(MAX_MESSAGE // 8).decode("utf-8", "replace")
     _, status = os.waitpid(pid, 0)
-    return {"status": os.waitstatus_to_exitcode(status), "said": said.strip()}
+    return {"status": os.waitstatus_to_exitcode(status), "error_output": error_output.strip()}
 
 
 if __name__ == "__main__":

@@ -246,8 +246,10 @@ def _last_error(path: str) -> str:
             lines = [json.loads(line) for line in file if line.startswith("{")]
     except (OSError, ValueError):
         return ""
-    said = [str(line.get("msg", "")) for line in lines if line.get("level") in ("error", "fatal")]
-    return said[-1] if said else ""
+    messages = [
+        str(line.get("msg", "")) for line in lines if line.get("level") in ("error", "fatal")
+    ]
+    return messages[-1] if messages else ""
 
 
 def record_name(key: str) -> str:

@@ -19,7 +19,7 @@ from nomadpy.models.jobs.service import Service
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.pki.workload import job_identity
 from nomadpy.runtime import logs
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -43,8 +43,8 @@ class Residents:
         self._guarded: dict[str, str] = {}
         self._served: frozenset[str] = frozenset()
         self._names_at: frozenset[str] = frozenset()
-        self._progress = Pulse()
-        self.changes = Pulse()
+        self._progress = ChangeNotifier()
+        self.changes = ChangeNotifier()
 
     def all(self) -> list[Resident]:
         """All of them, in the order of their ids."""

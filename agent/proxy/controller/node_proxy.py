@@ -18,7 +18,7 @@ from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
 from nomadpy.agent.proxy.listen_addresses import Names
-from nomadpy.agent.proxy.messages import Fault, Request, Status
+from nomadpy.agent.proxy.messages import ListenerError, Request, Status
 from nomadpy.agent.proxy.stats import ServiceFigures
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.servers.server_list import Backoff
@@ -30,7 +30,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -60,7 +60,7 @@ class NodeProxy:
         names: NameFeed,
         region: str,
         settings: Table,
-        faults_changed: Callable[[list[Fault]], None],
+        errors_changed: Callable[[list[ListenerError]], None],
         end_with_agent: bool = False,
     ) -> None:
         """registered: set once the node is registered. addresses: where unpublished services listen; may block.
@@ -80,14 +80,14 @@ class NodeProxy:
         self._name_feed = names
         self._region = region
         self._settings = settings
-        self._faults_changed = faults_changed
+        self._errors_changed = errors_changed
         self._end_with_agent = end_with_agent
         self._traffic = TrafficReports(caller, proof)
         self._known: ProxyTable | None = None
         self._names = Names()
-        self._pulse = Pulse()
-        self._fed = Pulse()
-        self._faults: list[Fault] = []
+        self._changes = ChangeNotifier()
+        self._fed = ChangeNotifier()
+        self._problems: list[ListenerError] = []
         self._names_at: list[str] = []
         self._runs = False
         self._restoring = True
@@ -127,7 +127,7 @@ class NodeProxy:
                 break
             await asyncio.sleep(SETTLE_STEP_S)
         self._restoring = False
-        self._pulse.beat()
+        self._changes.beat()
 
     async def _follow(self) -> None:
         """Ask servers for each new table."""
@@ -137,13 +137,13 @@ class NodeProxy:
         ):
             if table is not None and (self._known is None or table.mark != self._known.mark):
                 self._known = table
-                self._pulse.beat()
+                self._changes.beat()
 
     async def _feed(self) -> NoReturn:
         """Give the process each new table, and have a process while there are services."""
         backoff = Backoff(self._entropy, first_s=0.2, most_s=5.0)
         sent: tuple[int, Table] | None = None
-        pulses = (self._pulse, self._residents.changes, self._name_feed.changes)
+        pulses = (self._changes, self._residents.changes, self._name_feed.changes)
         while True:
             changes = [one.upcoming for one in pulses]
             try:
@@ -207,7 +207,7 @@ class NodeProxy:
                 )
             except ProxyError:
                 # `_feed` restarts it.
-                self._pulse.beat()
+                self._changes.beat()
                 await asyncio.sleep(1.0)
                 continue
             alarms = status.alarms
@@ -218,16 +218,16 @@ class NodeProxy:
         self.figures = status.services
         self._names_at = status.names_at
         self._name_feed.take(status)
-        if status.faults != self._faults:
-            for fault in status.faults:
-                if fault not in self._faults:
+        if status.problems != self._problems:
+            for problem in status.problems:
+                if problem not in self._problems:
                     log.warning(
                         "cannot listen on a service's proxy port",
-                        listener=str(fault.listener),
-                        reason=fault.reason,
+                        listener=str(problem.listener),
+                        reason=problem.reason,
                     )
-            self._faults = status.faults
-            self._faults_changed(status.faults)
+            self._problems = status.problems
+            self._errors_changed(status.problems)
 
 
 async def _any(events: list[asyncio.Event], *, within_s: float) -> None:
@@ -275,9 +275,9 @@ def _identity(region: str, namespace: str, rule: str) -> str:
     return job_identity(region, before, job) if slash else job_identity(region, namespace, rule)
 
 
-def attribute_of(faults: list[Fault]) -> dict[str, str]:
+def attribute_of(problems: list[ListenerError]) -> dict[str, str]:
     """What the node says of listeners that could not be opened; nothing without one."""
-    if not faults:
+    if not problems:
         return {}
-    said = "; ".join(f"{fault.listener}: {fault.reason}" for fault in faults[:10])
-    return {"unique.proxy.faults": said}
+    summary = "; ".join(f"{problem.listener}: {problem.reason}" for problem in problems[:10])
+    return {"unique.proxy.faults": summary}

@@ -13,13 +13,13 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import scaling
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
-LEAST_S = 1.0
+MIN_S = 1.0
 """The minimum interval for measuring a rate. Until it passes, the previous rate is kept."""
-MOST_SERVICES = 1000
+MAX_SERVICES = 1000
 """The maximum number of services per report. Services with waiting connections come first."""
 _CALL_TIMEOUT_S = 5.0
 
@@ -33,7 +33,7 @@ class TrafficReports:
     def __init__(self, caller: Caller, proof: Callable[[], NodeProof]) -> None:
         self._caller = caller
         self._proof = proof
-        self._pulse = Pulse()
+        self._changes = ChangeNotifier()
         self._counted: tuple[float, dict[ServiceKey, int]] | None = None
         self._rates: Rates = {}
         self._traffic: list[ServiceTraffic] = []
@@ -44,19 +44,19 @@ class TrafficReports:
         if self._counted is None:
             self._counted = (now_s, counts)
         before_s, before = self._counted
-        if now_s - before_s >= LEAST_S:
+        if now_s - before_s >= MIN_S:
             self._rates = rates(before, counts, now_s - before_s)
             self._counted = (now_s, counts)
-        said, self._traffic = self._traffic, traffic(figures, self._rates)
+        previous, self._traffic = self._traffic, traffic(figures, self._rates)
         # One empty report says that the traffic has ended.
-        if said or self._traffic:
-            self._pulse.beat()
+        if previous or self._traffic:
+            self._changes.beat()
 
     async def run(self) -> NoReturn:
         """Report forever."""
         sent = self._traffic
         while True:
-            upcoming = self._pulse.upcoming
+            upcoming = self._changes.upcoming
             if sent is self._traffic:
                 await upcoming.wait()
             sent, proof = self._traffic, self._proof()
@@ -91,4 +91,4 @@ def traffic(figures: Sequence[ServiceFigures], known: Rates) -> list[ServiceTraf
         for one in figures
     ]
     busy = [one for one in found if one.requests_per_s or one.connections]
-    return sorted(busy, key=lambda one: -one.waiting)[:MOST_SERVICES]
+    return sorted(busy, key=lambda one: -one.waiting)[:MAX_SERVICES]

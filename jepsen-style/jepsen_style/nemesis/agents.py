@@ -15,12 +15,12 @@ class _OneAgent(Nemesis):
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
-        self._struck = ""
+        self._affected = ""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = source.choice(self._candidates())
-        self._strike(self._struck)
-        return self._struck
+        self._affected = source.choice(self._candidates())
+        self._strike(self._affected)
+        return self._affected
 
     def _candidates(self) -> list[str]:
         return killable(self.cluster, self.cluster.agent_names)
@@ -29,9 +29,9 @@ class _OneAgent(Nemesis):
     def _strike(self, name: str) -> None: ...
 
     def end(self) -> None:
-        if self._struck:
-            self._restore(self._struck)
-        self._struck = ""
+        if self._affected:
+            self._restore(self._affected)
+        self._affected = ""
 
     def _restore(self, name: str) -> None:
         if self.cluster.start_node(name):

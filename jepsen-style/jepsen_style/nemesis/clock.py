@@ -24,7 +24,7 @@ class _ClockFault(Nemesis):
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note)
         self._target = target
-        self._struck: list[FaultyClock] = []
+        self._affected: list[FaultyClock] = []
 
     def begin(self, source: Entropy) -> str:
         clocks = self.cluster.equipment[Clocks.need]
@@ -32,14 +32,14 @@ class _ClockFault(Nemesis):
         words = []
         for name in targets(self.cluster, self._target, source):
             clock = clocks.of(name)
-            self._struck.append(clock)
+            self._affected.append(clock)
             words.append(f"{name} {self._strike(clock, source)}")
         return ", ".join(words)
 
     def end(self) -> None:
-        for clock in self._struck:
+        for clock in self._affected:
             clock.heal()
-        self._struck = []
+        self._affected = []
 
     @abstractmethod
     def _strike(self, clock: FaultyClock, source: Entropy) -> str:

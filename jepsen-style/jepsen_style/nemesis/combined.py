@@ -11,7 +11,7 @@ from nomadpy.faults.schedule import Step, chance
 
 COMBINED = "combined"
 
-Tell = Callable[[str, Step, str, int], None]
+Record = Callable[[str, Step, str, int], None]
 """Records an event ("start", "stop", "missed" or UNVERIFIED) with its step, description and time."""
 
 
@@ -19,13 +19,13 @@ class Strikes:
     """Starts and ends scheduled faults in time order, on one thread."""
 
     def __init__(
-        self, seed: int, make: Callable[[str], Nemesis], now_ns: Callable[[], int], tell: Tell
+        self, seed: int, make: Callable[[str], Nemesis], now_ns: Callable[[], int], record: Record
     ) -> None:
         """make: a new nemesis by its name. now_ns: the run's clock."""
         self._seed = seed
         self._now_ns = now_ns
         self._make = make
-        self._tell = tell
+        self._record = record
         self._active: dict[str, tuple[Step, Nemesis]] = {}
 
     def run(self, steps: Sequence[Step], wait: Callable[[float], bool]) -> None:
@@ -45,7 +45,7 @@ class Strikes:
                         self._end(step)
                 except VerificationError as error:
                     # The cluster is in an unknown state, so later faults would prove nothing.
-                    self._tell(UNVERIFIED, step, str(error), self._now_ns())
+                    self._record(UNVERIFIED, step, str(error), self._now_ns())
                     return
         finally:
             self._end_all()
@@ -63,16 +63,16 @@ class Strikes:
             # There was nothing, or another fault that is at work now does not let it have what it wants.
             del self._active[step.seed]
             nemesis.end()
-            self._tell("missed", step, str(error), began)
+            self._record("missed", step, str(error), began)
             return
-        self._tell("start", step, words, began)
+        self._record("start", step, words, began)
 
     def _end(self, step: Step) -> None:
         if step.seed not in self._active:
             return
         _, nemesis = self._active.pop(step.seed)
         nemesis.end()
-        self._tell("stop", step, "", self._now_ns())
+        self._record("stop", step, "", self._now_ns())
 
     def _end_all(self) -> None:
         failures: list[Exception] = []

@@ -16,7 +16,7 @@ from nomadpy.demo.client import until
 from nomadpy.faults.checkers.monotonic import RESTARTS
 from nomadpy.runtime.entropy import Entropy
 
-SAYS_WHAT_TO_DO = "let it join again", "let this server join again"
+RECOVERY_ADVICE = "let it join again", "let this server join again"
 PAGE = 4096
 
 Damage = Callable[[Path, Entropy], str]
@@ -71,12 +71,12 @@ class CorruptServer(Nemesis):
         self._damages = damages
         self._target = target
         self._voters = Voters(cluster)
-        self._struck = ""
+        self._affected = ""
 
     def begin(self, source: Entropy) -> str:
         self._voters.hurry()
-        self._struck = targets(self.cluster, self._target, source)[0]
-        name = self._struck
+        self._affected = targets(self.cluster, self._target, source)[0]
+        name = self._affected
         self.cluster.kill(name)
         files = sorted(raft_folder(self.cluster, name).glob(self._files))
         files = [f for f in files if f.stat().st_size]
@@ -85,21 +85,23 @@ class CorruptServer(Nemesis):
             self.note(RESTARTS, name)
             raise NothingToStrikeError(f"{name} has no {self._files} yet")
         words = DAMAGES[source.choice(self._damages)](source.choice(files), source)
-        self._said = len(self.cluster.hosts[name].log_text())
+        self._log_offset = len(self.cluster.hosts[name].log_text())
         self.cluster.start_node(name)
         self.note(RESTARTS, name)
         return f"{name}: {words}"
 
     def end(self) -> None:
-        name, self._struck = self._struck, ""
+        name, self._affected = self._affected, ""
         if not name:
             return
         if self.cluster.start_node(name):
             self.note(RESTARTS, name)
         if not self._serves(name):
-            said = self.cluster.hosts[name].log_text()[self._said :]
-            if not any(words in said for words in SAYS_WHAT_TO_DO):
-                raise RuntimeError(f"{name} exited without recovery instructions: {said[-2000:]}")
+            new_output = self.cluster.hosts[name].log_text()[self._log_offset :]
+            if not any(words in new_output for words in RECOVERY_ADVICE):
+                raise RuntimeError(
+                    f"{name} exited without recovery instructions: {new_output[-2000:]}"
+                )
             self._voters.empty(name)
             self.note("wiped as instructed", name)
             self.cluster.start_node(name)
@@ -123,11 +125,11 @@ class CorruptAgent(Nemesis):
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
-        self._struck = False
+        self._affected = False
 
     def begin(self, source: Entropy) -> str:
         name = source.choice(self.cluster.agent_names)
-        self._struck = True
+        self._affected = True
         self.cluster.kill(name)
         files = sorted((self.cluster.hosts[name].data / "client").glob("client.db*"))
         files = [f for f in files if f.stat().st_size and not f.name.endswith("-shm")]
@@ -140,6 +142,6 @@ class CorruptAgent(Nemesis):
         return f"{name}: {words}"
 
     def end(self) -> None:
-        if self._struck:
+        if self._affected:
             self.cluster.await_agents(seconds=JOIN_S)
-        self._struck = False
+        self._affected = False

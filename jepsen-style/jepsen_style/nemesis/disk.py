@@ -74,17 +74,17 @@ class DiskFault(Nemesis):
         super().__init__(cluster, note)
         self._target = target
         self._fault = fault
-        self._struck: list[str] = []
+        self._affected: list[str] = []
 
     def begin(self, source: Entropy) -> str:
-        self._struck = targets(self.cluster, self._target, source)
+        self._affected = targets(self.cluster, self._target, source)
         mounts = disks(self.cluster).mounts
-        return "; ".join(f"{n}: {self._fault(mounts[n], source)}" for n in self._struck)
+        return "; ".join(f"{n}: {self._fault(mounts[n], source)}" for n in self._affected)
 
     def end(self) -> None:
-        for name in self._struck:
+        for name in self._affected:
             disks(self.cluster).mounts[name].ask("clear")
-        for name in self._struck:
+        for name in self._affected:
             if self.cluster.start_node(name):
                 self.note(RESTARTS, name)
-        self._struck = []
+        self._affected = []

@@ -48,7 +48,7 @@ class _Membership(Nemesis):
     def _restore(self) -> None:
         """Before the servers are waited for."""
 
-    def _join_anew(self, name: str) -> None:
+    def _rejoin(self, name: str) -> None:
         self.cluster.kill(name)
         self.voters.empty(name)
         self.cluster.start_node(name)
@@ -60,7 +60,7 @@ class Replace(_Membership):
 
     def _strike(self, source: Entropy) -> str:
         (name,) = targets(self.cluster, "one", source)
-        self._join_anew(name)
+        self._rejoin(name)
         return f"{name} restarts with an empty disk"
 
 
@@ -82,7 +82,7 @@ class Remove(_Membership):
 
     def _restore(self) -> None:
         if self._out and self.voters.peer(self._out) is None:
-            self._join_anew(self._out)
+            self._rejoin(self._out)
 
 
 class GrowShrink(_Membership):

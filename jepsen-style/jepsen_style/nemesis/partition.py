@@ -8,7 +8,7 @@ from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note
 from nomadpy.runtime.entropy import Entropy
 
-Grudge = Callable[[Sequence[int], int, Entropy], list[tuple[int, int]]]
+Partitioning = Callable[[Sequence[int], int, Entropy], list[tuple[int, int]]]
 """From the hosts, the leader among them, and chance, to the pairs (sender, receiver) that are cut."""
 
 
@@ -67,7 +67,7 @@ def deaf_leader(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple
     return sorted((h, leads) for h in hosts if h != leads)
 
 
-GRUDGES: dict[str, Grudge] = {
+GRUDGES: dict[str, Partitioning] = {
     "leader": leader,
     "one": one,
     "halves": halves,
@@ -80,7 +80,7 @@ GRUDGES: dict[str, Grudge] = {
 class Partition(Nemesis):
     """Packets between some hosts are dropped."""
 
-    def __init__(self, cluster: OwnCluster, note: Note, grudge: Grudge) -> None:
+    def __init__(self, cluster: OwnCluster, note: Note, grudge: Partitioning) -> None:
         super().__init__(cluster, note)
         self._grudge = grudge
 

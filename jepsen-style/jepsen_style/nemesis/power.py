@@ -17,20 +17,22 @@ def cut_power(cluster: OwnCluster, names: list[str], torn: float) -> str:
     """Kill the servers and discard their unsynced data. They stay stopped."""
     for name in names:
         cluster.kill(name)
-    said = []
+    descriptions = []
     for name in names:
         lost = disks(cluster).mounts[name].cut(torn)
-        said.append(f"{name} lost {lost['sectors']} sectors and {lost['names']} directory entries")
-    return ", ".join(said)
+        descriptions.append(
+            f"{name} lost {lost['sectors']} sectors and {lost['names']} directory entries"
+        )
+    return ", ".join(descriptions)
 
 
 class PowerCut(Kill):
     """Cuts power to the target servers until the fault ends."""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = killable(self.cluster, targets(self.cluster, self._target, source))
+        self._affected = killable(self.cluster, targets(self.cluster, self._target, source))
         torn = source.choice(TORN)
-        return f"{cut_power(self.cluster, self._struck, torn)}; torn {torn:g}"
+        return f"{cut_power(self.cluster, self._affected, torn)}; torn {torn:g}"
 
 
 class LyingDisks(Nemesis):

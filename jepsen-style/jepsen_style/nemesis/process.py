@@ -20,38 +20,38 @@ class _OnTarget(Nemesis):
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note)
         self._target = target
-        self._struck: list[str] = []
+        self._affected: list[str] = []
 
 
 class Kill(_OnTarget):
     """Sends SIGKILL, and restarts the servers when the fault ends."""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = killable(self.cluster, targets(self.cluster, self._target, source))
-        for name in self._struck:
+        self._affected = killable(self.cluster, targets(self.cluster, self._target, source))
+        for name in self._affected:
             self.cluster.kill(name)
-        return ", ".join(self._struck)
+        return ", ".join(self._affected)
 
     def end(self) -> None:
-        for name in self._struck:
+        for name in self._affected:
             if self.cluster.start_node(name):
                 self.note(RESTARTS, name)
-        self._struck = []
+        self._affected = []
 
 
 class Pause(_OnTarget):
     """Sends SIGSTOP, then SIGCONT when the fault ends."""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = targets(self.cluster, self._target, source)
-        for name in self._struck:
+        self._affected = targets(self.cluster, self._target, source)
+        for name in self._affected:
             self.cluster.pause(name)
-        return ", ".join(self._struck)
+        return ", ".join(self._affected)
 
     def end(self) -> None:
-        for name in self._struck:
+        for name in self._affected:
             self.cluster.resume(name)
-        self._struck = []
+        self._affected = []
 
 
 class RestartAll(Nemesis):

@@ -26,26 +26,26 @@ class _Starvation(Nemesis):
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note)
         self._target = target
-        self._struck: list[str] = []
+        self._affected: list[str] = []
 
     def begin(self, source: Entropy) -> str:
         for name in targets(self.cluster, self._target, source):
             if self.cluster.alive(name):
-                self._struck.append(name)
+                self._affected.append(name)
                 self._strike(self._group(name))
-        return ", ".join(self._struck) or "no target was running"
+        return ", ".join(self._affected) or "no target was running"
 
     def end(self) -> None:
-        for name in self._struck:
+        for name in self._affected:
             self._lift(self._group(name))
-        for name in self._struck:
+        for name in self._affected:
             self._await_answer(name)
             died = self.cluster.hosts[name].process
             if self.cluster.start_node(name):
                 code = None if died is None else died.returncode
                 self.note(f"exited with {code}", name)
                 self.note(RESTARTS, name)
-        self._struck = []
+        self._affected = []
 
     def _await_answer(self, name: str) -> None:
         """Wait until a node responds or exits. After a failed disk write, it exits only once the limit is lifted."""

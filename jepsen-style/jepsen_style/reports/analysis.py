@@ -11,7 +11,7 @@ from jepsen_style.runner import Run, Say, enough_s
 from jepsen_style.suites import proof_of
 from jepsen_style.workload.registry import WORKLOADS
 from jepsen_style.workload.soak import Soak
-from nomadpy.faults.checkers.cluster.fault_effects import TOO_SHORT, check_struck
+from nomadpy.faults.checkers.cluster.fault_effects import TOO_SHORT, check_fault_effects
 from nomadpy.faults.checkers.cluster.logs import check_logs
 from nomadpy.faults.checkers.cluster.performance import check_liveness, check_perf, failures
 from nomadpy.faults.checkers.cluster.recovery import check_recovery
@@ -27,7 +27,7 @@ def judge(run: Run, history: History, logs: dict[str, str]) -> list[Result]:
     workload = WORKLOADS[options.workload]("", options.reads)
     results = [
         *workload.check(history),
-        check_struck(history, _requested(run), options.off, _too_short(run)),
+        check_fault_effects(history, _requested(run), options.off, _too_short(run)),
         check_liveness(history, run.nodes),
         check_recovery(history),
         check_perf(history),

@@ -17,7 +17,7 @@ from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import OBSERVER, SCALES, Call, History
 from nomadpy.faults.reports.charts import (
     CHARACTER,
-    MOST_SHAPES,
+    MAX_SHAPES,
     ROW,
     TYPES,
     Axis,
@@ -28,7 +28,7 @@ from nomadpy.faults.reports.charts import (
     rules,
 )
 
-MOST_NEAR = 400
+MAX_NEAR = 400
 """How many operations to show in addition to those that a verdict depends on."""
 
 _GAINED = re.compile(r"^(\S+Z) .*leadership gained: .*\bterm=(\d+)")
@@ -63,9 +63,11 @@ def leader_lanes(
     for row, node in enumerate(nodes, 1):
         y = 6 + row * ROW
         shapes.append(label(y + 11, node))
-        said = [op for op in history.events(OBSERVER) if op.f == "leader" and op.node == node]
-        ends = [*(op.time for op in said[1:]), axis.end_ns]
-        for op, end in zip(said, ends, strict=False):
+        leader_events = [
+            op for op in history.events(OBSERVER) if op.f == "leader" and op.node == node
+        ]
+        ends = [*(op.time for op in leader_events[1:]), axis.end_ns]
+        for op, end in zip(leader_events, ends, strict=False):
             who = str(op.value)
             words = {"": "no leader", "?": "no response"}.get(who, f"{who} leads")
             kind = colors.get(who, "silent" if who == "?" else "nobody")
@@ -153,7 +155,7 @@ def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> 
     row_of: dict[int, int] = {}
     shapes = []
     decisive = {moment for r in results if r.valid is False for moment in r.moments}
-    every = max(1, math.ceil(sum(c.done.type == "ok" for c in calls) / MOST_SHAPES))
+    every = max(1, math.ceil(sum(c.done.type == "ok" for c in calls) / MAX_SHAPES))
     for number, call in enumerate(calls):
         process = call.invoke.process
         row = row_of.get(process)
@@ -168,7 +170,7 @@ def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> 
             continue
         y = 4 + row * 11
         kind = f"{call.outcome} cause" if call.start_ns in decisive else call.outcome
-        shapes.append(axis.bar(call.start_ns, call.done.time, y, 8, kind, call.told()))
+        shapes.append(axis.bar(call.start_ns, call.done.time, y, 8, kind, call.describe()))
     # Unknown outcomes are few and matter most: they are drawn over the others.
     shapes.sort(key=lambda shape: "class='info'" in shape)
     height = 8 + 11 * max(1, len(rows))
@@ -208,10 +210,10 @@ def offence(history: History, calls: Sequence[Call], result: Result) -> str:
     mine.sort(key=lambda c: min(abs(c.start_ns - moment) for moment in result.moments))
     rows: dict[int, int] = {}
     shapes = []
-    for call in [*causes, *mine[:MOST_NEAR]]:
+    for call in [*causes, *mine[:MAX_NEAR]]:
         y = 4 + 14 * rows.setdefault(call.invoke.process, len(rows))
         kind = f"{call.outcome} cause" if call.start_ns in result.moments else call.outcome
-        shapes.append(axis.bar(call.start_ns, call.done.time, y, 11, kind, call.told()))
+        shapes.append(axis.bar(call.start_ns, call.done.time, y, 11, kind, call.describe()))
     shapes += [label(13 + 14 * row, f"process {process}") for process, row in rows.items()]
     height = 8 + 14 * max(1, len(rows))
     what = f" on {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
@@ -248,7 +250,7 @@ def rate(calls: Sequence[Call], axis: Axis) -> str:
             f"<title>{escape(f)} {kind}</title></polyline>"
         )
     start, end = longest_outage([c for c in calls if c.invoke.phase in ("", "safety")])
-    told = f"longest write outage: {(end - start) / S:.2f} s"
+    tooltip = f"longest write outage: {(end - start) / S:.2f} s"
     if end:
-        shapes.append(axis.bar(start, end, 153, 6, "offence", told))
-    return lines_key(marks) + f"<p>The bar below marks the {told}.</p>" + axis.svg(162, shapes)
+        shapes.append(axis.bar(start, end, 153, 6, "offence", tooltip))
+    return lines_key(marks) + f"<p>The bar below marks the {tooltip}.</p>" + axis.svg(162, shapes)

@@ -52,8 +52,10 @@ def sentence(results: Sequence[Result], failures: Sequence[Failures]) -> str:
 
 
 def _by_fault(counts: Iterable[tuple[str, int]]) -> str:
-    told = [f"{n} {f'during {fault}' if fault else 'without a fault'}" for fault, n in counts if n]
-    return ", ".join(told) or "none"
+    phrases = [
+        f"{n} {f'during {fault}' if fault else 'without a fault'}" for fault, n in counts if n
+    ]
+    return ", ".join(phrases) or "none"
 
 
 def promises(results: Sequence[Result], picture: Callable[[Result], str]) -> str:

@@ -21,7 +21,7 @@ from nomadpy.faults.reports.charts import Axis, fault_lanes, latency, quantiles
 from nomadpy.faults.reports.page import page
 from nomadpy.faults.reports.statistics import faults
 
-MOST_LINES = 300
+MAX_LINES = 300
 
 
 class Verdicts(msgspec.Struct, frozen=True):
@@ -93,8 +93,8 @@ def _broken(run: Run) -> str:
 
 def _began_ns(run: Run, history: History) -> int:
     """What o'clock it was when the run's time began."""
-    told = [op.value for op in history.events(SCALES) if op.f == CLOCK]
-    return int(told[0]) if told else run.began_ns
+    samples = [op.value for op in history.events(SCALES) if op.f == CLOCK]
+    return int(samples[0]) if samples else run.began_ns
 
 
 def write_index(store: Path) -> Path:
@@ -217,11 +217,11 @@ def _logs(began_ns: int, history: History, logs: dict[str, str]) -> str:
     parts = ["<h2>Node logs during the run</h2>"]
     for node, text in sorted(logs.items()):
         lines = _between(text, first, last)
-        cut = len(lines) - MOST_LINES
+        cut = len(lines) - MAX_LINES
         if cut > 0:
             # Prefer warnings and errors. The full log is next to the report.
             loud = [line for line in lines if "[INFO]" not in line and "[DEBUG]" not in line]
-            lines = loud[:MOST_LINES] or lines[-MOST_LINES:]
+            lines = loud[:MAX_LINES] or lines[-MAX_LINES:]
         note = f" ({cut} more lines in {escape(node)}.log)" if cut > 0 else ""
         body = escape("\n".join(lines))
         parts.append(f"<details><summary>{escape(node)}{note}</summary><pre>{body}</pre></details>")

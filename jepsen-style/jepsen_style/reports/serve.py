@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 HOST = "127.0.0.1"
-MOST_AT_ONCE = 16
+MAX_AT_ONCE = 16
 IDLE_S = 10.0
 CHUNK = 1 << 16
 KINDS = {
@@ -64,14 +64,14 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Store(http.server.ThreadingHTTPServer):
-    """Serves one directory. Connections beyond MOST_AT_ONCE are closed immediately."""
+    """Serves one directory. Connections beyond MAX_AT_ONCE are closed immediately."""
 
     daemon_threads = True
 
     def __init__(self, folder: Path, port: int) -> None:
         """port: 0 for any. Raises OSError when it is taken."""
         self._folder = folder.resolve()
-        self._free = threading.BoundedSemaphore(MOST_AT_ONCE)
+        self._free = threading.BoundedSemaphore(MAX_AT_ONCE)
         super().__init__((HOST, port), _Handler)
 
     @property

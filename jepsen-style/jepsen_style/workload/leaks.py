@@ -142,7 +142,7 @@ class Leaks(OnAgents):
 
 def _command(pid: int) -> str:
     try:
-        said = Path(f"/proc/{pid}/cmdline").read_bytes()
+        command_line = Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
         return "ended"
-    return said.replace(b"\0", b" ").decode("utf-8", "replace").strip()[:160]
+    return command_line.replace(b"\0", b" ").decode("utf-8", "replace").strip()[:160]

@@ -53,7 +53,7 @@ class Survive(OnAgents):
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
         self._made: list[str] = []
-        self._told: set[str] = set()
+        self._recorded: set[str] = set()
 
     def rest_s(self, worker: int) -> float:
         # Those that last must run before the first fault.
@@ -96,8 +96,8 @@ class Survive(OnAgents):
 
     def finals(self) -> list[Request]:
         # Each is asked about once, whichever node it is; the last look comes first.
-        ends = [Request(f="end", key=key) for key in self._made if key not in self._told]
-        self._told.update(self._made)
+        ends = [Request(f="end", key=key) for key in self._made if key not in self._recorded]
+        self._recorded.update(self._made)
         return [Request(f="look"), *ends]
 
     def _end(self, client: NodeClient, key: str) -> End:
@@ -110,7 +110,7 @@ class Survive(OnAgents):
                 rows = self._rows(client, key)
                 over = rows[-1]["ClientStatus"] in TERMINAL or rows[-1]["JobType"] == "service"
                 if over or late:
-                    return self._told_of(client, rows)
+                    return self._events_of(client, rows)
             except NeverRegisteredError:
                 raise
             except NotDoneError:
@@ -128,7 +128,7 @@ class Survive(OnAgents):
             raise NotDoneError("the job has no allocations")
         return sorted(rows, key=lambda row: int(row["CreateIndex"]))
 
-    def _told_of(self, client: NodeClient, rows: list[dict[str, Any]]) -> End:
+    def _events_of(self, client: NodeClient, rows: list[dict[str, Any]]) -> End:
         row = rows[-1]
         state = (row["TaskStates"] or {}).get("task") or {}
         events = state.get("Events") or []

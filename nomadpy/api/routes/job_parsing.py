@@ -11,7 +11,7 @@ from nomadpy.api.context import Api
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, require
 from nomadpy.api.response import json_response
-from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import HclError, NamedText
 from nomadpy.hcl.functions.library import library
 from nomadpy.hcl.functions.signature import Function
 from nomadpy.jobspec.hcl.canonical import canonical
@@ -39,7 +39,7 @@ def parsed(body: bodies.JobsParseRequest) -> dict[str, Any]:
     variables = [NamedText(_FILE, body.variables)] if body.variables else []
     try:
         job = parse_job(NamedText(_FILE, body.job_hcl), _functions(), files=variables, strict=False)
-    except HclFaultsError as error:
+    except HclError as error:
         raise InvalidRequestError(f"Failed to parse job: {error.brief()}") from error
     return canonical(job) if body.canonicalize else job
 

@@ -17,16 +17,16 @@ async def simulate(api: Api, request: Request) -> Reply:
     raw = await raw_body(api, request, bodies.SimulateRequest)
     jobs = [job for job in raw.get("Jobs") or () if isinstance(job, dict)]
     rest = {key: value for key, value in raw.items() if key != "Jobs"}
-    said = as_struct(rest, bodies.SimulateRequest)
+    arguments = as_struct(rest, bodies.SimulateRequest)
     options = write_options(api, request)
     for job in jobs:
         job.setdefault("Namespace", options.namespace)
     changed = WhatIfRequest(
-        nodes_down=said.nodes_down,
-        nodes_drained=said.nodes_drained,
-        nodes_added=said.nodes_added,
+        nodes_down=arguments.nodes_down,
+        nodes_drained=arguments.nodes_drained,
+        nodes_added=arguments.nodes_added,
         jobs=jobs,
-        jobs_stopped=said.jobs_stopped,
+        jobs_stopped=arguments.jobs_stopped,
     )
     call = calls.WhatIf(request=changed, options=options)
     return await write_response(request, await api.caller.call(scheduler.SIMULATE, call))
@@ -34,8 +34,8 @@ async def simulate(api: Api, request: Request) -> Reply:
 
 async def rebalance(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/rebalance: moves that better the cluster, within a budget; DryRun only says them."""
-    said = await body_of(api, request, RebalanceRequest, optional=True)
-    call = calls.Rebalance(request=said, options=write_options(api, request))
+    arguments = await body_of(api, request, RebalanceRequest, optional=True)
+    call = calls.Rebalance(request=arguments, options=write_options(api, request))
     return await write_response(request, await api.caller.call(scheduler.REBALANCE, call))
 
 

@@ -17,15 +17,15 @@ if TYPE_CHECKING:
     from nomadpy.faults.chaos.verdict import Row
     from nomadpy.faults.schedule import Step
 
-UNWELL, NOT_STRUCK, NO_VERDICT = 1, 2, 3
+UNWELL, NOT_INJECTED, NO_VERDICT = 1, 2, 3
 AFTER_LAST_S = 10.0
 RANDOM_S = 60.0
 LONGEST_WORKLOAD_S = 3600.0
-MOST_REQUESTS = 500_000
-MOST_RATE = 1000.0
-MOST_PROBES = 20
-MOST_COMMAND = 100_000
-MOST_SEED = 10**9
+MAX_REQUESTS = 500_000
+MAX_RATE = 1000.0
+MAX_PROBES = 20
+MAX_COMMAND = 100_000
+MAX_SEED = 10**9
 
 _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
 
@@ -133,7 +133,7 @@ def chaos(call: Call) -> int:
     settings = _settings(call)
     _allow_requests(settings)
     if refused := chaos_cluster.refusals(call, settings):
-        raise CliError("\n".join([*refused, "No faults were started."]), status=NOT_STRUCK)
+        raise CliError("\n".join([*refused, "No faults were started."]), status=NOT_INJECTED)
     settings = chaos_cluster.with_cluster(call, settings, call.options.number("seed") or 0)
 
     async def run() -> Outcome:
@@ -156,12 +156,12 @@ def chaos(call: Call) -> int:
 
 
 def _allow_requests(settings: Settings) -> None:
-    from nomadpy.faults.chaos.probe import MOST_OPEN, allow_files
+    from nomadpy.faults.chaos.probe import MAX_OPEN, allow_files
 
     waiting = settings.rate * sum(target.timeout_s for target in settings.targets)
-    if waiting > MOST_OPEN:
+    if waiting > MAX_OPEN:
         raise UsageError(
-            f"Up to {waiting:.0f} requests could be in flight, but the limit is {MOST_OPEN}. "
+            f"Up to {waiting:.0f} requests could be in flight, but the limit is {MAX_OPEN}. "
             "Lower -rate or -timeout."
         )
     try:
@@ -173,7 +173,7 @@ def _allow_requests(settings: Settings) -> None:
 def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     """Return the exit code and a one-sentence summary of the run."""
     failed = sum(call.done.type != "ok" for call in outcome.calls)
-    told = f"{failed} of {len(outcome.calls)} requests failed."
+    summary = f"{failed} of {len(outcome.calls)} requests failed."
     stuck = list(dict.fromkeys(strike.fault for strike in outcome.strikes if strike.stuck))
     # The service cannot recover from a fault that is still active, or from any later fault.
     stuck_s = min((s.end_ns / 1e9 for s in outcome.strikes if s.stuck), default=float("inf"))
@@ -181,24 +181,26 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     unwell = list(dict.fromkeys(row.fault for row in judged_rows if row.well_after_s is None))
     trouble = [f"{strike.fault}: {strike.trouble}." for strike in outcome.strikes if strike.trouble]
     if outcome.left_behind:
-        told += f" The workload's data was not removed: {outcome.left_behind}."
+        summary += f" The workload's data was not removed: {outcome.left_behind}."
     if refuted := [check.summary for check in outcome.checks if check.valid is False]:
-        return UNWELL, " ".join([f"The cluster was not consistent: {refuted[0]}.", *trouble, told])
+        return UNWELL, " ".join(
+            [f"The cluster was not consistent: {refuted[0]}.", *trouble, summary]
+        )
     if outcome.interrupted:
-        return NO_VERDICT, " ".join([f"Interrupted; {told}", *trouble])
+        return NO_VERDICT, " ".join([f"Interrupted; {summary}", *trouble])
     if outcome.given_up:
-        return UNWELL, " ".join([f"Aborted: {outcome.given_up}. In total, {told}", *trouble])
+        return UNWELL, " ".join([f"Aborted: {outcome.given_up}. In total, {summary}", *trouble])
     if unwell:
         verdict = f"The service did not recover from {', '.join(unwell)}."
-        return UNWELL, " ".join([verdict, *trouble, told])
+        return UNWELL, " ".join([verdict, *trouble, summary])
     if stuck:
         verdict = f"{', '.join(stuck)} may still be active, so recovery was not evaluated."
-        return NOT_STRUCK, " ".join([verdict, *trouble, told])
+        return NOT_INJECTED, " ".join([verdict, *trouble, summary])
     if trouble or outcome.left_behind:
-        return NOT_STRUCK, " ".join([*trouble, told])
+        return NOT_INJECTED, " ".join([*trouble, summary])
     if undecided := [check.summary for check in outcome.checks if check.valid is None]:
-        return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}. {told}"
-    return 0, f"The service recovered from every fault. {told}" if outcome.strikes else told
+        return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}. {summary}"
+    return 0, f"The service recovered from every fault. {summary}" if outcome.strikes else summary
 
 
 def _as_json(outcome: Outcome, found: list[Row], status: int, verdict: str) -> Any:
@@ -276,8 +278,8 @@ def _settings(call: Call) -> Settings:
     urls = options.many("probe")
     if not urls:
         raise UsageError("Specify a URL to probe, such as -probe http://127.0.0.1:8080/health")
-    if len(urls) > MOST_PROBES:
-        raise UsageError(f"Too many probes: {len(urls)} (the limit is {MOST_PROBES})")
+    if len(urls) > MAX_PROBES:
+        raise UsageError(f"Too many probes: {len(urls)} (the limit is {MAX_PROBES})")
     rate = _rate(options.text("rate", "10"))
     timeout_s = _seconds(call, "timeout", 5.0)
     statuses = _statuses(options.text("expect"))
@@ -295,10 +297,10 @@ def _settings(call: Call) -> Settings:
         raise UsageError("A run with -workload is limited to 1h. Lower -time-limit.")
     if options.on("stale") and not options.text("workload"):
         raise UsageError("-stale requires -workload")
-    if rate * limit_s * len(urls) > MOST_REQUESTS:
+    if rate * limit_s * len(urls) > MAX_REQUESTS:
         raise UsageError(
             f"This run would send {rate * limit_s * len(urls):.0f} requests, but the limit is "
-            f"{MOST_REQUESTS}. Lower -rate or -time-limit."
+            f"{MAX_REQUESTS}. Lower -rate or -time-limit."
         )
     try:
         return Settings(
@@ -353,8 +355,8 @@ def _by_name(flag: str, values: list[str]) -> dict[str, str]:
             )
         if named[1] in found:
             raise UsageError(f"-{flag} {named[1]} is specified more than once")
-        if len(named[2]) > MOST_COMMAND:
-            raise UsageError(f"-{flag} {named[1]} is longer than {MOST_COMMAND} characters")
+        if len(named[2]) > MAX_COMMAND:
+            raise UsageError(f"-{flag} {named[1]} is longer than {MAX_COMMAND} characters")
         found[named[1]] = named[2]
     return found
 
@@ -375,7 +377,7 @@ def _steps(call: Call, faults: dict[str, Fault], limit_s: float) -> list[Step]:
     if seed is None:
         from nomadpy.runtime.entropy import SystemEntropy
 
-        seed = int(SystemEntropy().uniform(1, MOST_SEED))
+        seed = int(SystemEntropy().uniform(1, MAX_SEED))
         warn(f"Using a random fault schedule. To repeat this run, pass -seed {seed}")
     steps = schedule(seed, sorted(faults), limit_s or RANDOM_S)
     if not steps:
@@ -388,8 +390,8 @@ def _rate(words: str) -> float:
         rate = float(words)
     except ValueError:
         rate = 0.0
-    if not 0.01 <= rate <= MOST_RATE:
-        raise UsageError(f'-rate must be a number from 0.01 to {MOST_RATE:g}, not "{words}"')
+    if not 0.01 <= rate <= MAX_RATE:
+        raise UsageError(f'-rate must be a number from 0.01 to {MAX_RATE:g}, not "{words}"')
     return rate
 
 

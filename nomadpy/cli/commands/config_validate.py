@@ -131,11 +131,11 @@ def kind_of(names: Iterable[str], *, labelled_rules: bool = False) -> Kind | Non
 def _top_level_names(text: str) -> list[str]:
     """Return the top-level block and attribute names, or the unindented names if the file does not parse."""
     from nomadpy.hcl import scanner
-    from nomadpy.hcl.diagnostics import FaultError
+    from nomadpy.hcl.diagnostics import DiagnosticError
 
     try:
         tokens = scanner.scan(text, lenient=True)
-    except FaultError:
+    except DiagnosticError:
         tokens = []
     names, depth, before = [], 0, scanner.NEWLINE
     for token in tokens:
@@ -155,10 +155,10 @@ def _kind_of(path: str) -> Kind | None:
     if not (path.lower().endswith(".json") or text.lstrip().startswith("{")):
         rules = re.search(r"^\s+(policy|capabilities)\s*=", text, re.MULTILINE)
         return kind_of(_top_level_names(text), labelled_rules=rules is not None)
-    from nomadpy.hcl.diagnostics import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclError
     from nomadpy.hcl.lenient import read_json
 
     try:
         return kind_of(entry.name for entry in read_json(text, name=path).body.entries)
-    except HclFaultsError:
+    except HclError:
         return None

@@ -110,11 +110,11 @@ def _happened(event: Row) -> str:
     if event["Topic"] == "Job":
         when = shown.get("SubmitTime") if shown.get("JobModifyIndex") == index else None
     elif event["Topic"] == "Node":
-        told = shown.get("CreateIndex") == index or event["Type"] in (
+        is_first = shown.get("CreateIndex") == index or event["Type"] in (
             "NodeStreamEvent",
             "NodeDrain",
         )
-        when = shown["StatusUpdatedAt"] * 1_000_000_000 if told else None
+        when = shown["StatusUpdatedAt"] * 1_000_000_000 if is_first else None
     else:
         when = shown.get("ModifyTime")
     if isinstance(when, str):

@@ -62,7 +62,7 @@ def nodes(call: Call) -> int:
     clock, entropy = SystemClock(), SystemEntropy()
     try:
         material = load_material(*map(Path, files)) if all(files) else None
-        crowd = SimulatedNodes(
+        fleet = SimulatedNodes(
             simulated(
                 options.text("shape", "uniform"),
                 wanted,
@@ -76,7 +76,7 @@ def nodes(call: Call) -> int:
             entropy=entropy,
         )
         repair_timeouts()
-        asyncio.run(crowd.run(_tell))
+        asyncio.run(fleet.run(_print_progress))
     except KeyboardInterrupt:
         return 0
     except NomadError as error:
@@ -86,13 +86,13 @@ def nodes(call: Call) -> int:
     return 0
 
 
-def _tell(count: int, seconds: float) -> None:
+def _print_progress(count: int, seconds: float) -> None:
     say(f"{count} nodes registered in {seconds:.2f} s. Press Ctrl-C to stop.")
 
 
 def _first(group: ExceptionGroup[Exception]) -> str:
     """Return the message of the first error in an exception group."""
-    fault: Exception = group
-    while isinstance(fault, ExceptionGroup):
-        fault = fault.exceptions[0]
-    return str(fault)
+    problem: Exception = group
+    while isinstance(problem, ExceptionGroup):
+        problem = problem.exceptions[0]
+    return str(problem)

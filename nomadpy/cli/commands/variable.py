@@ -138,12 +138,12 @@ def put(call: Call) -> int:
     written = decoded(call.client, answer, "storing variable")
     open_page(call, _page(written))
     new = written["CreateIndex"] == written["ModifyIndex"]
-    said = f'{"Created" if new else "Updated"} variable "{written["Path"]}" with modify index {written["ModifyIndex"]}'
+    message = f'{"Created" if new else "Updated"} variable "{written["Path"]}" with modify index {written["ModifyIndex"]}'
     if form == "none":
-        say(said)
+        say(message)
     else:
         if options.on("verbose"):
-            warn(said)
+            warn(message)
         show(call, written, form)
     return 0
 
@@ -293,8 +293,8 @@ class _Standard:
         """Read a specification, detecting its encoding."""
         try:
             return read_text(self.read().encode("utf-8", "surrogateescape"))
-        except ValueError as fault:
-            raise CliError(f"standard input {fault}") from fault
+        except ValueError as problem:
+            raise CliError(f"standard input {problem}") from problem
 
 
 def _spec(call: Call, word: str, standard: _Standard) -> dict[str, Any]:

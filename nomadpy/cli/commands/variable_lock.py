@@ -125,7 +125,7 @@ def lock(call: Call) -> int:
 
 
 def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClock) -> _Held:
-    said = False
+    warned = False
     while True:
         began = clock.monotonic()
         answer = _put(call.client, target, "lock-acquire", variable)
@@ -141,9 +141,9 @@ def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClo
             )
         if call.options.on("early-return"):
             raise CliError(f'The lock on "{variable["Path"]}" is held by another process')
-        if not said and call.options.on("verbose"):
+        if not warned and call.options.on("verbose"):
             warn(f'Waiting for the lock on "{variable["Path"]}"')
-            said = True
+            warned = True
         _wait_for_change(call.client, target)
 
 

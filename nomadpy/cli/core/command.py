@@ -123,8 +123,8 @@ def by_template(template: str, value: Any, flag: str) -> str:
 
     try:
         return str(gotpl.render(template, value))
-    except gotpl.TemplateError as fault:
-        raise CliError(f"{flag}: {fault}") from fault
+    except gotpl.TemplateError as problem:
+        raise CliError(f"{flag}: {problem}") from problem
 
 
 class Command(NamedTuple):

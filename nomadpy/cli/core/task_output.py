@@ -14,21 +14,21 @@ from collections.abc import Iterable, Iterator
 from nomadpy.runtime.printable import printable
 
 _RESET = b"\x1b[0m"
-_COLOUR = re.compile(r"(\x1b\[[0-9;:]{0,64}m)")
+_COLOR = re.compile(r"(\x1b\[[0-9;:]{0,64}m)")
 _UNFINISHED = re.compile(r"(\r|\x1b(\[[0-9;:]{0,64})?)\Z")
 
 
 def write(chunks: Iterable[bytes]) -> None:
     """Write each chunk to stdout as it arrives."""
     out, terminal = sys.stdout.buffer, sys.stdout.isatty()
-    coloured = False
+    colored = False
     try:
         for data in map(str.encode, for_terminal(chunks)) if terminal else chunks:
-            coloured = coloured or (terminal and b"\x1b" in data)
+            colored = colored or (terminal and b"\x1b" in data)
             out.write(data)
             out.flush()
     finally:
-        if coloured:
+        if colored:
             out.write(_RESET)
             out.flush()
 
@@ -47,6 +47,6 @@ def for_terminal(chunks: Iterable[bytes]) -> Iterator[str]:
 
 def _escaped(text: str) -> str:
     # Put each progress bar update on its own line.
-    parts = _COLOUR.split(text.replace("\r\n", "\n").replace("\r", "\n"))
+    parts = _COLOR.split(text.replace("\r\n", "\n").replace("\r", "\n"))
     parts[::2] = map(printable, parts[::2])
     return "".join(parts)

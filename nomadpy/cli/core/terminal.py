@@ -26,13 +26,13 @@ class Span(NamedTuple):
     """A run of text in one color, given as a key of _CODES or "" for the terminal's default."""
 
     text: str
-    colour: str = ""
+    color: str = ""
 
 
 Line = list[Span]
 
 
-def wants_colour(options: Options, stream: TextIO) -> bool:
+def wants_color(options: Options, stream: TextIO) -> bool:
     """Return whether to use color on a stream, checking flags, then the environment, then whether it is a terminal."""
     if options.on("no-color"):
         return False
@@ -48,14 +48,14 @@ def is_terminal(stream: TextIO) -> bool:
     return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
 
 
-def painted(line: Line, width: int, *, colour: bool) -> str:
+def painted(line: Line, width: int, *, color: bool) -> str:
     """Render a line with its colors, truncated to a width."""
     parts: list[str] = []
     left = width
     for span in line:
         text = _cut(printable(span.text), left)
         left -= columns_of(text)
-        code = _CODES.get(span.colour) if colour and text else None
+        code = _CODES.get(span.color) if color and text else None
         parts.append(f"\x1b[{code}m{text}\x1b[0m" if code else text)
     return "".join(parts)
 
@@ -83,10 +83,10 @@ class LiveBlock:
     """
 
     def __init__(
-        self, lines: Callable[[int], list[Line]], *, colour: bool, stream: TextIO | None = None
+        self, lines: Callable[[int], list[Line]], *, color: bool, stream: TextIO | None = None
     ) -> None:
         self._lines = lines
-        self._colour = colour
+        self._color = color
         self._stream = stream or sys.stdout
         self._lock = threading.Lock()
         self._ended = threading.Event()
@@ -127,7 +127,7 @@ class LiveBlock:
         parts = [f"\x1b[{up}A" if up else "", "\r\x1b[J"]
         if before:
             parts.append(printable(before) + "\n")
-        parts += [painted(line, width, colour=self._colour) + "\n" for line in lines]
+        parts += [painted(line, width, color=self._color) + "\n" for line in lines]
         self._shown = [min(columns_of("".join(s.text for s in line)), width) for line in lines]
         text = "".join(parts)
         encoding = self._stream.encoding or "utf-8"

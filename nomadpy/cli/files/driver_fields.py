@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.agent.task_checks import config_problems, schema_of
+from nomadpy.agent.task_checks import config_problems
 from nomadpy.jobspec.findings.blocks import blocks_of
 
-__all__ = ["config_faults", "schema_of"]
 
-
-def config_faults(job: dict[str, Any]) -> list[str]:
+def config_errors(job: dict[str, Any]) -> list[str]:
     """Return the Config errors that would keep a job's tasks from starting. The job is in wire case.
 
     A Config with runtime interpolation (`${...}`) produces warnings instead.

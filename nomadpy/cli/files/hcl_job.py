@@ -86,7 +86,7 @@ def _is_json_form(text: str) -> bool:
 def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the job and the submission to store with it. Raises CliError listing all errors."""
     from nomadpy.cli.files.file_functions import file_functions
-    from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
+    from nomadpy.hcl.diagnostics import HclError, NamedText
     from nomadpy.hcl.functions.library import library
     from nomadpy.jobspec.hcl.job import parse_job
     from nomadpy.runtime.entropy import SystemEntropy
@@ -110,7 +110,7 @@ def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[
             environment=environment,
             strict=given.strict,
         )
-    except HclFaultsError as error:
+    except HclError as error:
         raise CliError(f"Error getting job struct: {error.message}") from error
     used = {n: environment[n] for n in _declared(text) & set(environment)} if environment else {}
     submission = {

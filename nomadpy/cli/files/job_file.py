@@ -52,15 +52,15 @@ def read(path: str, variables: Variables | None = None) -> JobFile:
     if variables and (variables.flags or variables.files):
         raise CliError("Error getting job struct: variables are supported only in HCL job files")
     # Imported here so that only commands that read a job file pay the cost.
-    from nomadpy.cli.files.driver_fields import schema_of
+    from nomadpy.agent.task_checks import schema_of
     from nomadpy.jobspec.parsing.parse import parse
 
     name = "standard input" if path == "-" else path
     try:
         job = parse(text, name=name, schemas=schema_of)
     except NomadError as error:
-        said = error.message if name in error.message else f"{name}: {error.message}"
-        raise CliError(f"Error getting job struct: {said}") from error
+        message = error.message if name in error.message else f"{name}: {error.message}"
+        raise CliError(f"Error getting job struct: {message}") from error
     if not job.get("ID"):
         raise CliError(
             f'Error getting job struct: {name} does not define a job: "ID" is missing.\n'
@@ -72,15 +72,15 @@ def read(path: str, variables: Variables | None = None) -> JobFile:
 
 def _checked(job: dict[str, Any], submission: dict[str, Any], path: str) -> JobFile:
     """Check for configuration that the drivers would reject."""
-    from nomadpy.cli.files.driver_fields import config_faults
+    from nomadpy.cli.files.driver_fields import config_errors
 
     file = JobFile(job, submission, path)
-    if faults := config_faults(job):
+    if problems := config_errors(job):
         from nomadpy.cli.files.job_check import check_job
 
         errors, notes = check_job(job)
-        file.show_warnings(format_warnings([note for note in notes if note not in faults]))
-        listed = file.annotate(format_errors([*faults, *errors])).rstrip()
+        file.show_warnings(format_warnings([note for note in notes if note not in problems]))
+        listed = file.annotate(format_errors([*problems, *errors])).rstrip()
         raise CliError(f"Error getting job struct: {listed}")
     return file
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import parse_body
-from nomadpy.hcl.diagnostics import FaultError, NamedText
+from nomadpy.hcl.diagnostics import DiagnosticError, NamedText
 from nomadpy.jobspec.findings.blocks import CHILDREN
 from nomadpy.jobspec.parsing import document
 from nomadpy.runtime.errors import NomadError
@@ -59,7 +59,7 @@ class JobLines:
             else:
                 read = document.read_json if source_format == "json" else document.read_yaml
                 self._add_entries(self._root, "job", read(text, name))
-        except (FaultError, NomadError):
+        except (DiagnosticError, NomadError):
             # HCL's JSON syntax is more permissive than JSON, so locate its messages by their quoted text only.
             self._root.children = []
 

@@ -50,13 +50,13 @@ def read_spec(path: str, schema: Schema) -> Spec:
     text, name = read_file(path), "standard input" if path == "-" else path
     if text.lstrip().startswith("{"):
         return _json_spec(with_numbers(read_json(text, name)), schema, name)
-    from nomadpy.hcl.diagnostics import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclError
     from nomadpy.hcl.lenient import read
 
     try:
         document = read(text, name=name)
         return _body(document.body, schema, document)
-    except HclFaultsError as error:
+    except HclError as error:
         raise CliError(error.message) from error
 
 
@@ -159,8 +159,8 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
         if isinstance(known, Field):
             try:
                 found[known.wire] = known.read(_value(entry.value))
-            except ValueError as fault:
-                raise document.error(entry.value, f"{entry.name} must be {fault}") from None
+            except ValueError as problem:
+                raise document.error(entry.value, f"{entry.name} must be {problem}") from None
             continue
         if not (isinstance(entry.value, Braces) and entry.value.is_block):
             raise document.error(entry, f"{entry.name} must be a block: {entry.name} {{ ... }}")

@@ -25,8 +25,8 @@ def read_file(path: str) -> str:
         raise CliError(f"Cannot read {path}: {cause.strerror}.") from cause
     try:
         return read_text(data)
-    except ValueError as fault:
-        raise CliError(f"{name} {fault}.") from fault
+    except ValueError as problem:
+        raise CliError(f"{name} {problem}.") from problem
 
 
 def write_new(path: str, content: str) -> None:

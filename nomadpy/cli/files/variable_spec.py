@@ -70,7 +70,7 @@ def _from_json(text: str, name: str) -> dict[str, Any]:
 
 
 def _from_hcl(text: str, name: str) -> dict[str, Any]:
-    from nomadpy.hcl.diagnostics import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclError
     from nomadpy.hcl.lenient import Part, read
 
     found: dict[str, Any] = {}
@@ -87,7 +87,7 @@ def _from_hcl(text: str, name: str) -> dict[str, Any]:
                 raise CliError(
                     f"{name}: unknown variable field {entry.name!r}. Valid fields: {', '.join(_FIELDS)}, items"
                 )
-    except HclFaultsError as error:
+    except HclError as error:
         raise CliError(error.message) from error
     return found
 

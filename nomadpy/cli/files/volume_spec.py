@@ -170,12 +170,12 @@ def size_in_bytes(text: str) -> int | None:
 
 
 def _hcl(text: str, name: str) -> Spec:
-    from nomadpy.hcl.diagnostics import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclError
     from nomadpy.hcl.lenient import Part, read
 
     try:
         document = read(text, name=name)
-    except HclFaultsError as error:
+    except HclError as error:
         raise CliError(error.message) from error
     found: Spec = {}
     for entry in document.body.entries:

@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, say, short, stamp
-from nomadpy.cli.core.terminal import is_terminal, wants_colour
+from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.deployment_rows import deployed_table
 from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.placement import advice, failures, waits
@@ -38,18 +38,18 @@ class Follower:
     """
 
     def __init__(
-        self, client: Client, *, length: int = 8, live: bool = False, colour: bool = False
+        self, client: Client, *, length: int = 8, live: bool = False, color: bool = False
     ) -> None:
         self._client = client
         self._length = length
-        self._view = LiveView(client, colour=colour) if live else None
+        self._view = LiveView(client, color=color) if live else None
         self._reader = SteadyReader(client, lambda text: self._event(text, keep=True))
         self._seen: dict[str, str] = {}
         self._deployment = ""
         self._status = ""
         self._job = ""
         self._namespace = ""
-        self._told: set[str] = set()
+        self._printed: set[str] = set()
 
     @classmethod
     def of(cls, call: Call) -> Follower:
@@ -58,7 +58,7 @@ class Follower:
             call.client,
             length=call.id_length,
             live=is_terminal(sys.stdout) and not call.options.on("verbose"),
-            colour=wants_colour(call.options, sys.stdout),
+            color=wants_color(call.options, sys.stdout),
         )
 
     def evaluation(self, identity: str) -> int:
@@ -233,8 +233,8 @@ class Follower:
         if self._view is not None:
             self._view.deployment(deployment, rows)
         for line in troubles(row for row in rows if not _is_well(row)):
-            if line not in self._told:
-                self._told.add(line)
+            if line not in self._printed:
+                self._printed.add(line)
                 self._event(line, keep=True)
 
     def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:

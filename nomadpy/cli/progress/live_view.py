@@ -22,9 +22,9 @@ _ASKED = 4
 class LiveView:
     """Starts a live display on first use, and again after `close` if another deployment follows."""
 
-    def __init__(self, client: Client, *, colour: bool) -> None:
+    def __init__(self, client: Client, *, color: bool) -> None:
         self._client = client
-        self._colour = colour
+        self._color = color
         self._now = SystemClock().monotonic
         self._symbols = (sys.stdout.encoding or "").lower().startswith("utf")
         self._rollout = Rollout(self._now())
@@ -88,7 +88,7 @@ class LiveView:
         if self._block is None:
             self._block = LiveBlock(
                 lambda columns: self._rollout.lines(self._now(), columns, symbols=self._symbols),
-                colour=self._colour,
+                color=self._color,
             )
 
     def _checked(self, deployment: Row) -> bool:

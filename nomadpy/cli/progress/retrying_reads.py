@@ -19,9 +19,9 @@ _PASSING = (502, 503, 504)
 class SteadyReader:
     """Blocking reads that survive restarts and elections. `tell` is called once per outage and once on recovery."""
 
-    def __init__(self, client: Client, tell: Callable[[str], None]) -> None:
+    def __init__(self, client: Client, report: Callable[[str], None]) -> None:
         self._client = client
-        self._tell = tell
+        self._report = report
         self._now = SystemClock().monotonic
 
     def get_indexed(self, path: str, query: Query | None = None, *, doing: str) -> tuple[Any, int]:
@@ -36,7 +36,7 @@ class SteadyReader:
                 now_s = self._now()
                 if since_s is None:
                     since_s = now_s
-                    self._tell(f"{str(error).splitlines()[0]} Retrying for up to {AWAY_S:.0f}s")
+                    self._report(f"{str(error).splitlines()[0]} Retrying for up to {AWAY_S:.0f}s")
                 if now_s - since_s >= AWAY_S:
                     raise
                 # The index is meaningless if the agent has lost its state.
@@ -44,7 +44,7 @@ class SteadyReader:
                 threading.Event().wait(_PAUSE_S)
                 continue
             if since_s is not None:
-                self._tell("Reconnected to the agent")
+                self._report("Reconnected to the agent")
             return found
 
     def get(self, path: str, *, doing: str) -> Any:

@@ -14,8 +14,8 @@ import psutil
 from nomadpy.daemon.diagnostics.agent_self import REDACTED, without_secrets
 from nomadpy.models.cluster.agent import DiskUsage, HostData
 
-MOST_FILE_BYTES = 64 * 1024
-MOST_DISKS = 500
+MAX_FILE_BYTES = 64 * 1024
+MAX_DISKS = 500
 MEBIBYTE = 1024 * 1024
 
 _NO_DISKS = frozenset(
@@ -70,7 +70,7 @@ def _text(path: str) -> str:
     """The beginning of a file; the reason when it cannot be read."""
     try:
         with open(path, "rb") as file:
-            return file.read(MOST_FILE_BYTES).decode("utf-8", "replace")
+            return file.read(MAX_FILE_BYTES).decode("utf-8", "replace")
     except OSError as error:
         return str(error)
 
@@ -78,7 +78,7 @@ def _text(path: str) -> str:
 def _disks() -> dict[str, DiskUsage]:
     found: dict[str, DiskUsage] = {}
     for part in psutil.disk_partitions(all=True):
-        if part.fstype in _NO_DISKS or len(found) >= MOST_DISKS:
+        if part.fstype in _NO_DISKS or len(found) >= MAX_DISKS:
             continue
         try:
             usage = psutil.disk_usage(part.mountpoint)

@@ -39,11 +39,11 @@ class LogFile(logging.Handler):
 
 def log_path(config: Config) -> Path | None:
     """The file that is written at present; None without one."""
-    said = config.log_file
-    if not said:
+    configured = config.log_file
+    if not configured:
         return None
-    path = Path(said)
-    return path / DEFAULT_NAME if said.endswith(os.sep) or path.is_dir() else path
+    path = Path(configured)
+    return path / DEFAULT_NAME if configured.endswith(os.sep) or path.is_dir() else path
 
 
 def open_log_file(config: Config, clock: Clock) -> None:

@@ -179,7 +179,7 @@ class ClientParts:
             ),
             region=config.region,
             settings=node_settings,
-            faults_changed=lambda faults: agent.say("proxy", attribute_of(faults)),
+            errors_changed=lambda problems: agent.say("proxy", attribute_of(problems)),
             end_with_agent=settings.destroy_on_exit,
         )
         if self.pool is not None and self.servers is not None:

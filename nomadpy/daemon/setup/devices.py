@@ -41,16 +41,16 @@ def build_devices(config: Config, clock: Clock, entropy: Entropy) -> Devices:
     nvidia = nvidia_settings(config.plugins)
     if nvidia.enabled:
         plugins.append(NvidiaPlugin(clock, nvidia))
-    for name, said in client.device_plugin.items():
+    for name, configured in client.device_plugin.items():
         if name in (plugin.name for plugin in plugins):
             raise ConfigError(f'device_plugin "{name}": the name is already in use')
         settings = ExternalSettings(
             name=name,
-            command=said.command,
-            args=said.args,
-            config=said.config,
-            interval_s=said.fingerprint_interval / 1e9,
-            timeout_s=said.timeout / 1e9,
+            command=configured.command,
+            args=configured.args,
+            config=configured.config,
+            interval_s=configured.fingerprint_interval / 1e9,
+            timeout_s=configured.timeout / 1e9,
         )
         plugins.append(ExternalPlugin(settings, clock, entropy))
     return Devices(plugins, clock, numa_nodes=numa_nodes(client.device))
@@ -66,14 +66,16 @@ def nvidia_settings(plugins: Mapping[str, dict[str, Any]]) -> NvidiaSettings:
     for name in NVIDIA_NAMES:
         if name in plugins:
             try:
-                said = decode(plugins[name], _NvidiaConfig)
-                period_s = seconds(said.fingerprint_period, "fingerprint_period")
+                configured = decode(plugins[name], _NvidiaConfig)
+                period_s = seconds(configured.fingerprint_period, "fingerprint_period")
             except ValueError as error:
                 raise ConfigError(f'plugin "{name}": {error}') from error
             if period_s <= 0:
                 raise ConfigError(f'plugin "{name}": fingerprint_period must be greater than zero')
             return NvidiaSettings(
-                enabled=said.enabled, ignored_gpu_ids=said.ignored_gpu_ids, period_s=period_s
+                enabled=configured.enabled,
+                ignored_gpu_ids=configured.ignored_gpu_ids,
+                period_s=period_s,
             )
     return NvidiaSettings()
 

@@ -6,7 +6,7 @@ import glob
 import os
 
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
-from nomadpy.agent.drivers.config_schema import decode, faults
+from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.log_file import log_path
@@ -45,7 +45,7 @@ def private_paths(config: Config) -> PrivatePaths:
             stem, suffix = map(glob.escape, os.path.splitext(os.path.abspath(log)))
             patterns.append(f"{stem}-[0-9]*{suffix}")
     docker = config.plugins.get("docker", {})
-    if not faults(docker, DockerPolicy):
+    if not problems(docker, DockerPolicy):
         policy = decode(docker, DockerPolicy)
         secrets += [policy.auth.config, policy.tls.key]
     return PrivatePaths(

@@ -84,10 +84,10 @@ def _check_node_scripts(config: Config) -> None:
 
 
 def _keyring(config: Config) -> Keyring:
-    said = keyring_settings(config)
-    if not said.file:
+    configured = keyring_settings(config)
+    if not configured.file:
         return Keyring()
-    return Keyring(load_key_file(Path(said.file)), wrap_with_file=said.active == "file")
+    return Keyring(load_key_file(Path(configured.file)), wrap_with_file=configured.active == "file")
 
 
 async def _make_root_key(config: Config, entropy: Entropy, clock: Clock) -> RootKey:

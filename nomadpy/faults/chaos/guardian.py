@@ -26,9 +26,9 @@ END_S = 5.0
 """How long a start command that still runs may take to end after SIGTERM, before SIGKILL."""
 UNDO_S = 60.0
 """How long a stop command may take. It is left running after that, for half an undo may be worse than a slow one."""
-MOST_OUTPUT = 2000
+MAX_OUTPUT = 2000
 """Characters of a failed command's output that are told, from its end."""
-MOST_LINE = 1 << 20
+MAX_LINE = 1 << 20
 LENGTH = "NOMADPY_FAULT_S"
 """The variable that tells a start command how many seconds its fault lasts."""
 READY = b"ready\n"
@@ -56,7 +56,7 @@ class Begin(msgspec.Struct, frozen=True):
     for_s: float
 
 
-class Told(msgspec.Struct, frozen=True, kw_only=True):
+class FaultEvent(msgspec.Struct, frozen=True, kw_only=True):
     """A fault's status change. `at` is monotonic time, and `group` is the start command's process group.
 
     - began: the start command is running, and `at` precedes any effect.
@@ -108,7 +108,7 @@ async def undo(fault: Fault) -> str:
             return f"the stop command did not finish within {UNDO_S:g} s and was left running"
         except OSError as cause:
             return f"cannot run {shell()}: {cause.strerror}"
-        return "" if code == 0 else f"the stop command failed with {_told(code, output)}"
+        return "" if code == 0 else f"the stop command failed with {_describe_exit(code, output)}"
 
 
 def end_group(group: int, number: int) -> None:
@@ -124,16 +124,16 @@ def end_command(pid: int) -> None:
             os.killpg(pid, signal.SIGKILL)
 
 
-def _told(code: int, output: IO[bytes]) -> str:
+def _describe_exit(code: int, output: IO[bytes]) -> str:
     """A command's exit code and the end of what it printed."""
     size = output.seek(0, os.SEEK_END)
-    output.seek(max(0, size - 4 * MOST_OUTPUT))
-    text = output.read().decode("utf-8", "replace").strip()[-MOST_OUTPUT:]
+    output.seek(max(0, size - 4 * MAX_OUTPUT))
+    text = output.read().decode("utf-8", "replace").strip()[-MAX_OUTPUT:]
     how = f"exit code {code}" if code >= 0 else f"signal {-code}"
     return f"{how}: {text}" if text else how
 
 
-class Keeper:
+class Guardian:
     """Injects faults until its input is closed."""
 
     def __init__(self, clock: Clock) -> None:
@@ -168,18 +168,18 @@ class Keeper:
             with tempfile.TemporaryFile() as output:
                 at = self._clock.monotonic()
                 process = await launch(fault.start, output, asked.for_s)
-                self._tell(fault, "began", group=process.pid, at=at)
+                self._report(fault, "began", group=process.pid, at=at)
                 await self._last(process, asked)
                 code = process.returncode
                 if code is None:
                     await self._end(process)
                 elif code != 0:
-                    why = f"the start command failed with {_told(code, output)}"
-                    self._tell(fault, "missed", why)
+                    why = f"the start command failed with {_describe_exit(code, output)}"
+                    self._report(fault, "missed", why)
         except OSError as cause:
-            self._tell(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
+            self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
         why = await undo(fault)
-        self._tell(fault, "stuck" if why else "ended", why)
+        self._report(fault, "stuck" if why else "ended", why)
 
     async def _ask_node(self, asked: Begin) -> None:
         fault = asked.fault
@@ -189,8 +189,8 @@ class Keeper:
                 why = "" if self._over.is_set() else await self._follow_node(asked)
             except OSError as cause:
                 why = ""
-                self._tell(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
-            self._tell(fault, "stuck" if why else "ended", why)
+                self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
+            self._report(fault, "stuck" if why else "ended", why)
 
     async def _follow_node(self, asked: Begin) -> str:
         """Run the command of a node's fault; return why the fault may still be at work, or ""."""
@@ -201,14 +201,14 @@ class Keeper:
             async with asyncio.TaskGroup() as tasks:
                 stopping = tasks.create_task(self._stop_when_over(process), name="stop")
                 if began := await process.stdout.readline():
-                    said = _ASKED_AT.search(began)
-                    at = float(said[1]) if said else launched
-                    self._tell(asked.fault, "began", group=process.pid, at=at)
+                    requested = _ASKED_AT.search(began)
+                    at = float(requested[1]) if requested else launched
+                    self._report(asked.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
                 stopping.cancel()
-            why = f"the request to the cluster failed with {_told(code, output)}"
+            why = f"the request to the cluster failed with {_describe_exit(code, output)}"
         if not began:
-            self._tell(asked.fault, "missed", why)
+            self._report(asked.fault, "missed", why)
         return why if began and code else ""
 
     async def _stop_when_over(self, process: asyncio.subprocess.Process) -> None:
@@ -235,7 +235,7 @@ class Keeper:
             end_group(process.pid, signal.SIGKILL)
             await process.wait()
 
-    def _tell(
+    def _report(
         self,
         fault: Fault,
         event: Literal["began", "missed", "ended", "stuck"],
@@ -244,9 +244,9 @@ class Keeper:
         at: float | None = None,
     ) -> None:
         at = self._clock.monotonic() if at is None else at
-        told = Told(name=fault.name, event=event, at=at, text=text, group=group)
+        report = FaultEvent(name=fault.name, event=event, at=at, text=text, group=group)
         try:
-            os.write(1, msgspec.json.encode(told) + b"\n")
+            os.write(1, msgspec.json.encode(report) + b"\n")
         except OSError:
             # The tool is gone; whoever looks at its terminal learns what became of its faults.
             if event in ("ended", "stuck"):
@@ -257,11 +257,11 @@ class Keeper:
 
 
 async def _main() -> None:
-    lines = asyncio.StreamReader(limit=MOST_LINE)
+    lines = asyncio.StreamReader(limit=MAX_LINE)
     await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(lines), sys.stdin
     )
-    await Keeper(SystemClock()).run(lines)
+    await Guardian(SystemClock()).run(lines)
 
 
 if __name__ == "__main__":

@@ -12,12 +12,12 @@ from types import TracebackType
 import msgspec
 
 from nomadpy.faults.chaos.guardian import (
-    MOST_LINE,
+    MAX_LINE,
     READY,
     UNDO_S,
     Begin,
     Fault,
-    Told,
+    FaultEvent,
     end_command,
     end_group,
     undo,
@@ -30,15 +30,15 @@ LONGEST_UNDO_S = 300.0 + 2 * UNDO_S
 """A node that reaches no server ends its fault only when its time is up."""
 
 
-class Keeping:
+class GuardianClient:
     """A keeper process. Exiting the context undoes all active faults and waits for the process."""
 
     def __init__(
-        self, clock: Clock, tell: Callable[[Told], None], lost: Callable[[], None]
+        self, clock: Clock, on_event: Callable[[FaultEvent], None], lost: Callable[[], None]
     ) -> None:
         """tell: is given whatever became of a fault. lost: is called when the keeper was killed, and no fault can begin."""
         self._clock = clock
-        self._tell = tell
+        self._on_event = on_event
         self._lost = lost
         self._is_over = False
         self._open: dict[str, tuple[Fault, int]] = {}
@@ -46,7 +46,7 @@ class Keeping:
         self._hearing: asyncio.Task[None] | None = None
         self._tasks = asyncio.TaskGroup()
 
-    async def __aenter__(self) -> Keeping:
+    async def __aenter__(self) -> GuardianClient:
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",
@@ -55,14 +55,14 @@ class Keeping:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             start_new_session=True,
-            limit=MOST_LINE,
+            limit=MAX_LINE,
         )
         assert self._process.stdout is not None
         async with asyncio.timeout(READY_S):
             if await self._process.stdout.readline() != READY:
                 raise RuntimeError("the fault cleanup process did not start")
         await self._tasks.__aenter__()
-        self._hearing = self._tasks.create_task(self._hear(self._process), name="keeper")
+        self._hearing = self._tasks.create_task(self._read_events(self._process), name="keeper")
         return self
 
     async def __aexit__(
@@ -92,15 +92,15 @@ class Keeping:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._process.wait(), READY_S)
 
-    async def _hear(self, process: asyncio.subprocess.Process) -> None:
+    async def _read_events(self, process: asyncio.subprocess.Process) -> None:
         assert process.stdout is not None
         while line := await process.stdout.readline():
-            told = msgspec.json.decode(line, type=Told)
-            if told.event == "began" and told.name in self._open:
-                self._open[told.name] = (self._open[told.name][0], told.group)
-            elif told.event in ("ended", "stuck"):
-                self._open.pop(told.name, None)
-            self._tell(told)
+            event = msgspec.json.decode(line, type=FaultEvent)
+            if event.event == "began" and event.name in self._open:
+                self._open[event.name] = (self._open[event.name][0], event.group)
+            elif event.event in ("ended", "stuck"):
+                self._open.pop(event.name, None)
+            self._on_event(event)
         if not self._is_over:
             self._lost()
         # Nothing is open now, unless the keeper was killed.
@@ -111,8 +111,8 @@ class Keeping:
                 end_command(group)
             why = await undo(fault)
             del self._open[name]
-            self._tell(
-                Told(
+            self._on_event(
+                FaultEvent(
                     name=name,
                     event="stuck" if why else "ended",
                     at=self._clock.monotonic(),

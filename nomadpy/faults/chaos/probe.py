@@ -20,7 +20,7 @@ from nomadpy.faults.history import Call, Op
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.clock import Clock
 
-MOST_OPEN = 5000
+MAX_OPEN = 5000
 """The maximum number of requests in flight, across all probes."""
 OWN_FILES = 100
 _CHUNK = 1 << 16

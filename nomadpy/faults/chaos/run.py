@@ -11,13 +11,13 @@ import msgspec
 
 from nomadpy.faults.chaos.abort_conditions import Condition, Watch
 from nomadpy.faults.chaos.consistency import Consistency
-from nomadpy.faults.chaos.guardian import Fault, Told
-from nomadpy.faults.chaos.guardian_client import Keeping
+from nomadpy.faults.chaos.guardian import Fault, FaultEvent
+from nomadpy.faults.chaos.guardian_client import GuardianClient
 from nomadpy.faults.chaos.probe import Prober, Target, ask, session
 from nomadpy.faults.chaos.verdict import Strike
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import NEMESIS, Call, History, Op
-from nomadpy.faults.schedule import MOST_S, Step
+from nomadpy.faults.schedule import MAX_S, Step
 from nomadpy.runtime.clock import Clock
 
 AFTER_S = 5.0
@@ -91,23 +91,27 @@ class ChaosRun:
         consistency = self._settings.consistency
         if consistency is None:
             return await self._probe_and_strike()
-        heard: list[Told] = []
+        fault_events: list[FaultEvent] = []
         # A keeper of its own removes the workload's data, also when this process is killed.
-        async with Keeping(self._clock, heard.append, self._lost) as keeping:
-            keeping.begin(Fault("workload", "true", self._settings.cleaning), 2 * MOST_S)
+        async with GuardianClient(self._clock, fault_events.append, self._lost) as guardian:
+            guardian.begin(Fault("workload", "true", self._settings.cleaning), 2 * MAX_S)
             try:
                 outcome = await self._probe_and_strike()
             finally:
                 await asyncio.to_thread(consistency.stop)
             checks = [] if outcome.interrupted else await asyncio.to_thread(consistency.check)
-        left_behind = "".join(told.text for told in heard if told.event == "stuck")
+        left_behind = "".join(
+            fault_event.text for fault_event in fault_events if fault_event.event == "stuck"
+        )
         return msgspec.structs.replace(outcome, checks=checks, left_behind=left_behind)
 
     async def _probe_and_strike(self) -> Outcome:
         over = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             try:
-                async with Keeping(self._clock, self._hear, self._lost) as keeping:
+                async with GuardianClient(
+                    self._clock, self._on_fault_event, self._lost
+                ) as guardian:
                     self._began = self._clock.monotonic()
                     if self._settings.consistency is not None:
                         self._settings.consistency.start(self._began)
@@ -115,7 +119,7 @@ class ChaosRun:
                     asking = prober.run(self._settings.targets, self._settings.rate, over)
                     tasks.create_task(asking, name="probes")
                     judging = tasks.create_task(self._judge(), name="conditions")
-                    await self._strike(keeping)
+                    await self._strike(guardian)
                     judging.cancel()
                 if self._given_up and not self._interrupted:
                     await asyncio.sleep(AFTER_S)
@@ -128,11 +132,11 @@ class ChaosRun:
             interrupted=self._interrupted,
         )
 
-    async def _strike(self, keeping: Keeping) -> None:
+    async def _strike(self, guardian: GuardianClient) -> None:
         for step in self._settings.steps:
             if not await self._until(step.start_s):
                 return
-            keeping.begin(self._settings.faults[step.nemesis], step.end_s - step.start_s)
+            guardian.begin(self._settings.faults[step.nemesis], step.end_s - step.start_s)
         await self._until(self._settings.time_limit_s)
 
     async def _until(self, moment_s: float) -> bool:
@@ -157,24 +161,26 @@ class ChaosRun:
         for watch in self._watches:
             watch.add(call)
 
-    def _hear(self, told: Told) -> None:
-        at = int((told.at - self._began) * 1e9)
+    def _on_fault_event(self, fault_event: FaultEvent) -> None:
+        at = int((fault_event.at - self._began) * 1e9)
         now = int((self._clock.monotonic() - self._began) * 1e9)
-        strike = self._strikes.get(told.name) or Strike(
-            fault=told.name, begin_ns=at, end_ns=at, confirmed_ns=now
+        strike = self._strikes.get(fault_event.name) or Strike(
+            fault=fault_event.name, begin_ns=at, end_ns=at, confirmed_ns=now
         )
         words = {"began": "begins", "missed": "failed to start", "ended": "was undone"}
-        word = words.get(told.event, "may still be active")
-        self._say(f"{at / 1e9:7.1f} s  {told.name} {word}{told.text and ': '}{told.text}")
-        trouble = "; ".join(filter(None, (strike.trouble, told.text)))
-        strike = msgspec.structs.replace(
-            strike, end_ns=at, trouble=trouble, stuck=told.event == "stuck"
+        word = words.get(fault_event.event, "may still be active")
+        self._say(
+            f"{at / 1e9:7.1f} s  {fault_event.name} {word}{fault_event.text and ': '}{fault_event.text}"
         )
-        if told.event in ("ended", "stuck"):
-            self._strikes.pop(told.name, None)
+        trouble = "; ".join(filter(None, (strike.trouble, fault_event.text)))
+        strike = msgspec.structs.replace(
+            strike, end_ns=at, trouble=trouble, stuck=fault_event.event == "stuck"
+        )
+        if fault_event.event in ("ended", "stuck"):
+            self._strikes.pop(fault_event.name, None)
             self._past.append(strike)
         else:
-            self._strikes[told.name] = strike
+            self._strikes[fault_event.name] = strike
 
     def _lost(self) -> None:
         self._interrupted = True

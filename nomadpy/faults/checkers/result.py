@@ -35,7 +35,7 @@ def refuted(checker: str, where: str, fault: Fault, facts: dict[str, Any] | None
         checker=checker,
         valid=False,
         summary=f"{where}: {reason}" if where else reason,
-        offending=[c.told() for c in offending],
+        offending=[c.describe() for c in offending],
         moments=[c.start_ns for c in offending],
         facts=facts or {},
     )

@@ -25,8 +25,8 @@ log = logs.get(__name__)
 SILENT_S = 5.0
 """A fault without a report for this long leaves the list: its process was killed, or cannot reach this server."""
 STOP_S = 10.0
-MOST_FAULTS = 1000
-MOST_REPORT_BYTES = 1024
+MAX_FAULTS = 1000
+MAX_REPORT_BYTES = 1024
 
 
 @dataclasses.dataclass
@@ -37,7 +37,7 @@ class _Entry:
     ended: asyncio.Event = dataclasses.field(default_factory=asyncio.Event)
 
 
-class FaultBoard:
+class ActiveFaults:
     """The running faults known to one server."""
 
     def __init__(self) -> None:
@@ -45,12 +45,12 @@ class FaultBoard:
 
     def hear(self, report: FaultReport) -> bool:
         """Take a report; return whether the fault is to stop. Raises InvalidRequestError beyond the limits."""
-        if len(msgspec.json.encode(report)) > MOST_REPORT_BYTES:
-            raise InvalidRequestError(f"a fault report is limited to {MOST_REPORT_BYTES} bytes")
+        if len(msgspec.json.encode(report)) > MAX_REPORT_BYTES:
+            raise InvalidRequestError(f"a fault report is limited to {MAX_REPORT_BYTES} bytes")
         if report.fault.id not in self._entries:
             self._drop_silent()
-            if len(self._entries) >= MOST_FAULTS:
-                raise InvalidRequestError(f"a server can track at most {MOST_FAULTS} faults")
+            if len(self._entries) >= MAX_FAULTS:
+                raise InvalidRequestError(f"a server can track at most {MAX_FAULTS} faults")
         entry = self._entries.setdefault(report.fault.id, _Entry(report.fault))
         entry.fault, entry.heard_at = report.fault, asyncio.get_running_loop().time()
         if report.ended:
@@ -90,7 +90,7 @@ class FaultBoard:
 
 def serve_board(server: Server) -> None:
     """Give a server its list, and the methods of it."""
-    board = FaultBoard()
+    board = ActiveFaults()
 
     async def report(_: CallContext, request: FaultReport) -> FaultReportReply:
         return FaultReportReply(stop=board.hear(request))

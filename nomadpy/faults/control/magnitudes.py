@@ -11,7 +11,7 @@ from nomadpy.hcl.durations import SECOND, parse_duration
 from nomadpy.models.faults import KINDS
 from nomadpy.runtime.errors import InvalidRequestError
 
-MOST_CHARACTERS = 32
+MAX_CHARACTERS = 32
 
 
 class _Scale(NamedTuple):
@@ -42,7 +42,7 @@ _SCALES = {
 
 def parse_amount(fault: str, text: str) -> float:
     """Seconds, a share of 1, bytes or threads; 0 for a fault without an amount. Raises InvalidRequestError."""
-    scale, shown = _SCALES.get(fault), text[:MOST_CHARACTERS]
+    scale, shown = _SCALES.get(fault), text[:MAX_CHARACTERS]
     if scale is None:
         if text:
             raise InvalidRequestError(f"{fault} does not take an amount; remove {shown!r}")

@@ -11,7 +11,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
-MOST_HELD = 65_536
+MAX_HELD = 65_536
 """Packets beyond this limit pass through immediately."""
 BURST = 256
 
@@ -70,7 +70,7 @@ class PacketQueue:
         settings = {
             _COMMAND: struct.pack("!BxH", _BIND, 0),
             _PARAMETERS: struct.pack("!IB", 0, _COPY_META),
-            _MAX_LENGTH: struct.pack("!I", MOST_HELD),
+            _MAX_LENGTH: struct.pack("!I", MAX_HELD),
             _MASK: flags,
             _FLAGS: flags,
         }

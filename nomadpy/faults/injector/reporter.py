@@ -44,7 +44,7 @@ class Reporter:
     @contextlib.asynccontextmanager
     async def reporting(self) -> AsyncIterator[None]:
         """Inside, all servers that answer list the fault."""
-        await self._tell_all(ended=False)
+        await self._report_to_all(ended=False)
         try:
             async with asyncio.TaskGroup() as tasks:
                 loops = [tasks.create_task(self._keep_telling(s), name=s) for s in self._servers]
@@ -56,20 +56,20 @@ class Reporter:
 
     async def report_end(self) -> None:
         """Tell all servers that the fault is undone, and close the connections."""
-        await self._tell_all(ended=True)
+        await self._report_to_all(ended=True)
         await self._pool.close()
 
     async def _keep_telling(self, server: str) -> None:
         while True:
             await asyncio.sleep(EVERY_S)
-            await self._tell(server, ended=False)
+            await self._report_to(server, ended=False)
 
-    async def _tell_all(self, *, ended: bool) -> None:
+    async def _report_to_all(self, *, ended: bool) -> None:
         async with asyncio.TaskGroup() as tasks:
             for server in self._servers:
-                tasks.create_task(self._tell(server, ended=ended), name=server)
+                tasks.create_task(self._report_to(server, ended=ended), name=server)
 
-    async def _tell(self, server: str, *, ended: bool) -> None:
+    async def _report_to(self, server: str, *, ended: bool) -> None:
         left_ns = max(0.0, self.ends_at - asyncio.get_running_loop().time()) * 1e9
         fault = msgspec.structs.replace(
             self._fault, remaining=int(min(left_ns, self._fault.duration))

@@ -16,7 +16,7 @@ from nomadpy.faults.reports.statistics import faults, quantile
 WIDTH = 1100
 LEFT = 150
 RIGHT = 16
-MOST_SHAPES = 6000
+MAX_SHAPES = 6000
 ROW = 18
 CHARACTER = 6.2
 """About the width of a letter of a label."""
@@ -46,12 +46,12 @@ class Axis:
         part = (ns - self.start_ns) / (self.end_ns - self.start_ns)
         return LEFT + (WIDTH - LEFT - RIGHT) * min(1.0, max(0.0, part))
 
-    def bar(self, start: int, end: int, y: float, height: float, kind: str, told: str) -> str:
+    def bar(self, start: int, end: int, y: float, height: float, kind: str, tooltip: str) -> str:
         """A piece of time. told: what is shown when one points at it."""
         width = max(0.8, self.x(end) - self.x(start))
         return (
             f"<rect x={self.x(start):.1f} y={y:.1f} width={width:.1f} height={height:.1f} class='{kind}'>"
-            f"<title>{escape(told)}</title></rect>"
+            f"<title>{escape(tooltip)}</title></rect>"
         )
 
     def svg(self, height: float, shapes: Iterable[str]) -> str:
@@ -123,7 +123,7 @@ def fault_lanes(axis: Axis) -> str:
             if nemesis != name:
                 continue
             shapes.append(axis.bar(start, end, y, 14, "struck", what))
-            whom = _struck(whom)
+            whom = _affected(whom)
             if not whom:
                 continue
             fits = int((axis.x(end) - axis.x(start)) / CHARACTER) - 1
@@ -133,7 +133,7 @@ def fault_lanes(axis: Axis) -> str:
     return axis.svg(6 + ROW * len(names), shapes)
 
 
-def _struck(words: str) -> str:
+def _affected(words: str) -> str:
     """Whom a fault struck; of a partition, the smallest group of nodes that were cut off from the same others."""
     pairs = re.findall(r"([^\s;]+) -/-> ([^\s;]+)", words)
     if not pairs:
@@ -154,7 +154,7 @@ def latency(
     calls: Sequence[Call], axis: Axis, is_write: Callable[[Call], bool] | None = None
 ) -> str:
     """Every operation's time, on a logarithmic axis. is_write: tells writes, which are square, where there are any."""
-    every = max(1, math.ceil(len(calls) / MOST_SHAPES))
+    every = max(1, math.ceil(len(calls) / MAX_SHAPES))
     shapes = _decades()
     for number, call in enumerate(calls):
         if call.done.type == "ok" and number % every:

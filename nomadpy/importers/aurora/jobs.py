@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from nomadpy.importers import mesos
-from nomadpy.importers.aurora.processes import MOST_BYTES, main_process, read_processes
+from nomadpy.importers.aurora.processes import MAX_BYTES, main_process, read_processes
 from nomadpy.importers.aurora.syntax import names_of
 from nomadpy.importers.aurora.templates import Filler
 from nomadpy.importers.aurora.values import Budget
@@ -70,7 +70,7 @@ def _workload(spec: Field, ports: list[str]) -> Workload:
         count=spec["instances"].integer(1),
         network="host",
         ports={label: Port() for label in ports},
-        disk_mb=task["resources"]["disk"].number(most=MOST_BYTES) / MIB,
+        disk_mb=task["resources"]["disk"].number(most=MAX_BYTES) / MIB,
         meta={one["key"].required(): one["value"].text() for one in spec["metadata"]},
     )
     if spec["contact"]:

@@ -17,7 +17,7 @@ from nomadpy.importers.source import Field
 from nomadpy.importers.start_order import held_back, late_start
 
 SANDBOX = "/alloc/data"
-MOST_BYTES = 2**50
+MAX_BYTES = 2**50
 ALL_DONE = "all_done"
 """The main task for a group whose processes are all prestart tasks. Process task names never contain underscores."""
 
@@ -37,7 +37,7 @@ def read_processes(spec: Field) -> list[Container]:
         )
     resources = task["resources"]
     main_process(ordered).gpus = resources["gpu"].integer()
-    memory_mb = resources["ram"].number(most=MOST_BYTES) / MIB
+    memory_mb = resources["ram"].number(most=MAX_BYTES) / MIB
     for one in ordered:
         sharing = _sharing(one, ordered)
         one.cores = resources["cpu"].number() / sharing

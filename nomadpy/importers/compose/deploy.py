@@ -52,17 +52,17 @@ def add_deployment(service: Field, workload: Workload, *, awaited: bool) -> None
 def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     """Whether the service runs once, and its restarts."""
     policy = service["deploy"]["restart_policy"]
-    said = policy["condition"] or service["restart"]
+    source_field = policy["condition"] or service["restart"]
     found = re.fullmatch(
         r"(no|none|false)|(on[-_]failure)(?::(\d{1,6}))?|any|always|unless-stopped|",
-        said.text().lower(),
+        source_field.text().lower(),
     )
     if found is None:
-        raise said.invalid("one of no, always, on-failure, unless-stopped, none, any")
-    if found[1] or (is_job and not said and not service["deploy"]["mode"]):
+        raise source_field.invalid("one of no, always, on-failure, unless-stopped, none, any")
+    if found[1] or (is_job and not source_field and not service["deploy"]["mode"]):
         return True, Restart(0)
     if found[2] and not is_job:
-        said.differs(
+        source_field.differs(
             "the task also restarts after exit code 0; to run it to completion, set deploy.mode to replicated-job"
         )
     attempts = policy["max_attempts"].integer(int(found[3] or 0))

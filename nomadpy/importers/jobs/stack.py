@@ -5,7 +5,7 @@ from __future__ import annotations
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
-from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import HclError, NamedText
 from nomadpy.importers.collisions import check_names
 from nomadpy.importers.jobs.groups import group_block
 from nomadpy.importers.jobs.hcl_text import Block
@@ -61,7 +61,7 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
             text = _job_block(workload, routes, stack).text()
             job = parse_job(NamedText(f"{workload.id}.hcl", text), {})
             check(canonicalize(decode(job, Job)))
-        except HclFaultsError as cause:
+        except HclError as cause:
             # The remaining lines quote the job, whose environment may contain a password.
             first = cause.message.partition("\n")[0]
             raise workload.origin.error(f"cannot be converted to a job: {first}") from cause

@@ -25,7 +25,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 VOLUME_KINDS = ("volume", "member", "external")
 OPEN_FOLDERS = ("data", "tmp")
 """The allocation directories that every user can write to."""
-_LEAST_MEMORY_MB = 10
+_MIN_MEMORY_MB = 10
 _YEAR_S = 365 * 86400
 
 
@@ -202,7 +202,7 @@ def _is_text(content: bytes) -> bool:
 
 
 def _memory_mb(container: Container) -> int:
-    return max(_LEAST_MEMORY_MB, math.ceil(container.memory_mb)) if container.memory_mb else 0
+    return max(_MIN_MEMORY_MB, math.ceil(container.memory_mb)) if container.memory_mb else 0
 
 
 def _resources(container: Container) -> Block:

@@ -177,8 +177,8 @@ def _inherit_update(group: Block, from_job: Block | None) -> None:
 
 
 def _inherit_reschedule(group: Block, from_job: Block | None, job_type: str) -> None:
-    said = from_job is not None or "ReschedulePolicy" in group
-    if said or job_type not in ("system", "sysbatch"):
+    is_explicit = from_job is not None or "ReschedulePolicy" in group
+    if is_explicit or job_type not in ("system", "sysbatch"):
         base = filled(defaults.reschedule_policy(job_type), from_job or {})
         group["ReschedulePolicy"] = filled(base, group.get("ReschedulePolicy", {}))
 

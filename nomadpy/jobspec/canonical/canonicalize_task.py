@@ -94,11 +94,11 @@ def resources(raw: Block) -> Block:
 
 def log_config(raw: Block) -> Block:
     """Log rotation; `Enabled` is the old spelling of not disabled."""
-    said = dict(raw)
-    enabled = said.pop("Enabled", None)
-    if enabled is not None and "Disabled" not in said:
-        said["Disabled"] = not enabled
-    return filled(defaults.LOG_CONFIG, said)
+    explicit = dict(raw)
+    enabled = explicit.pop("Enabled", None)
+    if enabled is not None and "Disabled" not in explicit:
+        explicit["Disabled"] = not enabled
+    return filled(defaults.LOG_CONFIG, explicit)
 
 
 def ports_and_networks(raw: list[Block]) -> list[Block]:

@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.values import BOOL, NUMBER, STRING, ConversionError, convert, kind_of
@@ -23,10 +23,10 @@ _BOUNDS = {
 _INT = (-(1 << 63), (1 << 63) - 1)
 
 
-def unsuitable(node: ast.Node, what: str) -> FaultError:
+def unsuitable(node: ast.Node, what: str) -> DiagnosticError:
     """The error of a value that its field does not take."""
     start, end = first_part(node)
-    return FaultError(start, end, "Unsuitable value type", f"Unsuitable value: {what}")
+    return DiagnosticError(start, end, "Unsuitable value type", f"Unsuitable value: {what}")
 
 
 def first_part(node: ast.Node) -> tuple[int, int]:
@@ -39,7 +39,7 @@ def first_part(node: ast.Node) -> tuple[int, int]:
 
 
 def scalar(kind: str, value: Any, node: ast.Node) -> Any:
-    """Text, a flag or a whole number. Raises FaultError."""
+    """Text, a flag or a whole number. Raises DiagnosticError."""
     if value is None:
         return _null(kind)
     try:
@@ -47,12 +47,12 @@ def scalar(kind: str, value: Any, node: ast.Node) -> Any:
             return convert(value, _TYPES[kind])
         number = convert(value, NUMBER)
     except ConversionError as cause:
-        said = (
+        detail = (
             f"{kind} required, but have {kind_of(value)}"
             if isinstance(value, (tuple, dict))
             else str(cause)
         )
-        raise unsuitable(node, said) from cause
+        raise unsuitable(node, detail) from cause
     if number != number.to_integral_value():
         raise unsuitable(node, "value must be a whole number")
     least, most = _BOUNDS.get(kind, _INT)
@@ -69,7 +69,7 @@ def _null(kind: str) -> Any:
 
 
 def duration(value: Any, node: ast.Node) -> int:
-    """Nanoseconds, of a number or of text such as "30s". Raises FaultError."""
+    """Nanoseconds, of a number or of text such as "30s". Raises DiagnosticError."""
     if isinstance(value, Decimal):
         return int(scalar("int", value, node))
     if isinstance(value, str):
@@ -78,15 +78,15 @@ def duration(value: Any, node: ast.Node) -> int:
         except ValueError as cause:
             start, end = first_part(node)
             # Echo only literals from the file, because other values may be secret.
-            said = cause if isinstance(node, ast.Literal) else 'expected a string such as "30s"'
-            raise FaultError(
-                start, end, "Unsuitable value type", f"Unsuitable duration value: {said}"
+            detail = cause if isinstance(node, ast.Literal) else 'expected a string such as "30s"'
+            raise DiagnosticError(
+                start, end, "Unsuitable value type", f"Unsuitable duration value: {detail}"
             ) from cause
     raise unsuitable(node, f"expected a string but found {kind_of(value)}")
 
 
 def text_map(value: Any, node: ast.Node) -> dict[str, str] | None:
-    """A map whose values are all text, or None for null. Raises FaultError."""
+    """A map whose values are all text, or None for null. Raises DiagnosticError."""
     if value is None:
         return None
     if not isinstance(value, dict):

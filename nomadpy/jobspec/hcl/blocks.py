@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import json_blocks
-from nomadpy.hcl.diagnostics import Fault, FaultError
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
 from nomadpy.hcl.elements import pairs
 from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.values import (
@@ -25,7 +25,7 @@ from nomadpy.jobspec.hcl.attribute_values import (
     text_map,
     unsuitable,
 )
-from nomadpy.jobspec.hcl.block_faults import label_faults, unsupported_argument, unsupported_block
+from nomadpy.jobspec.hcl.block_errors import label_errors, unsupported_argument, unsupported_block
 from nomadpy.jobspec.hcl.normalize import NORMALIZE, missing_fields
 from nomadpy.jobspec.hcl.schema import Field, Schema, schema
 
@@ -40,16 +40,16 @@ class BlockReader:
     """Decodes the blocks in one file. If `is_json` is set, blocks are written as attributes."""
 
     def __init__(self, *, is_json: bool = False) -> None:
-        self.faults: list[Fault] = []
+        self.problems: list[Diagnostic] = []
         self._is_json = is_json
 
     def guarded(self, otherwise: Any, read: Callable[..., Any], *arguments: Any) -> Any:
         """Return `read(*arguments)`. If it fails, record the error and return `otherwise`."""
         try:
             return read(*arguments)
-        except FaultError as error:
-            self.faults.append(error.fault)
-            if error.fault.summary == "Too much work":
+        except DiagnosticError as error:
+            self.problems.append(error.problem)
+            if error.problem.summary == "Too much work":
                 raise
             return otherwise
 
@@ -72,7 +72,7 @@ class BlockReader:
                 wire = its.blocks[attribute.name].wire
                 found[wire] = self.guarded(None, map_attribute, attribute, evaluator)
         self._blocks(its, blocks, found)
-        self.faults += missing_fields(name, its, body, block)
+        self.problems += missing_fields(name, its, body, block)
         normalize = NORMALIZE.get(name)
         if normalize is not None:
             self.guarded(None, normalize, found, block)
@@ -97,7 +97,7 @@ class BlockReader:
         contents = [inner for inner in body.blocks if inner.type == "content"]
         if "for_each" not in given or not contents:
             what = '"for_each"' if "for_each" not in given else 'block "content"'
-            raise FaultError(
+            raise DiagnosticError(
                 block.opened,
                 block.opened,
                 "Missing required argument",
@@ -109,7 +109,7 @@ class BlockReader:
         each = given["for_each"].value
         collection = evaluator.value(each)
         if not isinstance(collection, (tuple, dict)) or len(collection) > MAX_BLOCKS:
-            raise FaultError(
+            raise DiagnosticError(
                 each.start,
                 each.end,
                 "Invalid dynamic for_each value",
@@ -120,7 +120,7 @@ class BlockReader:
         if "iterator" in given:
             iterator = given["iterator"].value
             if not isinstance(iterator, ast.Traversal) or iterator.steps:
-                raise FaultError(
+                raise DiagnosticError(
                     iterator.start,
                     iterator.end,
                     "Invalid iterator",
@@ -153,7 +153,7 @@ class BlockReader:
         except ConversionError:
             texts = None
         if texts is None or None in texts:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Invalid dynamic block label",
@@ -182,17 +182,19 @@ class BlockReader:
         for attribute in body.attributes.values():
             if attribute.name in its.attributes or (name, attribute.name) in _ALSO_ATTRIBUTES:
                 continue
-            self.faults.append(unsupported_argument(attribute, its.attributes, its.blocks).fault)
+            self.problems.append(
+                unsupported_argument(attribute, its.attributes, its.blocks).problem
+            )
         for block, _ in blocks:
             field = its.blocks.get(block.type)
             if field is None:
-                self.faults.append(unsupported_block(block, its.blocks, its.attributes).fault)
+                self.problems.append(unsupported_block(block, its.blocks, its.attributes).problem)
             elif field.is_block:
-                self.faults += label_faults(block, label_of(field))
+                self.problems += label_errors(block, label_of(field))
             elif (name, block.type) in _ALSO_ATTRIBUTES and block.type in body.attributes:
-                said = f"{block.type} is also set as an argument. Keep only one of them."
-                self.faults.append(
-                    Fault(block.start, block.end, f"Duplicate {block.type} block", said)
+                detail = f"{block.type} is also set as an argument. Keep only one of them."
+                self.problems.append(
+                    Diagnostic(block.start, block.end, f"Duplicate {block.type} block", detail)
                 )
 
     def _blocks(
@@ -201,12 +203,12 @@ class BlockReader:
         seen: dict[str, ast.Block] = {}
         for block, evaluator in blocks:
             field = its.blocks.get(block.type)
-            if field is None or (field.is_block and label_faults(block, label_of(field))):
+            if field is None or (field.is_block and label_errors(block, label_of(field))):
                 continue
             first = seen.setdefault(block.type, block)
             if first is not block and field.shape not in ("list", "by_label"):
-                self.faults.append(
-                    Fault(
+                self.problems.append(
+                    Diagnostic(
                         block.start,
                         block.end,
                         f"Duplicate {block.type} block",
@@ -249,14 +251,14 @@ class BlockReader:
             return self.free(block.body, evaluator)
         found: dict[str, Any] = {}
         for inner in block.body.blocks:
-            self.faults.append(unsupported_block(inner, (), ()).fault)
+            self.problems.append(unsupported_block(inner, (), ()).problem)
         for attribute in block.body.attributes.values():
             value = self.guarded(None, evaluator.value, attribute.value)
             node = attribute.value
             if field.type == "list string":
                 if value is not None and not isinstance(value, tuple):
-                    said = f"list of string required, but have {kind_of(value)}"
-                    self.faults.append(unsuitable(node, said).fault)
+                    detail = f"list of string required, but have {kind_of(value)}"
+                    self.problems.append(unsuitable(node, detail).problem)
                     continue
                 found[attribute.name] = [scalar("string", item, node) for item in value or ()]
             else:

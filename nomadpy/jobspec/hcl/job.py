@@ -7,11 +7,11 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import json_blocks, json_body, parse_body
-from nomadpy.hcl.diagnostics import Fault, FaultError, HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError, HclError, NamedText
 from nomadpy.hcl.expression_parser import parse_expression
 from nomadpy.hcl.functions.signature import Function
-from nomadpy.jobspec.hcl.block_faults import (
-    label_faults,
+from nomadpy.jobspec.hcl.block_errors import (
+    label_errors,
     unsupported_argument,
     unsupported_block,
 )
@@ -22,7 +22,7 @@ from nomadpy.jobspec.hcl.variables import Assignment, Scope, given_in_file
 MAX_LENGTH = 4 * 1024 * 1024
 """Characters of the longest file."""
 
-_TOO_DEEP = Fault(
+_TOO_DEEP = Diagnostic(
     -1, -1, "Nested too deeply", "An expression in the file exceeds the maximum nesting depth."
 )
 _TOP = {"job": "name", "variable": "name", "variables": "", "locals": ""}
@@ -41,40 +41,40 @@ def parse_job(
 
     Variables take their values from `environment` (by their name), then `files` in order, then `flags`.
     strict: refuse values for variables that the file does not define.
-    Raises HclFaultsError with every mistake that was found.
+    Raises HclError with every mistake that was found.
     """
     source, files = _cleaned(source), [_cleaned(file) for file in files]
-    found: list[tuple[NamedText, Fault]] = []
+    found: list[tuple[NamedText, Diagnostic]] = []
     try:
         if len(source.text) > MAX_LENGTH:
-            raise FaultError(
+            raise DiagnosticError(
                 0, 0, "File too long", f"A job file must not exceed {MAX_LENGTH} characters."
             )
-        syntax: list[Fault] = []
+        syntax: list[Diagnostic] = []
         body, is_json = _body(source.text, syntax)
         if syntax:
-            raise HclFaultsError([(source, fault) for fault in syntax])
-    except FaultError as error:
-        raise HclFaultsError([(source, error.fault)]) from error
+            raise HclError([(source, problem) for problem in syntax])
+    except DiagnosticError as error:
+        raise HclError([(source, error.problem)]) from error
     except RecursionError as error:
-        raise HclFaultsError([(source, _TOO_DEEP)]) from error
+        raise HclError([(source, _TOO_DEEP)]) from error
     given = _given(environment or {}, files, flags or {}, found)
     reader = BlockReader(is_json=is_json)
-    scope = Scope(source, functions, given, lambda text, fault: found.append((text, fault)))
+    scope = Scope(source, functions, given, lambda text, problem: found.append((text, problem)))
     job: dict[str, Any] = {}
     try:
         block = _top_level(body, scope, reader)
         if strict:
             found += _undefined(scope, given)
-        if block is not None and not (found or reader.faults):
+        if block is not None and not (found or reader.problems):
             job = _complete(reader.struct("Job", block, scope.evaluator), block.labels[0].text)
-    except FaultError as error:
-        reader.faults.append(error.fault)
+    except DiagnosticError as error:
+        reader.problems.append(error.problem)
     except RecursionError:
-        reader.faults.append(_TOO_DEEP)
-    found += [(source, fault) for fault in reader.faults]
+        reader.problems.append(_TOO_DEEP)
+    found += [(source, problem) for problem in reader.problems]
     if found:
-        raise HclFaultsError(found)
+        raise HclError(found)
     return job
 
 
@@ -83,12 +83,12 @@ def _cleaned(file: NamedText) -> NamedText:
     return NamedText(file.name, file.text[1:]) if file.text.startswith("\ufeff") else file
 
 
-def _body(text: str, syntax: list[Fault]) -> tuple[ast.Body, bool]:
+def _body(text: str, syntax: list[Diagnostic]) -> tuple[ast.Body, bool]:
     if not text.lstrip().startswith("{"):
         return parse_body(text, syntax), False
     node = parse_expression(text, is_json=True)
     if not isinstance(node, ast.Fields):
-        raise FaultError(
+        raise DiagnosticError(
             node.start, node.end, "Invalid JSON", "A JSON job file must contain an object."
         )
     whole = json_body(node)
@@ -104,7 +104,7 @@ def _given(
     environment: Mapping[str, str],
     files: Sequence[NamedText],
     flags: Mapping[str, str],
-    found: list[tuple[NamedText, Fault]],
+    found: list[tuple[NamedText, Diagnostic]],
 ) -> dict[str, Assignment]:
     given = {
         name: Assignment(NamedText(f"NOMAD_VAR_{name}", text), None, text)
@@ -113,8 +113,8 @@ def _given(
     for file in files:
         try:
             given |= given_in_file(file)
-        except FaultError as error:
-            found.append((file, error.fault))
+        except DiagnosticError as error:
+            found.append((file, error.problem))
         except RecursionError:
             found.append((file, _TOO_DEEP))
     for name, text in flags.items():
@@ -122,11 +122,11 @@ def _given(
     return given
 
 
-def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[NamedText, Fault]]:
+def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[NamedText, Diagnostic]]:
     return [
         (
             one.source,
-            Fault(
+            Diagnostic(
                 one.start if one.node else -1,
                 one.start + len(name) if one.node else -1,
                 "Undefined variable",
@@ -142,13 +142,13 @@ def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[Name
 def _top_level(body: ast.Body, scope: Scope, reader: BlockReader) -> ast.Block | None:
     """Take variables and locals into the scope, and return the job's block."""
     for attribute in body.attributes.values():
-        reader.faults.append(unsupported_argument(attribute, (), _TOP).fault)
+        reader.problems.append(unsupported_argument(attribute, (), _TOP).problem)
     jobs: list[ast.Block] = []
     for block in body.blocks:
         if block.type not in _TOP:
-            reader.faults.append(unsupported_block(block, _TOP, ()).fault)
-        elif faults := label_faults(block, _TOP[block.type]):
-            reader.faults += faults
+            reader.problems.append(unsupported_block(block, _TOP, ()).problem)
+        elif problems := label_errors(block, _TOP[block.type]):
+            reader.problems += problems
         elif block.type == "job":
             jobs.append(block)
         elif block.type == "variable":
@@ -158,8 +158,8 @@ def _top_level(body: ast.Body, scope: Scope, reader: BlockReader) -> ast.Block |
         else:
             scope.add_locals(block.body)
     for again in jobs[1:]:
-        reader.faults.append(
-            Fault(
+        reader.problems.append(
+            Diagnostic(
                 again.start,
                 again.end,
                 "Duplicate job block",
@@ -167,9 +167,9 @@ def _top_level(body: ast.Body, scope: Scope, reader: BlockReader) -> ast.Block |
             )
         )
     scope.settle()
-    if not jobs and not reader.faults:
-        reader.faults.append(
-            Fault(body.closed, body.closed, "Missing job block", 'A "job" block is required.')
+    if not jobs and not reader.problems:
+        reader.problems.append(
+            Diagnostic(body.closed, body.closed, "Missing job block", 'A "job" block is required.')
         )
     return jobs[0] if jobs else None
 

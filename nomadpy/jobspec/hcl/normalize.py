@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import Fault, FaultError
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
 from nomadpy.hcl.durations import SECOND
 from nomadpy.jobspec.hcl.schema import Schema
 
@@ -16,14 +16,14 @@ CONSTRAINTS = ("version", "semver", "regexp", "set_contains", "distinct_hosts", 
 """Operators that may be written as an attribute of their own: `version = ">= 1.2"`."""
 
 
-def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> list[Fault]:
+def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> list[Diagnostic]:
     """The required arguments that a block does not have."""
     wanted = [field.name for field in its.attributes.values() if field.required]
     # The labeled ones are those of tasks.
     if name == "ScalingPolicy" and not block.labels:
         wanted.append("max")
     return [
-        Fault(
+        Diagnostic(
             block.opened,
             block.opened,
             "Missing required argument",
@@ -78,7 +78,7 @@ def _scaling(found: _Block, block: ast.Block) -> None:
         return
     label = block.labels[0]
     if label.text not in ("cpu", "mem"):
-        raise FaultError(
+        raise DiagnosticError(
             label.start,
             label.end,
             "Invalid scaling policy name",

@@ -8,14 +8,14 @@ from typing import Any, NamedTuple
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import json_body, parse_body
 from nomadpy.hcl.budget import Budget
-from nomadpy.hcl.diagnostics import Fault, FaultError, NamedText
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError, NamedText
 from nomadpy.hcl.elements import unsupported_attribute
 from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.expression_parser import parse_expression
 from nomadpy.hcl.functions.signature import Function
 from nomadpy.hcl.type_expressions import type_of_expression
 from nomadpy.hcl.values import ANY, STRING, ConversionError, convert, type_of
-from nomadpy.jobspec.hcl.block_faults import unsupported_argument, unsupported_block
+from nomadpy.jobspec.hcl.block_errors import unsupported_argument, unsupported_block
 
 _UNSET = object()
 _KNOWN = ("type", "default", "description")
@@ -46,7 +46,7 @@ class Variable:
 
 
 def given_in_file(source: NamedText) -> dict[str, Assignment]:
-    """The assignments of a variable file, in HCL or JSON. Raises FaultError."""
+    """The assignments of a variable file, in HCL or JSON. Raises DiagnosticError."""
     if source.text.lstrip().startswith("{"):
         node = parse_expression(source.text, is_json=True)
         body = json_body(node) if isinstance(node, ast.Fields) else ast.Body()
@@ -68,7 +68,7 @@ class Scope:
         source: NamedText,
         functions: Mapping[str, Function],
         given: Mapping[str, Assignment],
-        report: Callable[[NamedText, Fault], None],
+        report: Callable[[NamedText, Diagnostic], None],
     ) -> None:
         """given: what was set from outside, the strongest source of each name. report: takes every mistake."""
         self.budget = Budget()
@@ -88,12 +88,12 @@ class Scope:
         given = block.body.attributes
         for attribute in given.values():
             if attribute.name not in _KNOWN:
-                self._note(unsupported_argument(attribute, _KNOWN).fault)
+                self._note(unsupported_argument(attribute, _KNOWN).problem)
         for inner in block.body.blocks:
             if inner.type == "validation":
                 variable.validations.append(inner)
             else:
-                self._note(unsupported_block(inner, ("validation",), _KNOWN).fault)
+                self._note(unsupported_block(inner, ("validation",), _KNOWN).problem)
         try:
             if "type" in given:
                 variable.type, variable.is_typed = (
@@ -102,8 +102,8 @@ class Scope:
                 )
             if "default" in given:
                 self._default(variable, given["default"].value)
-        except FaultError as error:
-            self._note(error.fault)
+        except DiagnosticError as error:
+            self._note(error.problem)
             variable.value = None
         self._define(variable)
 
@@ -113,8 +113,8 @@ class Scope:
             variable = Variable(attribute.name, attribute.start, attribute.end)
             try:
                 self._default(variable, attribute.value)
-            except FaultError as error:
-                self._note(error.fault)
+            except DiagnosticError as error:
+                self._note(error.problem)
                 variable.value = None
             self._define(variable)
 
@@ -134,8 +134,8 @@ class Scope:
             place = ast.Node(attribute.start, attribute.end)
             try:
                 self._local(name, place)
-            except FaultError as error:
-                self._note(error.fault)
+            except DiagnosticError as error:
+                self._note(error.problem)
 
     # -- definitions
 
@@ -143,7 +143,9 @@ class Scope:
         if variable.name in self.variables:
             name = variable.name
             self._note(
-                Fault(-1, -1, "Duplicate variable", f"Duplicate {name} variable definition found.")
+                Diagnostic(
+                    -1, -1, "Duplicate variable", f"Duplicate {name} variable definition found."
+                )
             )
             return
         self.variables[variable.name] = variable
@@ -155,7 +157,7 @@ class Scope:
         try:
             variable.value = convert(value, variable.type)
         except ConversionError as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Invalid default value for variable",
@@ -166,12 +168,12 @@ class Scope:
         variable.value = None
         try:
             variable.value = self._given_value(variable, given)
-        except FaultError as error:
-            fault = error.fault
+        except DiagnosticError as error:
+            problem = error.problem
             if given.node is None:
                 # The text is the value itself and may be secret, so do not show any of it.
-                fault = fault._replace(start=-1, end=-1)
-            self._report(given.source, fault)
+                problem = problem._replace(start=-1, end=-1)
+            self._report(given.source, problem)
 
     def _given_value(self, variable: Variable, given: Assignment) -> Any:
         node = given.node
@@ -184,7 +186,7 @@ class Scope:
         try:
             return convert(value, variable.type)
         except ConversionError as cause:
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Invalid value for variable",
@@ -199,11 +201,13 @@ class Scope:
         given = block.body.attributes
         for attribute in given.values():
             if attribute.name not in ("condition", "error_message"):
-                self._note(unsupported_argument(attribute, ("condition", "error_message")).fault)
+                self._note(unsupported_argument(attribute, ("condition", "error_message")).problem)
         for name in ("condition", "error_message"):
             if name not in given:
-                said = f'The argument "{name}" is required, but no definition was found.'
-                self._note(Fault(block.opened, block.opened, "Missing required argument", said))
+                detail = f'The argument "{name}" is required, but no definition was found.'
+                self._note(
+                    Diagnostic(block.opened, block.opened, "Missing required argument", detail)
+                )
                 return
         names = {"var": {variable.name: variable.value}}
         evaluator = Evaluator(self._source.text, self._functions, names, self.budget)
@@ -214,13 +218,13 @@ class Scope:
                 "The condition must be true or false.",
             )
             message = convert(evaluator.value(given["error_message"].value), STRING)
-        except (FaultError, ConversionError) as error:
-            if isinstance(error, FaultError):
-                self._note(error.fault)
+        except (DiagnosticError, ConversionError) as error:
+            if isinstance(error, DiagnosticError):
+                self._note(error.problem)
             return
         if not holds:
             self._note(
-                Fault(variable.start, variable.end, "Invalid value for variable", f"{message}")
+                Diagnostic(variable.start, variable.end, "Invalid value for variable", f"{message}")
             )
 
     # -- references
@@ -240,7 +244,7 @@ class Scope:
         if variable is None:
             raise unsupported_attribute(name, place.start, place.end)
         if variable.value is _UNSET:
-            raise FaultError(
+            raise DiagnosticError(
                 -1,
                 -1,
                 f'Unset variable "{name}"',
@@ -256,14 +260,14 @@ class Scope:
             raise unsupported_attribute(name, place.start, place.end)
         if name in self._running:
             cycle = " -> ".join([*self._running[self._running.index(name) :], name])
-            raise FaultError(
+            raise DiagnosticError(
                 attribute.start,
                 attribute.end,
                 "Cycle in local values",
                 f"These local values depend on each other: {cycle}.",
             )
         if len(self._running) > 100:
-            raise FaultError(
+            raise DiagnosticError(
                 place.start,
                 place.end,
                 "Nested too deeply",
@@ -276,8 +280,8 @@ class Scope:
             self._running.pop()
         return self._values[name]
 
-    def _note(self, fault: Fault) -> None:
-        self._report(self._source, fault)
+    def _note(self, problem: Diagnostic) -> None:
+        self._report(self._source, problem)
 
 
 class _Constants(Evaluator):
@@ -285,14 +289,14 @@ class _Constants(Evaluator):
 
     def value(self, node: ast.Node) -> Any:
         if isinstance(node, ast.Call):
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.end,
                 "Function calls not allowed",
                 "Functions may not be called here.",
             )
         if isinstance(node, ast.Traversal):
-            raise FaultError(
+            raise DiagnosticError(
                 node.start,
                 node.root_end,
                 "Variables not allowed",

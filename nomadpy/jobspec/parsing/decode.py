@@ -306,13 +306,15 @@ def _go_package(name: str) -> str:
 
 
 def _mismatch(value: Any, holder: str, path: str, go_type: str) -> InvalidRequestError:
-    told = _describe(value)
-    if told == "number" and go_type in _GO_NUMBERS:
-        told = f"number {value}"
+    description = _describe(value)
+    if description == "number" and go_type in _GO_NUMBERS:
+        description = f"number {value}"
     if not path:
-        return InvalidRequestError(f"json: cannot unmarshal {told} into Go value of type {go_type}")
+        return InvalidRequestError(
+            f"json: cannot unmarshal {description} into Go value of type {go_type}"
+        )
     return InvalidRequestError(
-        f"json: cannot unmarshal {told} into Go struct field {holder}.{path} of type {go_type}"
+        f"json: cannot unmarshal {description} into Go struct field {holder}.{path} of type {go_type}"
     )
 
 

@@ -272,11 +272,11 @@ class _Yaml:
                     f"{self._name}:{where.line},{where.column}: keys must be strings"
                 )
             own.append(Entry(key.value, where, self.node(value, depth - 1)))
-        said = {entry.key for entry in _unique(own, self._name)}
+        explicit = {entry.key for entry in _unique(own, self._name)}
         # The map's own keys override merged ones, and earlier merge sources override later ones.
         for entry in merged:
-            if entry.key not in said:
-                said.add(entry.key)
+            if entry.key not in explicit:
+                explicit.add(entry.key)
                 own.append(entry)
         return tuple(own)
 

@@ -44,8 +44,8 @@ def job_fields(node: Fields, kind: type[msgspec.Struct], name: str, schemas: Sch
     """
     walk = _Walk(name, schemas)
     found = walk.struct(node, kind, "the job")
-    if walk.faults:
-        raise InvalidRequestError("\n".join(walk.faults))
+    if walk.problems:
+        raise InvalidRequestError("\n".join(walk.problems))
     return found
 
 
@@ -55,23 +55,23 @@ class _Walk:
     def __init__(self, name: str, schemas: Schemas) -> None:
         self._name = name
         self._schemas = schemas
-        self.faults: list[str] = []
+        self.problems: list[str] = []
 
     def struct(self, node: Fields, kind: type[msgspec.Struct], owner: str) -> dict[str, Any]:
         """The fields of a struct of the model, whose keys match in any case."""
         hints, names = _hints(kind)
         out: dict[str, Any] = {}
-        said: dict[str, Entry] = {}
+        seen_entries: dict[str, Entry] = {}
         for entry in node.entries:
             wire = names.get(entry.key.lower())
             if wire is None:
                 if entry.key.lower() not in _WITHOUT_EFFECT.get(kind, ()):
                     self._unknown(entry, hints, owner)
                 continue
-            if wire in said:
-                self.faults.append(twice(self._name, said[wire], entry))
+            if wire in seen_entries:
+                self.problems.append(twice(self._name, seen_entries[wire], entry))
                 continue
-            said[wire] = entry
+            seen_entries[wire] = entry
             if kind is Task and wire == "Config":
                 out[wire] = self._config(entry.node, node)
             else:
@@ -119,7 +119,7 @@ class _Walk:
             try:
                 parse_duration(node.text)
             except ValueError as cause:
-                self._fault(node.place, f'{key} must be a duration such as "30s": {cause}')
+                self._problem(node.place, f'{key} must be a duration such as "30s": {cause}')
             return node.text
         return self._wrong(node, 'a duration such as "30s"', key)
 
@@ -170,21 +170,21 @@ class _Walk:
                 self._unknown(entry, hints, owner)
         return out
 
-    # -- faults
+    # -- errors
 
     def _unknown(self, entry: Entry, known: dict[str, Any], owner: str) -> None:
         if entry.key.startswith(_NOTES):
             return
         near = likely_key(entry.key, known)
         hint = f'Did you mean "{near}"?' if near else f"Valid keys: {', '.join(sorted(known))}."
-        self._fault(entry.place, f'{owner} has no key "{entry.key}". {hint}')
+        self._problem(entry.place, f'{owner} has no key "{entry.key}". {hint}')
 
     def _wrong(self, node: Node, wanted: Any, key: str) -> None:
         shown = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
-        self._fault(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {shown}")
+        self._problem(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {shown}")
 
-    def _fault(self, place: Place, what: str) -> None:
-        self.faults.append(f"{self._name}:{place.line},{place.column}: {what}")
+    def _problem(self, place: Place, what: str) -> None:
+        self.problems.append(f"{self._name}:{place.line},{place.column}: {what}")
 
 
 def _converted(value: Any, kind: Any) -> Any:

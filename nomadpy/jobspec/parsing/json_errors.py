@@ -40,9 +40,9 @@ def syntax_error(text: str) -> str:
                 return (
                     f"invalid character {_quoted(char)} looking for beginning of object key string"
                 )
-            end, fault = _string(text, position)
-            if fault:
-                return fault
+            end, problem = _string(text, position)
+            if problem:
+                return problem
             position, expect = end, "colon"
         elif expect == "colon":
             if char != ":":
@@ -56,9 +56,9 @@ def syntax_error(text: str) -> str:
                 open_ends.append("}" if char == "{" else "]")
                 position, expect = position + 1, "first-key" if char == "{" else "first-value"
             else:
-                end, fault = _scalar(text, position)
-                if fault:
-                    return fault
+                end, problem = _scalar(text, position)
+                if problem:
+                    return problem
                 position, expect = end, "end"
         elif char == open_ends[-1]:
             open_ends.pop()

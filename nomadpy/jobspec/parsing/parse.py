@@ -56,8 +56,8 @@ def _json_place(text: str) -> str:
     """Where a broken JSON text breaks: ":LINE,COLUMN", or "" when that cannot be said."""
     try:
         json.loads(text)
-    except json.JSONDecodeError as fault:
-        return f":{fault.lineno},{fault.colno}"
+    except json.JSONDecodeError as problem:
+        return f":{problem.lineno},{problem.colno}"
     except (ValueError, RecursionError):
         pass
     return ""

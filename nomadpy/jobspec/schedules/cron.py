@@ -109,12 +109,12 @@ def next_launch(spec: str, after_ns: int, zone: str = "UTC") -> int | None:
     return int((found - _EPOCH).total_seconds()) * SECOND_NS
 
 
-def fault_of(spec: str) -> str:
+def error_of(spec: str) -> str:
     """Return why `spec` is no cron expression, or ""."""
     try:
         _parse_either(spec)
-    except CronError as fault:
-        return str(fault)
+    except CronError as problem:
+        return str(problem)
     return ""
 
 
@@ -173,12 +173,12 @@ def _values(
 
 def _part(part: str, field: str, low: int, high: int, names: dict[str, int]) -> set[int]:
     """`*`, `5`, `1-5`, and each with `/step`."""
-    fault = CronError(f"syntax error in {field} field: '{part}'")
+    problem = CronError(f"syntax error in {field} field: '{part}'")
     span, slash, step_text = part.partition("/")
     step = 1
     if slash:
         if not (step_text.isascii() and step_text.isdigit()) or not 0 < int(step_text) <= high:
-            raise fault
+            raise problem
         step = int(step_text)
     if span in ("*", "?"):
         return set(range(low, high + 1, step))
@@ -186,7 +186,7 @@ def _part(part: str, field: str, low: int, high: int, names: dict[str, int]) -> 
     start = _number(start_text, names)
     end = _number(end_text, names) if dash else (high if slash else start)
     if start is None or end is None or not low <= start <= end <= high:
-        raise fault
+        raise problem
     return set(range(start, end + 1, step))
 
 

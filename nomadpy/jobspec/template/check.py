@@ -99,7 +99,7 @@ def check_template(
         elif name in VARIABLE_FUNCTIONS and argument is not None:
             try:
                 variables.append(_variable(name, argument, line))
-            except inputs.TemplateFaultError as error:
+            except inputs.TemplateError as error:
                 found.append(
                     Problem(kind="argument", line=line, function=name, message=f"{name}: {error}")
                 )

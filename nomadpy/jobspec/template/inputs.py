@@ -26,7 +26,7 @@ _SHOWN = {
 }
 
 
-class TemplateFaultError(Exception):
+class TemplateError(Exception):
     """A template cannot be rendered. Text from function arguments is quoted so that it can be redacted."""
 
 
@@ -47,27 +47,23 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order
 def variable(
     text: str, kind: Literal["variable", "variables"], namespace: str, region: str | None = ""
 ) -> Input:
-    """Read `path@namespace.region`; a list may name all namespaces with `*`. Raises TemplateFaultError.
+    """Read `path@namespace.region`; a list may name all namespaces with `*`. Raises TemplateError.
 
     namespace: the job's. region: the node's, which is the only one allowed; None allows any.
     """
     found = _VARIABLE.fullmatch(text)
     if found is None or (found[2] == "*" and kind == "variable"):
-        raise TemplateFaultError(f"invalid variable path {text!r}; use path or path@namespace")
+        raise TemplateError(f"invalid variable path {text!r}; use path or path@namespace")
     if region is not None and found[3] not in (None, region):
-        raise TemplateFaultError(
-            f"region {found[3]!r}: templates can only read from their own region"
-        )
+        raise TemplateError(f"region {found[3]!r}: templates can only read from their own region")
     return Input(kind=kind, name=found[1].strip("/"), namespace=found[2] or namespace)
 
 
 def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, str]:
-    """Read `tag.name?ns=namespace@place`: the service, a tag or "", a datacenter or region or "". Raises TemplateFaultError."""
+    """Read `tag.name?ns=namespace@place`: the service, a tag or "", a datacenter or region or "". Raises TemplateError."""
     found = _SERVICE.fullmatch(text)
     if found is None:
-        raise TemplateFaultError(
-            f"invalid service {text!r}; use name, tag.name, or name?ns=namespace"
-        )
+        raise TemplateError(f"invalid service {text!r}; use name, tag.name, or name?ns=namespace")
     tag, name, other, place = found.groups(default="")
     return (
         Input(kind="service", name=name, namespace=other or namespace, choose=choose),
@@ -77,10 +73,10 @@ def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, st
 
 
 def services(text: str, namespace: str) -> Input:
-    """Read `?ns=namespace`, or nothing. Raises TemplateFaultError."""
+    """Read `?ns=namespace`, or nothing. Raises TemplateError."""
     found = _SERVICES.fullmatch(text)
     if found is None:
-        raise TemplateFaultError(
+        raise TemplateError(
             f"{text!r} does not specify a namespace; use ?ns=namespace or omit the query"
         )
     return Input(kind="services", namespace=found[1] or namespace)

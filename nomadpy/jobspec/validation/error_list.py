@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 
-def format_errors(faults: Sequence[str]) -> str:
+def format_errors(problems: Sequence[str]) -> str:
     """Return `1 error occurred:\\n\\t* ...\\n\\n` or `N errors occurred:...`.
 
     Source: the text of HashiCorp's go-multierror, as recorded.
     """
-    if len(faults) == 1:
-        return f"1 error occurred:\n\t* {faults[0]}\n\n"
-    points = "\n\t".join(f"* {fault}" for fault in faults)
-    return f"{len(faults)} errors occurred:\n\t{points}\n\n"
+    if len(problems) == 1:
+        return f"1 error occurred:\n\t* {problems[0]}\n\n"
+    points = "\n\t".join(f"* {problem}" for problem in problems)
+    return f"{len(problems)} errors occurred:\n\t{points}\n\n"
 
 
 def format_warnings(notes: Sequence[str]) -> str:
@@ -24,6 +24,6 @@ def format_warnings(notes: Sequence[str]) -> str:
     return f"{len(notes)} warning{plural}:\n" + "".join(f"\n* {note}" for note in notes)
 
 
-def nested(heading: str, faults: Sequence[str]) -> list[str]:
-    """Return the faults of a part as one fault of the whole, or nothing."""
-    return [f"{heading}: {format_errors(faults)}"] if faults else []
+def nested(heading: str, problems: Sequence[str]) -> list[str]:
+    """Return the errors of a part as one error of the whole, or nothing."""
+    return [f"{heading}: {format_errors(problems)}"] if problems else []

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from urllib.parse import quote
 
-from nomadpy.jobspec.dependencies import dependency_faults
+from nomadpy.jobspec.dependencies import dependency_errors
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors, nested
-from nomadpy.jobspec.validation.group import group_faults, group_warnings
-from nomadpy.jobspec.validation.placement import affinity_faults, constraint_faults, spread_faults
-from nomadpy.jobspec.validation.proxy import proxied_job_faults
+from nomadpy.jobspec.validation.group import group_errors, group_warnings
+from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
+from nomadpy.jobspec.validation.proxy import proxied_job_errors
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig, PeriodicConfig
 from nomadpy.runtime.errors import ValidationError
 
@@ -30,21 +30,21 @@ def validate(job: Job, *, max_priority: int = 100, max_count: int = 0) -> list[s
 
     max_priority: server setting job_max_priority. max_count: job_max_count, 0 for no limit.
     """
-    faults = _identity(job)
-    faults += _placement(job)
-    faults += _groups(job)
-    faults += proxied_job_faults(job)
-    faults += dependency_faults(job)
-    faults += _queues(job)
+    problems = _identity(job)
+    problems += _placement(job)
+    problems += _groups(job)
+    problems += proxied_job_errors(job)
+    problems += dependency_errors(job)
+    problems += _queues(job)
     if job.periodic is not None and job.periodic.enabled:
-        faults += _periodic(job.periodic, job.type)
+        problems += _periodic(job.periodic, job.type)
     if job.parameterized_job is not None and not job.dispatched:
-        faults += _parameterized(job.parameterized_job, job.type)
+        problems += _parameterized(job.parameterized_job, job.type)
     if not 1 <= job.priority <= max_priority:
-        faults.append(f"job priority must be between [1, {max_priority}]")
+        problems.append(f"job priority must be between [1, {max_priority}]")
     if job.payload and not job.dispatched:
-        faults.append("job can't be submitted with a payload, only dispatched")
-    return faults + count_errors(job, max_count)
+        problems.append("job can't be submitted with a payload, only dispatched")
+    return problems + count_errors(job, max_count)
 
 
 def count_errors(job: Job, max_count: int) -> list[str]:
@@ -56,10 +56,10 @@ def count_errors(job: Job, max_count: int) -> list[str]:
 
 
 def check(job: Job, *, max_priority: int = 100, max_count: int = 0) -> None:
-    """Raise ValidationError (500) with all faults, as registering such a job answers."""
-    faults = validate(job, max_priority=max_priority, max_count=max_count)
-    if faults:
-        raise ValidationError(format_errors(faults))
+    """Raise ValidationError (500) with all errors, as registering such a job answers."""
+    problems = validate(job, max_priority=max_priority, max_count=max_count)
+    if problems:
+        raise ValidationError(format_errors(problems))
 
 
 def warnings(job: Job) -> list[str]:
@@ -77,78 +77,78 @@ def warnings(job: Job) -> list[str]:
 
 
 def _identity(job: Job) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if not job.region:
-        faults.append("Missing job region")
+        problems.append("Missing job region")
     if not job.id:
-        faults.append("Missing job ID")
+        problems.append("Missing job ID")
     elif " " in job.id:
-        faults.append("Job ID contains a space")
+        problems.append("Job ID contains a space")
     elif "\0" in job.id:
-        faults.append("Job ID contains a null character")
+        problems.append("Job ID contains a null character")
     elif (length := len(quote(job.id, safe=""))) > MAX_ID_IN_URL:
-        faults.append(
+        problems.append(
             f"Job ID is too long: {length} characters when URL-encoded, but the limit is {MAX_ID_IN_URL}"
         )
     if not job.name:
-        faults.append("Missing job name")
+        problems.append("Missing job name")
     elif "\0" in job.name:
-        faults.append("Job Name contains a null character")
+        problems.append("Job Name contains a null character")
     if not job.namespace:
-        faults.append("Job must be in a namespace")
+        problems.append("Job must be in a namespace")
     if not job.type:
-        faults.append("Missing job type")
+        problems.append("Missing job type")
     elif job.type not in TYPES:
-        faults.append(f"Invalid job type: {go_quote(job.type)}")
+        problems.append(f"Invalid job type: {go_quote(job.type)}")
     if not job.datacenters and job.multiregion is None:
-        faults.append("Missing job datacenters")
+        problems.append("Missing job datacenters")
     if any(not name for name in job.datacenters or []):
-        faults.append("Job datacenter must be non-empty string")
-    return faults
+        problems.append("Job datacenter must be non-empty string")
+    return problems
 
 
 def _placement(job: Job) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if not job.task_groups:
-        faults.append("Missing job task groups")
+        problems.append("Missing job task groups")
     for number, constraint in enumerate(job.constraints or [], 1):
-        faults += nested(f"Constraint {number} validation failed", constraint_faults(constraint))
+        problems += nested(f"Constraint {number} validation failed", constraint_errors(constraint))
     if job.type == "system":
         if job.affinities:
-            faults.append("System jobs may not have an affinity block")
+            problems.append("System jobs may not have an affinity block")
         if job.spreads:
-            faults.append("System jobs may not have a spread block")
-        return faults
+            problems.append("System jobs may not have a spread block")
+        return problems
     for number, affinity in enumerate(job.affinities or [], 1):
-        faults += nested(f"Affinity {number} validation failed", affinity_faults(affinity))
+        problems += nested(f"Affinity {number} validation failed", affinity_errors(affinity))
     for number, spread in enumerate(job.spreads or [], 1):
-        faults += nested(f"Spread {number} validation failed", spread_faults(spread))
-    return faults
+        problems += nested(f"Spread {number} validation failed", spread_errors(spread))
+    return problems
 
 
 def _groups(job: Job) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     seen: dict[str, int] = {}
     groups = job.task_groups or []
     for number, group in enumerate(groups, 1):
         if not group.name:
-            faults.append(f"Job task group {number} missing name")
+            problems.append(f"Job task group {number} missing name")
         elif group.name in seen:
-            faults.append(
+            problems.append(
                 f"Job task group {number} redefines '{group.name}' from group {seen[group.name]}"
             )
         else:
             seen[group.name] = number
-        faults += _delays(group.shutdown_delay, group.stop_after_client_disconnect, job.type)
-        faults += _max_run(group.max_run_duration, job.type)
+        problems += _delays(group.shutdown_delay, group.stop_after_client_disconnect, job.type)
+        problems += _max_run(group.max_run_duration, job.type)
         if job.type == "system" and group.count > 1:
-            faults.append(
+            problems.append(
                 f"Job task group {group.name} has count {group.count}. "
                 "Count cannot exceed 1 with system scheduler"
             )
     for group in groups:
-        faults += nested(f"Task group {group.name} validation failed", group_faults(group, job))
-    return faults
+        problems += nested(f"Task group {group.name} validation failed", group_errors(group, job))
+    return problems
 
 
 def _delays(shutdown: int | None, stop_after: int | None, job_type: str) -> Iterable[str]:
@@ -196,9 +196,9 @@ def _queues(job: Job) -> Iterable[str]:
 
 
 def _periodic(periodic: PeriodicConfig, job_type: str) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if job_type not in ("batch", "sysbatch"):
-        faults.append('Periodic can only be used with "batch" or "sysbatch" scheduler')
+        problems.append('Periodic can only be used with "batch" or "sysbatch" scheduler')
     inner: list[str] = []
     if not periodic.spec and not any(periodic.specs or ()):
         inner.append("Must specify a spec")
@@ -212,18 +212,18 @@ def _periodic(periodic: PeriodicConfig, job_type: str) -> list[str]:
         inner.append(f"Unknown periodic specification type {go_quote(periodic.spec_type)}")
     else:
         for spec in [periodic.spec, *(periodic.specs or [])]:
-            fault = cron.fault_of(spec) if spec else ""
-            if fault:
-                inner.append(f"Invalid cron spec {go_quote(spec)}: {fault}")
+            problem = cron.error_of(spec) if spec else ""
+            if problem:
+                inner.append(f"Invalid cron spec {go_quote(spec)}: {problem}")
     if inner:
-        faults.append(format_errors(inner))
-    return faults
+        problems.append(format_errors(inner))
+    return problems
 
 
 def _parameterized(config: ParameterizedJobConfig, job_type: str) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if job_type not in ("batch", "sysbatch"):
-        faults.append('Parameterized job can only be used with "batch" or "sysbatch" scheduler')
+        problems.append('Parameterized job can only be used with "batch" or "sysbatch" scheduler')
     inner: list[str] = []
     if config.payload not in PAYLOAD_MODES:
         inner.append(f"Unknown payload requirement: {go_quote(config.payload)}")
@@ -233,5 +233,5 @@ def _parameterized(config: ParameterizedJobConfig, job_type: str) -> list[str]:
             f"Required and optional meta keys should be disjoint. Following keys exist in both: [{' '.join(both)}]"
         )
     if inner:
-        faults.append(format_errors(inner))
-    return faults
+        problems.append(format_errors(inner))
+    return problems

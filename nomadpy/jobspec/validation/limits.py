@@ -51,8 +51,8 @@ def size_errors(job: _Block) -> list[str]:
             return [
                 f"a group has {number} services and checks, more than the limit of {MAX_SERVICES}"
             ]
-    if fault := total_error(_patterns(blocks)):
-        return [fault]
+    if problem := total_error(_patterns(blocks)):
+        return [problem]
     return list(_long_meta(blocks))
 
 

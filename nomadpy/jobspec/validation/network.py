@@ -12,31 +12,31 @@ from nomadpy.models.jobs.resources import NetworkResource, Port
 MAX_PORT = 65535
 
 
-def network_faults(group: TaskGroup) -> list[str]:
+def network_errors(group: TaskGroup) -> list[str]:
     """Return what is wrong with the ports of the group and of its tasks. Tasks may use the same labels as each other."""
-    faults: list[str] = []
+    problems: list[str] = []
     labels: dict[str, str] = {}
     # Per host network, static port to who asked for it.
     taken: dict[str, dict[int, str]] = {}
     if len(group.networks or []) > 1:
-        faults.append(f"only one network block is allowed; found {len(group.networks or [])}")
+        problems.append(f"only one network block is allowed; found {len(group.networks or [])}")
     for network in group.networks or []:
         for port in _ports(network):
-            faults += _label_fault(port, labels, "taskgroup network")
-            faults += _static_faults(port, taken, f"taskgroup network:{port.label}")
-            faults += _target_faults(port)
+            problems += _label_error(port, labels, "taskgroup network")
+            problems += _static_errors(port, taken, f"taskgroup network:{port.label}")
+            problems += _target_errors(port)
             if port.ignore_collision and network.mode not in ("", "host"):
-                faults.append(
+                problems.append(
                     f"Port {go_quote(port.label)} collision may not be ignored on non-host network mode {go_quote(network.mode)}"
                 )
-        faults += _mode_faults(network)
+        problems += _mode_errors(network)
     for task in group.tasks or []:
         visible = dict(labels)
         for network in (task.resources.networks if task.resources else None) or []:
             for port in _ports(network):
-                faults += _label_fault(port, visible, f"task {go_quote(task.name)}")
-                faults += _static_faults(port, taken, f"{task.name}:{port.label}")
-    return faults
+                problems += _label_error(port, visible, f"task {go_quote(task.name)}")
+                problems += _static_errors(port, taken, f"{task.name}:{port.label}")
+    return problems
 
 
 def _ports(network: NetworkResource) -> Iterator[Port]:
@@ -44,7 +44,7 @@ def _ports(network: NetworkResource) -> Iterator[Port]:
     yield from network.dynamic_ports or []
 
 
-def _label_fault(port: Port, labels: dict[str, str], owner: str) -> list[str]:
+def _label_error(port: Port, labels: dict[str, str], owner: str) -> list[str]:
     if not port.label:
         return ["Port label must not be empty"]
     if port.label in labels:
@@ -53,7 +53,7 @@ def _label_fault(port: Port, labels: dict[str, str], owner: str) -> list[str]:
     return []
 
 
-def _static_faults(port: Port, taken: dict[str, dict[int, str]], owner: str) -> list[str]:
+def _static_errors(port: Port, taken: dict[str, dict[int, str]], owner: str) -> list[str]:
     if port.value == 0:
         return []
     if port.value < 0:
@@ -67,7 +67,7 @@ def _static_faults(port: Port, taken: dict[str, dict[int, str]], owner: str) -> 
     return []
 
 
-def _target_faults(port: Port) -> list[str]:
+def _target_errors(port: Port) -> list[str]:
     if port.to < -1:
         return [f"Port {go_quote(port.label)} cannot be mapped to negative value {port.to}"]
     if port.to > MAX_PORT:
@@ -77,14 +77,14 @@ def _target_faults(port: Port) -> list[str]:
     return []
 
 
-def _mode_faults(network: NetworkResource) -> list[str]:
-    faults: list[str] = []
+def _mode_errors(network: NetworkResource) -> list[str]:
+    problems: list[str] = []
     mode = network.mode
     if mode not in ("", "none", "bridge", "host") and not mode.startswith("cni/"):
-        faults.append(f"invalid network mode {go_quote(mode)}")
+        problems.append(f"invalid network mode {go_quote(mode)}")
     if network.hostname:
         if mode in ("", "host", "none"):
-            faults.append("hostname is only supported on bridge or CNI networks")
+            problems.append("hostname is only supported on bridge or CNI networks")
         elif "${" not in network.hostname and not valid_hostname(network.hostname):
-            faults.append(f"Hostname {go_quote(network.hostname)} is not a valid DNS name")
-    return faults
+            problems.append(f"Hostname {go_quote(network.hostname)} is not a valid DNS name")
+    return problems

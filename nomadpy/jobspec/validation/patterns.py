@@ -12,7 +12,7 @@ _LABEL = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 
 
-def version_constraint_fault(text: str) -> str:
+def version_constraint_error(text: str) -> str:
     """Return why `text` (`>= 1.2, < 2.0`) is no version constraint, or ""."""
     for clause in text.split(","):
         if not _CLAUSE.fullmatch(clause):

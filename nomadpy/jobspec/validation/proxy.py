@@ -17,32 +17,32 @@ MAX_ENTRIES = 100
 _RULE = re.compile(r"([A-Za-z0-9-]{1,128}/)?[^\s/\0][^\s\0]*")
 
 
-def proxy_faults(service: Service) -> list[str]:
+def proxy_errors(service: Service) -> list[str]:
     """Return what is wrong with a service's `proxy` block."""
     proxy = service.proxy
     if proxy is None:
         return []
-    faults = _port_faults(service, proxy)
+    problems = _port_errors(service, proxy)
     if proxy.protocol not in ("", *PROTOCOLS):
-        faults.append(f"protocol must be {_either(PROTOCOLS)}; got {go_quote(proxy.protocol)}")
+        problems.append(f"protocol must be {_either(PROTOCOLS)}; got {go_quote(proxy.protocol)}")
     if proxy.balance not in ("", *BALANCES):
-        faults.append(f"balance must be {_either(BALANCES)}; got {go_quote(proxy.balance)}")
+        problems.append(f"balance must be {_either(BALANCES)}; got {go_quote(proxy.balance)}")
     if not 0 <= (proxy.wait or 0) <= MAX_WAIT:
-        faults.append(f"wait must be between 0s and {format_duration(MAX_WAIT)}")
+        problems.append(f"wait must be between 0s and {format_duration(MAX_WAIT)}")
     if "${" in service.name:
-        faults.append(
+        problems.append(
             f"service name {go_quote(service.name)} is interpolated on the "
             "client, so other nodes cannot proxy it; use a literal name"
         )
-    faults += _list_faults(proxy)
+    problems += _list_errors(proxy)
     if proxy.protocol == "udp" and (proxy.allow is not None or proxy.host_names):
-        faults.append(
+        problems.append(
             "allow and host_names are not supported with udp, which is connectionless; remove them"
         )
-    return [f"proxy: {fault}" for fault in faults]
+    return [f"proxy: {problem}" for problem in problems]
 
 
-def group_proxy_faults(group: TaskGroup) -> list[str]:
+def group_proxy_errors(group: TaskGroup) -> list[str]:
     """Return which services need a network that only the group's tasks are in."""
     modes = [network.mode for network in group.networks or ()]
     if any(mode == "bridge" or mode.startswith("cni/") for mode in modes):
@@ -51,13 +51,13 @@ def group_proxy_faults(group: TaskGroup) -> list[str]:
         *(group.services or ()),
         *(service for task in group.tasks or () for service in task.services or ()),
     ]
-    faults = [
+    problems = [
         f"Service {service.name}: proxy: allow requires an isolated network, because in "
         'host mode callers can bypass the proxy; add network { mode = "bridge" }'
         for service in services
         if service.proxy is not None and service.proxy.allow is not None
     ]
-    return faults + [
+    return problems + [
         f"Service {service.name}: connect upstreams require an isolated "
         'network; add network { mode = "bridge" }'
         for service in services
@@ -65,7 +65,7 @@ def group_proxy_faults(group: TaskGroup) -> list[str]:
     ]
 
 
-def proxied_job_faults(job: Job) -> list[str]:
+def proxied_job_errors(job: Job) -> list[str]:
     """Return why a job as a whole cannot have `proxy` blocks."""
     launches = job.periodic is not None or (
         job.parameterized_job is not None and not job.dispatched
@@ -78,33 +78,33 @@ def proxied_job_faults(job: Job) -> list[str]:
     ]
 
 
-def _port_faults(service: Service, proxy: ServiceProxy) -> list[str]:
-    faults = []
+def _port_errors(service: Service, proxy: ServiceProxy) -> list[str]:
+    problems = []
     if not 0 <= proxy.port <= 65535:
-        faults.append(f"port {proxy.port} is not between 1 and 65535")
+        problems.append(f"port {proxy.port} is not between 1 and 65535")
     if not proxy.port and not proxy.host_names:
-        faults.append("either port or host_names is required")
+        problems.append("either port or host_names is required")
     if not service.port_label:
-        faults.append(f"service {go_quote(service.name)} has no port for the proxy to connect to")
-    return faults
+        problems.append(f"service {go_quote(service.name)} has no port for the proxy to connect to")
+    return problems
 
 
-def _list_faults(proxy: ServiceProxy) -> list[str]:
-    faults = []
+def _list_errors(proxy: ServiceProxy) -> list[str]:
+    problems = []
     for name, values in (("allow", proxy.allow), ("host_names", proxy.host_names)):
         if len(values or ()) > MAX_ENTRIES:
-            faults.append(f"{name} has more than {MAX_ENTRIES} entries")
-    faults += [
+            problems.append(f"{name} has more than {MAX_ENTRIES} entries")
+    problems += [
         f'allow entries must have the form "job" or "namespace/job"; got {go_quote(rule)}'
         for rule in proxy.allow or ()
         if not _RULE.fullmatch(rule)
     ]
-    faults += [
+    problems += [
         f"{go_quote(name)} in host_names is not a valid hostname"
         for name in proxy.host_names or ()
         if not valid_hostname(name)
     ]
-    return faults
+    return problems
 
 
 def _either(choices: tuple[str, ...]) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from nomadpy.jobspec.parsing.durations import SECOND, format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import nested
 from nomadpy.jobspec.validation.patterns import valid_label
-from nomadpy.jobspec.validation.proxy import group_proxy_faults, proxy_faults
+from nomadpy.jobspec.validation.proxy import group_proxy_errors, proxy_errors
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
@@ -22,21 +22,21 @@ MIN_CHECK_INTERVAL = SECOND
 MIN_CHECK_TIMEOUT = SECOND
 
 
-def group_service_faults(group: TaskGroup) -> list[str]:
+def group_service_errors(group: TaskGroup) -> list[str]:
     """Return what is wrong with the services that stand on the group."""
     labels = _group_ports(group)
-    faults: list[str] = []
+    problems: list[str] = []
     # Nodes serve `connect` themselves, whatever provider it names.
     providers = {service.provider for service in _all(group) if service.connect is None}
     if len(providers) > 1:
-        faults.append(
+        problems.append(
             "Multiple service providers used: task group services must use the same provider"
         )
-    faults += _unique(group.services or [])
-    faults += group_proxy_faults(group)
+    problems += _unique(group.services or [])
+    problems += group_proxy_errors(group)
     tasks = {task.name for task in group.tasks or []}
     for service in group.services or []:
-        inner = _service_faults(service, labels)
+        inner = _service_errors(service, labels)
         for check in service.checks or []:
             owner = check.task_name or service.task_name
             if check.type == "script" and not owner:
@@ -45,21 +45,21 @@ def group_service_faults(group: TaskGroup) -> list[str]:
                 )
             elif owner and owner not in tasks:
                 inner.append(f"Check {check.name} invalid: refers to non-existent task {owner}")
-        faults += nested(f"Service {service.name} validation failed", inner)
-    return faults
+        problems += nested(f"Service {service.name} validation failed", inner)
+    return problems
 
 
-def task_service_faults(task: Task, group: TaskGroup) -> list[str]:
+def task_service_errors(task: Task, group: TaskGroup) -> list[str]:
     """Return what is wrong with the services that stand on a task."""
     labels = _group_ports(group)
     for network in (task.resources.networks if task.resources else None) or []:
         for port in [*(network.reserved_ports or []), *(network.dynamic_ports or [])]:
             labels.add(port.label)
-    faults = _unique(task.services or [])
+    problems = _unique(task.services or [])
     for service in task.services or []:
-        inner = _service_faults(service, labels)
-        faults += nested(f"service {go_quote(service.name)} validation failed", inner)
-    return faults
+        inner = _service_errors(service, labels)
+        problems += nested(f"service {go_quote(service.name)} validation failed", inner)
+    return problems
 
 
 def _all(group: TaskGroup) -> list[Service]:
@@ -78,106 +78,106 @@ def _group_ports(group: TaskGroup) -> set[str]:
 
 
 def _unique(services: Sequence[Service]) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     seen: set[tuple[str, str]] = set()
     for service in services:
         key = (service.name, service.port_label)
         if key in seen:
-            faults.append(f"service {go_quote(service.name)} is duplicate")
+            problems.append(f"service {go_quote(service.name)} is duplicate")
         seen.add(key)
-    return faults
+    return problems
 
 
-def _service_faults(service: Service, labels: set[str]) -> list[str]:
-    faults: list[str] = []
+def _service_errors(service: Service, labels: set[str]) -> list[str]:
+    problems: list[str] = []
     if not valid_label(service.name):
-        faults.append(
+        problems.append(
             "Service name must be valid per RFC 1123 and can contain only alphanumeric characters or dashes and must be "
             f"no longer than 63 characters: {go_quote(service.name)}"
         )
     if service.address_mode not in ("", *ADDRESS_MODES):
         known = ", ".join(go_quote(mode) for mode in ADDRESS_MODES)
-        faults.append(
+        problems.append(
             f"Service address_mode must be one of {known}; not {go_quote(service.address_mode)}"
         )
     if service.address and service.address_mode not in ("", "auto"):
-        faults.append(
+        problems.append(
             f'Service address_mode must be "auto" if address is set; not {go_quote(service.address_mode)}'
         )
     if service.provider not in PROVIDERS:
-        faults.append(
+        problems.append(
             f'Service provider must be "consul", or "nomad"; not {go_quote(service.provider)}'
         )
     if service.on_update not in ("", *ON_UPDATE):
-        faults.append(
+        problems.append(
             f"Service on_update must be one of {', '.join(ON_UPDATE)}; not {go_quote(service.on_update)}"
         )
     if service.provider == "nomad" and service.connect is not None:
-        faults.append(f'Service {service.name} is Connect Native and requires provider "consul"')
-    faults += _port_faults(
+        problems.append(f'Service {service.name} is Connect Native and requires provider "consul"')
+    problems += _port_errors(
         service.port_label,
         labels,
         f"port label {go_quote(service.port_label)} referenced by services {service.name} does not exist",
     )
-    faults += proxy_faults(service)
+    problems += proxy_errors(service)
     for check in service.checks or []:
-        inner = _check_faults(check, service, labels)
-        faults += [f"Check {check.name} invalid: {fault}" for fault in inner]
-    return faults
+        inner = _check_errors(check, service, labels)
+        problems += [f"Check {check.name} invalid: {problem}" for problem in inner]
+    return problems
 
 
-def _port_faults(label: str, labels: set[str], text: str) -> list[str]:
+def _port_errors(label: str, labels: set[str], text: str) -> list[str]:
     # A number is already a port, and interpolated values are known only on the client.
     if not label or label in labels or label.isdigit() or "${" in label:
         return []
     return [text]
 
 
-def _check_faults(check: ServiceCheck, service: Service, labels: set[str]) -> list[str]:
-    faults: list[str] = []
+def _check_errors(check: ServiceCheck, service: Service, labels: set[str]) -> list[str]:
+    problems: list[str] = []
     if not check.type:
-        faults.append("check type is required")
+        problems.append("check type is required")
     elif check.type not in CHECK_TYPES:
         choices = ", ".join(go_quote(name) for name in CHECK_TYPES)
-        faults.append(f"check type must be one of {choices}; not {go_quote(check.type)}")
+        problems.append(f"check type must be one of {choices}; not {go_quote(check.type)}")
     if check.interval < MIN_CHECK_INTERVAL:
-        faults.append(
+        problems.append(
             f"interval ({format_duration(check.interval)}) cannot be lower than {format_duration(MIN_CHECK_INTERVAL)}"
         )
     if check.timeout < MIN_CHECK_TIMEOUT:
-        faults.append(
+        problems.append(
             f"timeout ({format_duration(check.timeout)}) is lower than required minimum timeout {format_duration(MIN_CHECK_TIMEOUT)}"
         )
     if check.type == "http" and not check.path:
-        faults.append("http type must have http path")
+        problems.append("http type must have http path")
     if check.type == "http" and _ABSOLUTE_URL.match(check.path):
-        faults.append("relative http path is required, not a URL")
+        problems.append("relative http path is required, not a URL")
     if check.type == "script" and not check.command:
-        faults.append("script type must have a valid script path")
+        problems.append("script type must have a valid script path")
     if check.type == "http" and check.protocol not in ("", "http", "https"):
-        faults.append(f"check protocol must be http or https; not {go_quote(check.protocol)}")
+        problems.append(f"check protocol must be http or https; not {go_quote(check.protocol)}")
     if check.address_mode not in ("", *ADDRESS_MODES):
-        faults.append(
+        problems.append(
             f"address_mode must be alloc, driver or host; not {go_quote(check.address_mode)}"
         )
     if check.on_update not in ("", *ON_UPDATE):
-        faults.append(
+        problems.append(
             f"on_update must be one of {', '.join(ON_UPDATE)}; not {go_quote(check.on_update)}"
         )
     if check.initial_status not in ("", "passing", "warning", "critical"):
-        faults.append(
+        problems.append(
             f"invalid initial check state ({check.initial_status}), must be one of critical, warning, passing or empty"
         )
     if check.type != "script" and not check.port_label and not service.port_label:
-        faults.append(
+        problems.append(
             f"{check.type} checks require a port but neither check nor service {go_quote(service.name)} have a port"
         )
-    faults += _port_faults(
+    problems += _port_errors(
         check.port_label, labels, f"port label {go_quote(check.port_label)} does not exist"
     )
     if check.check_restart is not None:
         if check.check_restart.limit < 0:
-            faults.append("limit must be greater than or equal to 0")
+            problems.append("limit must be greater than or equal to 0")
         if (check.check_restart.grace or 0) < 0:
-            faults.append("grace period cannot be negative")
-    return faults
+            problems.append("grace period cannot be negative")
+    return problems

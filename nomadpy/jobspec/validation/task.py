@@ -6,8 +6,8 @@ import posixpath
 
 from nomadpy.jobspec.parsing.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import format_errors, nested
-from nomadpy.jobspec.validation.placement import affinity_faults, constraint_faults
-from nomadpy.jobspec.validation.service import task_service_faults
+from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors
+from nomadpy.jobspec.validation.service import task_service_errors
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.resources import Resources
@@ -29,62 +29,62 @@ PROPAGATION = ("private", "host-to-task", "bidirectional")
 IDENTITY_CHANGE_MODES = ("", "noop", "restart", "signal")
 
 
-def task_faults(task: Task, group: TaskGroup, job_type: str) -> list[str]:
+def task_errors(task: Task, group: TaskGroup, job_type: str) -> list[str]:
     """Return what is wrong with a task of `group`."""
-    faults = _shape(task)
+    problems = _shape(task)
     if task.resources is None:
-        faults.append("Missing task resources")
+        problems.append("Missing task resources")
     else:
-        resource_faults = _resource_faults(task.resources)
-        if resource_faults:
-            faults.append(format_errors(resource_faults))
+        resource_errors = _resource_errors(task.resources)
+        if resource_errors:
+            problems.append(format_errors(resource_errors))
     disk_mb = group.ephemeral_disk.size_mb if group.ephemeral_disk else 0
     if task.log_config is None:
-        faults.append("Missing Log Config")
+        problems.append("Missing Log Config")
     else:
-        log_faults = _log_faults(task.log_config, disk_mb)
-        if log_faults:
-            faults.append(format_errors(log_faults))
-    faults += _placement(task, job_type)
-    service_faults = task_service_faults(task, group)
-    if service_faults:
-        faults.append(format_errors(service_faults))
-    faults += _blocks(task)
-    faults += _identity_faults(task)
-    return faults
+        log_errors = _log_errors(task.log_config, disk_mb)
+        if log_errors:
+            problems.append(format_errors(log_errors))
+    problems += _placement(task, job_type)
+    service_errors = task_service_errors(task, group)
+    if service_errors:
+        problems.append(format_errors(service_errors))
+    problems += _blocks(task)
+    problems += _identity_errors(task)
+    return problems
 
 
 def _shape(task: Task) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if not task.name:
-        faults.append("Missing task name")
+        problems.append("Missing task name")
     elif "/" in task.name or "\\" in task.name:
-        faults.append("Task name cannot include slashes")
+        problems.append("Task name cannot include slashes")
     elif "\0" in task.name:
-        faults.append("Task name cannot include null characters")
+        problems.append("Task name cannot include null characters")
     elif (length := len(task.name.encode("utf-8", "replace"))) > MAX_NAME_BYTES:
-        faults.append(f"Task name is too long: {length} bytes, but the limit is {MAX_NAME_BYTES}")
+        problems.append(f"Task name is too long: {length} bytes, but the limit is {MAX_NAME_BYTES}")
     elif task.name in ("alloc", ".", "..", *AGENT_FOLDERS):
         # A task's directory is a sibling of the shared allocation directory and the client's own directories.
-        faults.append(f"Task name cannot be {go_quote(task.name)}")
+        problems.append(f"Task name cannot be {go_quote(task.name)}")
     if not task.driver:
-        faults.append("Missing task driver")
+        problems.append("Missing task driver")
     if task.kill_timeout < 0:
-        faults.append("KillTimeout must be a positive value")
+        problems.append("KillTimeout must be a positive value")
     if task.shutdown_delay < 0:
-        faults.append("ShutdownDelay must be a positive value")
-    return faults
+        problems.append("ShutdownDelay must be a positive value")
+    return problems
 
 
-def _resource_faults(resources: Resources) -> list[str]:
-    faults: list[str] = []
+def _resource_errors(resources: Resources) -> list[str]:
+    problems: list[str] = []
     if resources.cores > 0 and resources.cpu > 0:
-        faults.append("Task can only ask for 'cpu' or 'cores' resource, not both.")
-    least = _least_faults(resources)
+        problems.append("Task can only ask for 'cpu' or 'cores' resource, not both.")
+    least = _least_errors(resources)
     if least:
-        faults.append(format_errors(least))
+        problems.append(format_errors(least))
     if resources.disk_mb > 0:
-        faults.append(
+        problems.append(
             "Task can't ask for disk resources, they have to be specified at the task group level."
         )
     for number, device in enumerate(resources.devices or [], 1):
@@ -101,98 +101,98 @@ def _resource_faults(resources: Resources) -> list[str]:
             elif device.count != 1:
                 inner.append("device count must be 1 when share is set")
         for index, constraint in enumerate(device.constraints or [], 1):
-            inner += nested(f"Constraint {index} validation failed", constraint_faults(constraint))
+            inner += nested(f"Constraint {index} validation failed", constraint_errors(constraint))
         for index, affinity in enumerate(device.affinities or [], 1):
-            inner += nested(f"Affinity {index} validation failed", affinity_faults(affinity))
-        faults += nested(f"device {number} failed validation", inner)
-    faults += _numa_faults(resources)
-    return faults
+            inner += nested(f"Affinity {index} validation failed", affinity_errors(affinity))
+        problems += nested(f"device {number} failed validation", inner)
+    problems += _numa_errors(resources)
+    return problems
 
 
-def _numa_faults(resources: Resources) -> list[str]:
+def _numa_errors(resources: Resources) -> list[str]:
     numa = resources.numa
     if numa is None:
         return []
     if numa.affinity not in ("none", "prefer", "require"):
         return ["numa affinity must be one of none, prefer, or require"]
-    faults: list[str] = []
+    problems: list[str] = []
     if numa.devices and numa.affinity == "none":
-        faults.append("numa affinity must be prefer or require when numa devices are specified")
+        problems.append("numa affinity must be prefer or require when numa devices are specified")
     asked = {device.name for device in resources.devices or []}
-    faults += [
+    problems += [
         f'numa device "{name}" is not one of the devices that the task requests'
         for name in numa.devices or []
         if name not in asked
     ]
-    return faults
+    return problems
 
 
-def _least_faults(resources: Resources) -> list[str]:
-    faults: list[str] = []
+def _least_errors(resources: Resources) -> list[str]:
+    problems: list[str] = []
     if resources.cores < 0:
-        faults.append(f"minimum Cores value is 0; got {resources.cores}")
+        problems.append(f"minimum Cores value is 0; got {resources.cores}")
     if resources.cores <= 0 and resources.cpu < MIN_CPU_MHZ:
-        faults.append(f"minimum CPU value is {MIN_CPU_MHZ}; got {resources.cpu}")
+        problems.append(f"minimum CPU value is {MIN_CPU_MHZ}; got {resources.cpu}")
     if resources.memory_mb < MIN_MEMORY_MB:
-        faults.append(f"minimum MemoryMB value is {MIN_MEMORY_MB}; got {resources.memory_mb}")
+        problems.append(f"minimum MemoryMB value is {MIN_MEMORY_MB}; got {resources.memory_mb}")
     # -1 is "as much as the node has".
     if resources.memory_max_mb not in (0, -1) and resources.memory_max_mb < resources.memory_mb:
-        faults.append(
+        problems.append(
             f"MemoryMaxMB value ({resources.memory_max_mb}) should be larger than MemoryMB value ({resources.memory_mb})"
         )
     if resources.secrets_mb < 0:
-        faults.append(f"minimum SecretsMB value is 0; got {resources.secrets_mb}")
-    return faults
+        problems.append(f"minimum SecretsMB value is 0; got {resources.secrets_mb}")
+    return problems
 
 
-def _log_faults(log: LogConfig, disk_mb: int) -> list[str]:
-    faults: list[str] = []
+def _log_errors(log: LogConfig, disk_mb: int) -> list[str]:
+    problems: list[str] = []
     if log.max_files < 1:
-        faults.append(f"minimum number of files is 1; got {log.max_files}")
+        problems.append(f"minimum number of files is 1; got {log.max_files}")
     if log.max_file_size_mb < 1:
-        faults.append(f"minimum file size is 1MB; got {log.max_file_size_mb}")
+        problems.append(f"minimum file size is 1MB; got {log.max_file_size_mb}")
     total = log.max_files * log.max_file_size_mb
     if not log.disabled and disk_mb <= total:
-        faults.append(
+        problems.append(
             f"log storage ({total} MB) must be less than requested disk capacity ({disk_mb} MB)"
         )
-    return faults
+    return problems
 
 
 def _placement(task: Task, job_type: str) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     for number, constraint in enumerate(task.constraints or [], 1):
-        faults += nested(f"Constraint {number} validation failed", constraint_faults(constraint))
+        problems += nested(f"Constraint {number} validation failed", constraint_errors(constraint))
         if constraint.operand in ("distinct_hosts", "distinct_property"):
-            faults.append(
+            problems.append(
                 f"Constraint {number} has disallowed Operand at task level: {constraint.operand}"
             )
     if job_type == "system":
         if task.affinities:
-            faults.append("System jobs may not have an affinity block")
-        return faults
+            problems.append("System jobs may not have an affinity block")
+        return problems
     for number, affinity in enumerate(task.affinities or [], 1):
-        faults += nested(f"Affinity {number} validation failed", affinity_faults(affinity))
-    return faults
+        problems += nested(f"Affinity {number} validation failed", affinity_errors(affinity))
+    return problems
 
 
 def _blocks(task: Task) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     for number, artifact in enumerate(task.artifacts or [], 1):
-        faults += nested(f"Artifact {number} validation failed", _artifact_faults(artifact))
+        problems += nested(f"Artifact {number} validation failed", _artifact_errors(artifact))
     if task.vault is not None:
-        faults += nested("Vault validation failed", _vault_faults(task.vault))
+        problems += nested("Vault validation failed", _vault_errors(task.vault))
     written: dict[str, int] = {}
     for number, template in enumerate(task.templates or [], 1):
-        faults += nested(f"Template {number} validation failed", _template_faults(template))
+        problems += nested(f"Template {number} validation failed", _template_errors(template))
         destination = template.dest_path or ""
         if destination in written:
-            faults.append(f"Template {number} has same destination as {written[destination]}")
+            problems.append(f"Template {number} has same destination as {written[destination]}")
         else:
             written[destination] = number
     payload = task.dispatch_payload
     if payload is not None and escapes(payload.file):
-        faults += nested(
+        problems += nested(
             "Dispatch Payload validation failed", ["destination escapes allocation directory"]
         )
     if task.lifecycle is not None and task.lifecycle.hook not in HOOKS:
@@ -201,15 +201,15 @@ def _blocks(task: Task) -> list[str]:
             if not task.lifecycle.hook
             else f"invalid hook: {task.lifecycle.hook}"
         )
-        faults.append(f"Lifecycle validation failed: {what}")
+        problems.append(f"Lifecycle validation failed: {what}")
     for number, mount in enumerate(task.volume_mounts or []):
         if mount.volume and mount.destination is None:
-            faults.append(f"Volume Mount ({number}) has no destination")
+            problems.append(f"Volume Mount ({number}) has no destination")
         if mount.propagation_mode not in (None, "", *PROPAGATION):
-            faults.append(
+            problems.append(
                 f"Volume Mount ({number}) has an invalid propagation mode: {go_quote(mount.propagation_mode or '')}"
             )
-    faults += [
+    problems += [
         f"Secret {go_quote(secret.name)} must have a provider and a path"
         for secret in task.secrets or []
         if not (secret.provider and secret.path)
@@ -217,33 +217,33 @@ def _blocks(task: Task) -> list[str]:
     names: set[str] = set()
     for action in task.actions or []:
         if not action.name or not action.command:
-            faults.append(f"Action {go_quote(action.name)} must have a name and a command")
+            problems.append(f"Action {go_quote(action.name)} must have a name and a command")
         if action.name in names:
-            faults.append(f"Action {go_quote(action.name)} is defined twice")
+            problems.append(f"Action {go_quote(action.name)} is defined twice")
         names.add(action.name)
-    return faults
+    return problems
 
 
-def _artifact_faults(artifact: TaskArtifact) -> list[str]:
-    faults: list[str] = []
+def _artifact_errors(artifact: TaskArtifact) -> list[str]:
+    problems: list[str] = []
     if not artifact.getter_source:
-        faults.append("source must be specified")
+        problems.append("source must be specified")
     if artifact.getter_mode not in ("any", "file", "dir"):
-        faults.append(
+        problems.append(
             f"invalid artifact mode {go_quote(artifact.getter_mode or '')}; must be one of: any, dir, file"
         )
     if escapes(artifact.relative_dest or ""):
-        faults.append("destination escapes allocation directory")
+        problems.append("destination escapes allocation directory")
     checksum = (artifact.getter_options or {}).get("checksum", "")
     if checksum and "${" not in checksum:
-        faults += _checksum_faults(checksum)
-    return faults
+        problems += _checksum_errors(checksum)
+    return problems
 
 
 _DIGEST_LENGTHS = {"md5": 32, "sha1": 40, "sha256": 64, "sha512": 128}
 
 
-def _checksum_faults(checksum: str) -> list[str]:
+def _checksum_errors(checksum: str) -> list[str]:
     kind, colon, digest = checksum.strip().partition(":")
     if not colon:
         return [f'checksum must be given as "type:value"; got {go_quote(checksum)}']
@@ -257,102 +257,102 @@ def _checksum_faults(checksum: str) -> list[str]:
     return []
 
 
-def _vault_faults(vault: Vault) -> list[str]:
-    faults: list[str] = []
+def _vault_errors(vault: Vault) -> list[str]:
+    problems: list[str] = []
     if "root" in (vault.policies or []):
-        faults.append('Can not specify "root" policy')
+        problems.append('Can not specify "root" policy')
     if vault.change_mode not in ("noop", "restart", "signal"):
-        faults.append(f"Unknown change mode {go_quote(vault.change_mode or '')}")
+        problems.append(f"Unknown change mode {go_quote(vault.change_mode or '')}")
     if vault.change_mode == "signal" and not vault.change_signal:
-        faults.append('Signal must be specified when using change mode "signal"')
-    return faults
+        problems.append('Signal must be specified when using change mode "signal"')
+    return problems
 
 
-def _template_faults(template: Template) -> list[str]:
-    faults: list[str] = []
+def _template_errors(template: Template) -> list[str]:
+    problems: list[str] = []
     if not template.source_path and not template.embedded_tmpl:
-        faults.append("Must specify a source path or have an embedded template")
+        problems.append("Must specify a source path or have an embedded template")
     if not template.dest_path:
-        faults.append("Must specify a destination for the template")
+        problems.append("Must specify a destination for the template")
     elif escapes(template.dest_path):
-        faults.append("destination escapes allocation directory")
+        problems.append("destination escapes allocation directory")
     if template.change_mode == "signal":
         if not template.change_signal:
-            faults.append('Must specify signal value when change mode is "signal"')
+            problems.append('Must specify signal value when change mode is "signal"')
         if template.envvars:
-            faults.append("cannot use signals with env var templates")
+            problems.append("cannot use signals with env var templates")
     elif template.change_mode == "script":
         if template.change_script is None:
-            faults.append(
+            problems.append(
                 "must specify change script configuration value when change mode is script"
             )
         elif not template.change_script.command:
-            faults.append("must specify script path value when change mode is script")
+            problems.append("must specify script path value when change mode is script")
     elif template.change_mode not in ("noop", "restart", "deploy"):
-        faults.append("invalid change mode: must be one of noop, restart, signal, script")
+        problems.append("invalid change mode: must be one of noop, restart, signal, script")
     if (template.splay or 0) < 0:
-        faults.append("Must specify positive splay value")
+        problems.append("Must specify positive splay value")
     perms = template.perms or ""
     if len(perms.lstrip("0")) > 4 or set(perms) - set("01234567"):
-        faults.append(
+        problems.append(
             f"Failed to parse {go_quote(perms)} as octal: strconv.ParseUint: parsing {go_quote(perms)}: invalid syntax"
         )
     wait = template.wait
     if wait is not None:
         if wait.min is not None and wait.max is not None and wait.min > wait.max:
-            faults.append(
+            problems.append(
                 f"wait min {format_duration(wait.min)} is greater than max {format_duration(wait.max)}"
             )
         if (wait.min or 0) < 0:
-            faults.append("wait min can not be negative")
-    return faults
+            problems.append("wait min can not be negative")
+    return problems
 
 
-def _identity_faults(task: Task) -> list[str]:
-    faults: list[str] = []
+def _identity_errors(task: Task) -> list[str]:
+    problems: list[str] = []
     seen: set[str] = {"default"}
     if task.identity is not None:
-        faults += nested("Default identity is invalid", _identity_change_faults(task.identity))
+        problems += nested("Default identity is invalid", _identity_change_errors(task.identity))
     for identity in task.identities or []:
         if identity.name in seen:
-            faults.append(f"Identity {go_quote(identity.name)} is defined twice")
+            problems.append(f"Identity {go_quote(identity.name)} is defined twice")
         seen.add(identity.name)
-        faults += nested(
-            f"Identity {go_quote(identity.name)} is invalid", _one_identity_faults(identity)
+        problems += nested(
+            f"Identity {go_quote(identity.name)} is invalid", _one_identity_errors(identity)
         )
-    return faults
+    return problems
 
 
-def _one_identity_faults(identity: WorkloadIdentity) -> list[str]:
-    faults: list[str] = []
+def _one_identity_errors(identity: WorkloadIdentity) -> list[str]:
+    problems: list[str] = []
     if (
         not identity.name
         or not identity.name.replace("-", "").replace("_", "").isalnum()
         or len(identity.name) > 128
     ):
-        faults.append(
+        problems.append(
             f"invalid name {go_quote(identity.name)}. Must match regex ^[a-zA-Z0-9_-]{{1,128}}$"
         )
     for number, audience in enumerate(identity.audience or [], 1):
         if not audience:
-            faults.append(f"an empty string is an invalid audience ({number})")
-    faults += _identity_change_faults(identity)
+            problems.append(f"an empty string is an invalid audience ({number})")
+    problems += _identity_change_errors(identity)
     if identity.filepath and escapes(identity.filepath):
-        faults.append("filepath escapes allocation directory")
-    return faults
+        problems.append("filepath escapes allocation directory")
+    return problems
 
 
-def _identity_change_faults(identity: WorkloadIdentity) -> list[str]:
-    faults: list[str] = []
+def _identity_change_errors(identity: WorkloadIdentity) -> list[str]:
+    problems: list[str] = []
     if identity.change_mode not in IDENTITY_CHANGE_MODES:
-        faults.append(
+        problems.append(
             f"invalid change_mode {go_quote(identity.change_mode)}; must be one of noop, restart, signal"
         )
     if identity.change_mode == "signal" and not identity.change_signal:
-        faults.append('change_signal must be specified when using change_mode "signal"')
+        problems.append('change_signal must be specified when using change_mode "signal"')
     if identity.ttl < 0:
-        faults.append(f"ttl must be >= 0: {format_duration(identity.ttl)}")
-    return faults
+        problems.append(f"ttl must be >= 0: {format_duration(identity.ttl)}")
+    return problems
 
 
 def escapes(path: str) -> bool:

@@ -50,12 +50,12 @@ class Programs:
             ended = self._wait(
                 process, lambda: (os.lseek(stdin.fileno(), 0, os.SEEK_CUR), target.stat().st_size)
             )
-        if fault := self._fault(process.returncode if ended else None):
-            raise AttemptError("\n".join([f"the {role} {fault}", *self._last_lines.copy()]))
+        if problem := self._problem(process.returncode if ended else None):
+            raise AttemptError("\n".join([f"the {role} {problem}", *self._last_lines.copy()]))
         source.unlink()
         return target
 
-    def _fault(self, code: int | None) -> str:
+    def _problem(self, code: int | None) -> str:
         if code is None:
             return f"made no progress for {self._recipe.timeout_s:g} s (-timeout)"
         if code in (-9, 137):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 
-class Pulse:
+class ChangeNotifier:
     """Wakes all waiters on the next change. Get `upcoming` before checking state, so that no change is missed."""
 
     def __init__(self) -> None:

@@ -16,7 +16,7 @@ from nomadpy.scheduler.capacity.devices import Chosen, DeviceGroup, DeviceKey, D
 
 APART = "devices: none beside free cores"
 
-_MOST_TRIALS = 4096
+_MAX_TRIALS = 4096
 """Caps the search, because many tasks and many NUMA nodes produce too many combinations."""
 
 _Pins = dict[str, int]
@@ -96,9 +96,9 @@ def assign(
 
 def _pins(tasks: Sequence[str], choices: Sequence[Sequence[int | None]]) -> Iterator[_Pins]:
     """Yield every assignment of tasks to NUMA nodes, starting with those that leave the fewest unassigned."""
-    ways = list(itertools.islice(itertools.product(*choices), _MOST_TRIALS))
+    ways = list(itertools.islice(itertools.product(*choices), _MAX_TRIALS))
     without = tuple(None for _ in tasks)
-    if len(ways) == _MOST_TRIALS and all(None in choice for choice in choices):
+    if len(ways) == _MAX_TRIALS and all(None in choice for choice in choices):
         ways.append(without)
     for way in sorted(ways, key=lambda one: one.count(None)):
         yield {task: number for task, number in zip(tasks, way, strict=True) if number is not None}

@@ -384,9 +384,9 @@ class _Looker:
         return preemptor.possible()
 
     def _placed(self, alloc: Allocation) -> PlacedAlloc:
-        told = (alloc.metrics.score_meta_data if alloc.metrics else None) or []
-        mine = next((one for one in told if one.node_id == alloc.node_id), None)
-        other = next((one for one in told if one.node_id != alloc.node_id), None)
+        reported = (alloc.metrics.score_meta_data if alloc.metrics else None) or []
+        mine = next((one for one in reported if one.node_id == alloc.node_id), None)
+        other = next((one for one in reported if one.node_id != alloc.node_id), None)
         other_node = self._snapshot.node(other.node_id) if other else None
         return PlacedAlloc(
             alloc_id=alloc.id,
@@ -433,13 +433,13 @@ def _until_exit(obstacle: Obstacle, state: NodeState) -> Obstacle:
 
 def _devices(node: Node, wanted: Requirements) -> list[Obstacle]:
     """Devices that the node would not have even if all of them were free."""
-    told = (node.node_resources.devices if node.node_resources is not None else None) or []
-    if not wanted.devices or node_devices.has(wanted.devices, node_devices.device_groups(told)):
+    reported = (node.node_resources.devices if node.node_resources is not None else None) or []
+    if not wanted.devices or node_devices.has(wanted.devices, node_devices.device_groups(reported)):
         return []
     has = ", ".join(
         f"{sum(i.healthy for i in one.instances or ())} of {len(one.instances or ())} "
         f"{one.vendor}/{one.type}/{one.name}"
-        for one in told
+        for one in reported
     )
     asked = ", ".join(f"{one.count} {one.name}" for one in wanted.devices)
     return [
@@ -460,13 +460,13 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
         if not has_driver(node, driver):
             info = (node.drivers or {}).get(driver)
             sick = info is not None and info.detected
-            said = f": {info.health_description}" if info and info.health_description else ""
+            detail = f": {info.health_description}" if info and info.health_description else ""
             found.append(
                 Obstacle(
                     kind="driver",
                     asked=driver,
                     has=", ".join(drivers_of(node)),
-                    text=f'its "{driver}" driver is unhealthy{said}'
+                    text=f'its "{driver}" driver is unhealthy{detail}'
                     if sick
                     else f'it does not have the "{driver}" driver',
                 )

@@ -35,7 +35,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 PACK = "pack"
 SPREAD_OUT = "spread"
-LEAST_GAIN = 0.001
+MIN_GAIN = 0.001
 LOOKED_AT = 5_000
 """Allocations that are tried, those on the emptiest nodes (pack) or the fullest ones (spread) first."""
 
@@ -212,7 +212,7 @@ class _Search:
             placements=[new],
         )
         gain = self._gain(row, target, alloc, new, before)
-        if gain < LEAST_GAIN:
+        if gain < MIN_GAIN:
             return None
         self._table.assume(plan)
         live.remove(alloc)

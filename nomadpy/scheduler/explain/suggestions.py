@@ -260,12 +260,15 @@ def _volumes(facts: Facts) -> list[str]:
         for one in verdict.obstacles or ():
             if one.kind == "host volume":
                 reasons.setdefault(one.text, []).append(verdict.node_name)
-    told = [
+    descriptions = [
         f"node {names[0]}{f' and {len(names) - 1} more' if len(names) > 1 else ''}: {text}"
         for text, names in reasons.items()
         if "has no host volume" not in text
     ]
-    return [*facts.held, *([f"no usable volume: {'; '.join(told[:_SHOWN])}"] if told else [])]
+    return [
+        *facts.held,
+        *([f"no usable volume: {'; '.join(descriptions[:_SHOWN])}"] if descriptions else []),
+    ]
 
 
 def _sizes(facts: Facts) -> list[str]:

@@ -52,7 +52,7 @@ from nomadpy.state.tables import evals, jobs, nodes, plan_results
 
 _ROUNDS = 200
 """How many times a job is evaluated before it is reported as not converging."""
-MOST_NODES = 10_000
+MAX_NODES = 10_000
 
 _Key = tuple[str, str]
 
@@ -239,9 +239,9 @@ class World:
                 self._due[(alloc.namespace, alloc.job_id)] = None
 
     def _add(self, tx: Transaction, added: AddedNodes) -> None:
-        if not 0 < added.count <= MOST_NODES:
+        if not 0 < added.count <= MAX_NODES:
             raise InvalidRequestError(
-                f"the number of nodes to add must be between 1 and {MOST_NODES}"
+                f"the number of nodes to add must be between 1 and {MAX_NODES}"
             )
         if added.like:
             model = self._node(added.like)

@@ -116,7 +116,7 @@ class GroupPlacer:
         self._moved: set[int] = set()
         self._own = Order()
         # Each node's metrics and score components, cached until it is rescored.
-        self._told: dict[int, NodeScoreMeta] = {}
+        self._reported_scores: dict[int, NodeScoreMeta] = {}
         self._scored: dict[int, dict[str, float]] = {}
         self._by_use: dict[tuple[int, ...], tuple[float, dict[str, float]]] = {}
         # The metrics other than scores, and the rejection change count when they were computed.
@@ -244,9 +244,12 @@ class GroupPlacer:
         """Return a failure in which nodes have capacity but `reason` rules all of them out."""
         self._catch_up()
         nodes = len(self._cluster.view.rows)
-        told = self._metrics([])
+        reported = self._metrics([])
         return msgspec.structs.replace(
-            told, nodes_filtered=nodes, constraint_filtered={reason: nodes}, score_meta_data=None
+            reported,
+            nodes_filtered=nodes,
+            constraint_filtered={reason: nodes},
+            score_meta_data=None,
         )
 
     def node_failure(self, state: NodeState) -> AllocationMetric:
@@ -409,7 +412,7 @@ class GroupPlacer:
     def _refresh(self, index: int) -> None:
         """Rescore a node, or set it aside if the group no longer fits."""
         state = self._cluster.state(index)
-        self._told.pop(index, None)
+        self._reported_scores.pop(index, None)
         self._scored.pop(index, None)
         if self._exhausted.count:
             self._exhausted.discard(index, state.node)
@@ -484,19 +487,19 @@ class GroupPlacer:
     def _metrics(self, top: list[tuple[float, int]]) -> AllocationMetric:
         """top: keys of the nodes that are told of."""
         if self._spreads:
-            self._told.clear()
-        known = self._told
+            self._reported_scores.clear()
+        known = self._reported_scores
         scores: list[NodeScoreMeta] = []
         for negative, index in top:
-            told = known.get(index)
-            if told is None:
+            reported = known.get(index)
+            if reported is None:
                 state = self._cluster.state(index)
-                told = known[index] = NodeScoreMeta(
+                reported = known[index] = NodeScoreMeta(
                     node_id=state.node.id,
                     scores=self._scored.get(index) or self._parts(state),
                     norm_score=-negative,
                 )
-            scores.append(told)
+            scores.append(reported)
         refused = (self._filtered.changes, self._excluded.changes, self._exhausted.changes)
         if self._metric is None or self._metric[0] != refused:
             metric = self._metric_of(

@@ -188,14 +188,14 @@ class NodeTable:
         if index < self._index:
             return False
         noted, gap = self._noted, self._gap
-        anew = gap > self._index or (index > self._index and noted < index)
-        if anew:
+        rebuild = gap > self._index or (index > self._index and noted < index)
+        if rebuild:
             self._rows.clear()
             self._views.clear()
         changed: list[str] = []
         while self._feed and self._feed[0][0] <= index:
             at, changes = self._feed.popleft()
-            if at > self._index and not anew:
+            if at > self._index and not rebuild:
                 changed += self._apply(changes)
         self._index, self._snapshot = index, snapshot
         for node_id in changed:

@@ -322,8 +322,8 @@ class Preemptor:
             return None, dear
         if found is None or scores is None:
             return None, dear
-        told = {**scores, PREEMPTION: preemption_score(net_priority(found))}
-        return _Offer(found, need, told), dear
+        reported = {**scores, PREEMPTION: preemption_score(net_priority(found))}
+        return _Offer(found, need, reported), dear
 
     def _trial(self, state: NodeState, without: Sequence[Candidate]) -> dict[str, float] | None:
         """The node's scores without some of its allocations, None when one more does not fit; nothing stays changed."""
@@ -343,7 +343,7 @@ class Preemptor:
         for one in offer.evicted:
             self._cluster.evict(state, one.alloc)
             self._gone[one.group] = self._gone.get(one.group, 0) + 1
-        told = [
+        reported = [
             NodeScoreMeta(
                 node_id=self._cluster.state(place).node.id,
                 scores=other.scores,
@@ -351,6 +351,6 @@ class Preemptor:
             )
             for place, other in offers[:_TOP_SCORES]
         ]
-        choice = self._placer.take(state, told)
+        choice = self._placer.take(state, reported)
         assert choice is not None, "what was tried holds"
         return msgspec.structs.replace(choice, evicted=tuple(one.alloc for one in offer.evicted))

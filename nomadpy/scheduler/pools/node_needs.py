@@ -22,7 +22,7 @@ from nomadpy.state.engine.table import values
 from nomadpy.state.schema import EVALS, POOL_SCALING, JobKey
 from nomadpy.state.tables import nodes
 
-MOST_JOBS = 100
+MAX_JOBS = 100
 """The maximum number of blocked jobs per trial. If there are more, each trial uses a different subset."""
 KEEP = "autoscaler.keep"
 """A node with this key in its meta is never removed."""
@@ -55,7 +55,7 @@ def nodes_lacking(
     """
     jobs = list(blocked)
     entropy.shuffle(jobs)
-    jobs = sorted(jobs[:MOST_JOBS], key=lambda job: (-job.priority, job.create_index))
+    jobs = sorted(jobs[:MAX_JOBS], key=lambda job: (-job.priority, job.create_index))
     world = World(snapshot, now_ns, entropy)
     # Some may fit already, on a node that has just joined.
     waiting = _still_blocked(world, [(job.namespace, job.id) for job in jobs])

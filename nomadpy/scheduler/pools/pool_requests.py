@@ -113,14 +113,14 @@ def continue_addition(pool: Pool) -> Step | None:
     if addition is None:
         return None
     joined = pool.joined(addition)
-    told = f"{min(joined, addition.count)} of {addition.count} nodes joined"
+    description = f"{min(joined, addition.count)} of {addition.count} nodes joined"
     if joined >= addition.count:
         after = pool.after_cooldown()
-        return pool.step(told, addition=None, add_after=after, remove_after=after)
+        return pool.step(description, addition=None, add_after=after, remove_after=after)
     if addition.phase == "asking":
         return pool.step("retrying the request: the outcome of the last attempt is unknown", "add")
     if addition.phase == "joining" and pool.now_ns >= addition.until:
-        why = f"only {told} within node_timeout; the rest count toward max until you delete them"
+        why = f"only {description} within node_timeout; the rest count toward max until you delete them"
         # If the script creates working nodes, retry without backoff.
         return _addition_failed(pool, replace(addition, failures=0) if joined else addition, why)
     return None

@@ -190,9 +190,9 @@ def _highest(results: Sequence[Result], count: int) -> _Advised:
         if result.error or result.found is None:
             continue
         advice = result.check.strategy.advise(result.found, count)
-        said = -1 if advice.count is None else advice.count
+        advised = -1 if advice.count is None else advice.count
         name = result.check.group or f"\0{number}"
-        groups.setdefault(name, []).append(_Advised(said, advice.why, result.check.name))
+        groups.setdefault(name, []).append(_Advised(advised, advice.why, result.check.name))
     best = _Advised(-1, "no check has reported a value", "")
     for rows in groups.values():
         # Checks in a group are alternatives. If none has a recommendation, the group recommends the current count.

@@ -72,10 +72,10 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Read(msgspec.Struct, frozen=True, kw_only=True):
-    """A parsed policy. faults: its errors; if there are any, it must not be used. ignored: unknown settings."""
+    """A parsed policy. errors: its errors; if there are any, it must not be used. ignored: unknown settings."""
 
     policy: Policy
-    faults: list[str]
+    problems: list[str]
     ignored: list[str]
 
 
@@ -89,27 +89,27 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
 def read_policy(
     block: Mapping[str, Any] | None, defaults: Defaults, *, sources: Iterable[str] = ()
 ) -> Read:
-    """Return the policy with its faults. sources: those that there are; () accepts any name."""
-    faults: list[str] = []
+    """Return the policy with its errors. sources: those that there are; () accepts any name."""
+    problems: list[str] = []
     block = block or {}
     ignored = unknown_settings(block, _POLICY, "")
     if "schedule" in block:
-        faults.append("has a schedule, which is not supported")
+        problems.append("has a schedule, which is not supported")
     interval_ns = read_duration(
-        block, "evaluation_interval", defaults.interval_ns, faults, low=MIN_INTERVAL_NS
+        block, "evaluation_interval", defaults.interval_ns, problems, low=MIN_INTERVAL_NS
     )
-    cooldown_ns = read_duration(block, "cooldown", defaults.cooldown_ns, faults)
-    cooldown_up_ns = read_duration(block, "cooldown_on_scale_up", cooldown_ns, faults)
-    on_error = _on_error(block, "on_check_error", faults)
+    cooldown_ns = read_duration(block, "cooldown", defaults.cooldown_ns, problems)
+    cooldown_up_ns = read_duration(block, "cooldown_on_scale_up", cooldown_ns, problems)
+    on_error = _on_error(block, "on_check_error", problems)
     checks: list[Check] = []
     found = list(labelled(block.get("check")))
     if len(found) > MAX_CHECKS:
-        faults.append(f"has {len(found)} checks, but the limit is {MAX_CHECKS}")
+        problems.append(f"has {len(found)} checks, but the limit is {MAX_CHECKS}")
         found = []
     known = tuple(sources)
     for name, body in found:
         check, wrong = _check(name, body, on_error, known)
-        faults += [f'check "{name}": {fault}' for fault in wrong]
+        problems += [f'check "{name}": {problem}' for problem in wrong]
         ignored += unknown_settings(body, _CHECK, f'check "{name}"')
         for strategy, settings in labelled(body.get("strategy")):
             ignored += unknown_settings(
@@ -118,14 +118,14 @@ def read_policy(
         if check is not None:
             checks.append(check)
     names = [check.name for check in checks]
-    faults += [f'duplicate check name "{n}"' for n in sorted(set(names)) if names.count(n) > 1]
+    problems += [f'duplicate check name "{n}"' for n in sorted(set(names)) if names.count(n) > 1]
     policy = Policy(
         checks=tuple(checks),
         interval_ns=interval_ns,
         cooldown_ns=cooldown_ns,
         cooldown_up_ns=cooldown_up_ns,
     )
-    return Read(policy=policy, faults=faults, ignored=ignored)
+    return Read(policy=policy, problems=problems, ignored=ignored)
 
 
 def labelled(value: Any) -> Iterable[tuple[str, dict[str, Any]]]:
@@ -139,48 +139,48 @@ def labelled(value: Any) -> Iterable[tuple[str, dict[str, Any]]]:
 def _check(
     name: str, body: dict[str, Any], on_error: str, sources: tuple[str, ...]
 ) -> tuple[Check | None, list[str]]:
-    faults: list[str] = []
+    problems: list[str] = []
     if "schedule" in body:
-        faults.append("has a schedule, which is not supported")
-    source = _text(body, "source", faults) or NOMAD_APM
+        problems.append("has a schedule, which is not supported")
+    source = _text(body, "source", problems) or NOMAD_APM
     if sources and source not in sources:
         offered = ", ".join(sorted(sources))
-        faults.append(
+        problems.append(
             f'unknown source "{source}"; available: {offered}. To add one, configure it '
             f'on the servers: server {{ autoscaler {{ apm "{source}" {{ ... }} }} }}'
         )
-    query = _text(body, "query", faults)
+    query = _text(body, "query", problems)
     if len(query) > MAX_QUERY:
-        faults.append(f"the query is {len(query)} characters long, but the limit is {MAX_QUERY}")
+        problems.append(f"the query is {len(query)} characters long, but the limit is {MAX_QUERY}")
     strategies = list(labelled(body.get("strategy")))
     if len(strategies) != 1:
-        faults.append(f"requires exactly one strategy block; found {len(strategies)}")
-        return None, faults
+        problems.append(f"requires exactly one strategy block; found {len(strategies)}")
+        return None, problems
     strategy, wrong = read_strategy(*strategies[0])
-    faults += wrong
+    problems += wrong
     if not body.get("query") and strategy is not None and strategy.measures:
-        faults.append("requires a query")
+        problems.append("requires a query")
     window_ns = (
         0
         if body.get("query_window") == "instant"
-        else read_duration(body, "query_window", WINDOW_NS, faults)
+        else read_duration(body, "query_window", WINDOW_NS, problems)
     )
-    offset_ns = read_duration(body, "query_window_offset", 0, faults)
-    own = _on_error(body, "on_error", faults)
+    offset_ns = read_duration(body, "query_window_offset", 0, problems)
+    own = _on_error(body, "on_error", problems)
     if strategy is None:
-        return None, faults
+        return None, problems
     return (
         Check(
             name=name,
             query=query,
             strategy=strategy,
             source=source,
-            group=_text(body, "group", faults),
+            group=_text(body, "group", problems),
             on_error=own or on_error,
             window_ns=window_ns,
             offset_ns=offset_ns,
         ),
-        faults,
+        problems,
     )
 
 
@@ -194,25 +194,25 @@ def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str
     ]
 
 
-def _text(body: Mapping[str, Any], name: str, faults: list[str]) -> str:
+def _text(body: Mapping[str, Any], name: str, problems: list[str]) -> str:
     value = body.get(name)
     if value is None or isinstance(value, str):
         return value or ""
-    faults.append(f"{name} must be a string, not {value!r}"[:200])
+    problems.append(f"{name} must be a string, not {value!r}"[:200])
     return ""
 
 
-def _on_error(body: Mapping[str, Any], name: str, faults: list[str]) -> str:
-    value = _text(body, name, faults)
+def _on_error(body: Mapping[str, Any], name: str, problems: list[str]) -> str:
+    value = _text(body, name, problems)
     if value not in ("", "fail", "ignore"):
-        faults.append(f'{name} must be "fail" or "ignore", not "{value[:80]}"')
+        problems.append(f'{name} must be "fail" or "ignore", not "{value[:80]}"')
     return value
 
 
 def read_duration(
-    body: Mapping[str, Any], name: str, default: int, faults: list[str], *, low: int = 0
+    body: Mapping[str, Any], name: str, default: int, problems: list[str], *, low: int = 0
 ) -> int:
-    """A setting in nanoseconds; `default` when it is missing, or when a fault is added."""
+    """A setting in nanoseconds; `default` when it is missing, or when an error is added."""
     value = body.get(name)
     if value is None:
         return default
@@ -221,9 +221,9 @@ def read_duration(
     except ValueError:
         found = None
     if found is None:
-        faults.append(f'{name} must be a duration such as "30s", not {str(value)[:80]!r}')
+        problems.append(f'{name} must be a duration such as "30s", not {str(value)[:80]!r}')
         return default
     if not low <= found <= MAX_DURATION_NS:
-        faults.append(f"{name} must be between {low // 1000000000}s and one year, not {value}")
+        problems.append(f"{name} must be between {low // 1000000000}s and one year, not {value}")
         return default
     return found

@@ -74,10 +74,10 @@ def settle(
                     f"{title}: keeping the scaled count of {count}; use -preserve-counts=false "
                     f"to apply the job file's count of {group.count}"
                 )
-        said = group.count
-        if not wishes.from_file and said == old.count:
-            said = _file_count(old)
-        groups.append(_with_count(group, count, said if remember else None))
+        file_count = group.count
+        if not wishes.from_file and file_count == old.count:
+            file_count = _file_count(old)
+        groups.append(_with_count(group, count, file_count if remember else None))
     return Counted(
         job=msgspec.structs.replace(job, task_groups=groups or job.task_groups),
         lost=lost,

@@ -52,44 +52,44 @@ class Sizing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_sizings(job: Job) -> tuple[dict[Target, Sizing], list[str]]:
-    """Return the usable policies of a job's tasks, and a sentence for each fault of the others."""
+    """Return the usable policies of a job's tasks, and a sentence for each error of the others."""
     usable, notes = {}, []
     for target, policy in sizing_policies(job).items():
-        faults: list[str] = []
-        sizing = _read(job, target, policy, faults)
-        if not faults:
+        problems: list[str] = []
+        sizing = _read(job, target, policy, problems)
+        if not problems:
             usable[target] = sizing
         _, _, group, task, resource = target
         notes += [
             f'group "{group}": task "{task}": cannot recommend a value for {resource}: {f}'
-            for f in faults
+            for f in problems
         ]
     return usable, notes
 
 
-def _read(job: Job, target: Target, policy: ScalingPolicy, faults: list[str]) -> Sizing:
+def _read(job: Job, target: Target, policy: ScalingPolicy, problems: list[str]) -> Sizing:
     resource, block = target[4], policy.policy or {}
     current = amount_at(job, target)
     if job.parent_id or job.periodic is not None or job.parameterized_job is not None:
-        faults.append("periodic and parameterized jobs are not measured")
+        problems.append("periodic and parameterized jobs are not measured")
     if not current:
-        faults.append("the task reserves whole cores")
+        problems.append("the task reserves whole cores")
     least = max(policy.min, LEAST[resource])
     most = min(limit for limit in (policy.max, _memory_max(job, target), MOST) if limit > 0)
     if most < least:
-        faults.append(f"the minimum ({least}) is greater than the maximum ({most})")
-    faults += unknown_settings(block, ("check", "cooldown", "evaluation_interval", "target"), "")
+        problems.append(f"the minimum ({least}) is greater than the maximum ({most})")
+    problems += unknown_settings(block, ("check", "cooldown", "evaluation_interval", "target"), "")
     checks = list(labelled(block.get("check")))
     if len(checks) > MAX_CHECKS:
-        faults.append(f"the policy has {len(checks)} checks, but the limit is {MAX_CHECKS}")
-    percents = tuple(_percent(name, body, faults) for name, body in checks[:MAX_CHECKS])
+        problems.append(f"the policy has {len(checks)} checks, but the limit is {MAX_CHECKS}")
+    percents = tuple(_percent(name, body, problems) for name, body in checks[:MAX_CHECKS])
     return Sizing(
         policy_id=policy.id,
         current=current,
         least=least,
         most=most,
         percents=percents or (_DEFAULT_PERCENT[resource],),
-        cooldown_ns=read_duration(block, "cooldown", _DAY_NS, faults),
+        cooldown_ns=read_duration(block, "cooldown", _DAY_NS, problems),
     )
 
 
@@ -98,22 +98,22 @@ def _memory_max(job: Job, target: Target) -> int:
     return task.resources.memory_max_mb if target[4] == MEMORY and task and task.resources else 0
 
 
-def _percent(name: str, check: dict[str, Any], faults: list[str]) -> float | None:
+def _percent(name: str, check: dict[str, Any], problems: list[str]) -> float | None:
     match list(labelled(check.get("strategy"))):
         case [("app-sizing-avg", _)]:
             return None
         case [("app-sizing-max", _)]:
             return 100.0
         case [("app-sizing-percentile", settings)]:
-            faults += unknown_settings(settings, ("percentile",), f'check "{name}"')
+            problems += unknown_settings(settings, ("percentile",), f'check "{name}"')
             given = str(settings.get("percentile", 99))
             if given.replace(".", "", 1).isdecimal() and 0 < float(given) <= 100:
                 return float(given)
-            faults.append(
+            problems.append(
                 f'check "{name}": percentile must be greater than 0 and at most 100, not {given[:40]!r}'
             )
         case _:
-            faults.append(
+            problems.append(
                 f'check "{name}" requires exactly one strategy: app-sizing-percentile, '
                 "app-sizing-max, or app-sizing-avg"
             )

@@ -179,7 +179,7 @@ class _Body:
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values = values
-        self.faults: list[str] = []
+        self.problems: list[str] = []
 
     def number(self, name: str) -> float | None:
         value = self._values.get(name)
@@ -190,7 +190,7 @@ class _Body:
         except (ValueError, OverflowError):
             found = math.nan
         if isinstance(value, bool) or not math.isfinite(found):
-            self.faults.append(f"{name} must be a number, not {str(value)[:80]!r}")
+            self.problems.append(f"{name} must be a number, not {str(value)[:80]!r}")
             return None
         return found
 
@@ -200,7 +200,7 @@ class _Body:
             return None
         if found != int(found) or abs(found) > 1e9 or (low is not None and found < low):
             least = "" if low is None else f" of at least {low}"
-            self.faults.append(f"{name} must be a whole number{least}, not {found:g}")
+            self.problems.append(f"{name} must be a whole number{least}, not {found:g}")
             return None
         return int(found)
 
@@ -215,10 +215,10 @@ def _target_value(body: _Body) -> Strategy | None:
     target = body.number("target")
     tolerance = body.number("threshold")
     if target is None or target < 0:
-        body.faults.append("requires a non-negative target")
+        body.problems.append("requires a non-negative target")
         return None
     if tolerance is not None and tolerance < 0:
-        body.faults.append("threshold must not be negative")
+        body.problems.append("threshold must not be negative")
     return TargetValue(
         target=target, threshold=0.01 if tolerance is None else tolerance, **body.steps()
     )
@@ -229,9 +229,9 @@ def _threshold(body: _Body) -> Strategy | None:
     delta, percentage = body.whole("delta"), body.number("percentage")
     value, needed = body.whole("value", 0), body.whole("within_bounds_trigger", 0)
     if lower is None and upper is None:
-        body.faults.append("requires lower_bound or upper_bound")
+        body.problems.append("requires lower_bound or upper_bound")
     if sum(one is not None for one in (delta, percentage, value)) != 1:
-        body.faults.append("requires exactly one of delta, percentage, or value")
+        body.problems.append("requires exactly one of delta, percentage, or value")
     return Threshold(
         lower=-math.inf if lower is None else lower,
         upper=math.inf if upper is None else upper,
@@ -246,7 +246,7 @@ def _threshold(body: _Body) -> Strategy | None:
 def _fixed_value(body: _Body) -> Strategy | None:
     value = body.whole("value", 0)
     if value is None:
-        body.faults.append("requires a value that is a non-negative integer")
+        body.problems.append("requires a value that is a non-negative integer")
         return None
     return FixedValue(value=value)
 
@@ -282,10 +282,10 @@ SETTINGS: dict[str, tuple[str, ...]] = {
 
 
 def read_strategy(name: str, values: Mapping[str, Any]) -> tuple[Strategy | None, list[str]]:
-    """Return the strategy of a block `strategy "NAME" { ... }`, and its faults."""
+    """Return the strategy of a block `strategy "NAME" { ... }`, and its errors."""
     reader = _READERS.get(name)
     if reader is None:
         return None, [f'unknown strategy "{name}"; available: {", ".join(_READERS)}']
     body = _Body(values)
     strategy = reader(body)
-    return strategy, [f'strategy "{name}" {fault}' for fault in body.faults]
+    return strategy, [f'strategy "{name}" {problem}' for problem in body.problems]

@@ -71,15 +71,15 @@ def digest(written: object) -> str:
 
 def check_links(what: str, names: Sequence[str]) -> list[str]:
     """Validate the number and length of an object's references."""
-    faults = [f"more than {MAX_LINKS} {what}"] if len(names) > MAX_LINKS else []
+    problems = [f"more than {MAX_LINKS} {what}"] if len(names) > MAX_LINKS else []
     if any(len(name) > MAX_TEXT for name in names):
-        faults.append(f"{what} with a name longer than {MAX_TEXT}")
-    return faults
+        problems.append(f"{what} with a name longer than {MAX_TEXT}")
+    return problems
 
 
 def check_name(name: str, description: str) -> list[str]:
     """Validate the name and description of a policy or role."""
-    faults = [] if _NAME.fullmatch(name) else [f"invalid name '{name[:MAX_TEXT]}'"]
+    problems = [] if _NAME.fullmatch(name) else [f"invalid name '{name[:MAX_TEXT]}'"]
     if len(description) > MAX_TEXT:
-        faults.append(f"description longer than {MAX_TEXT}")
-    return faults
+        problems.append(f"description longer than {MAX_TEXT}")
+    return problems

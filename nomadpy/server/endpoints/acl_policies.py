@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.acl.missing import refusal
 from nomadpy.acl.policy import FAILED, check_rules, parse_rules
 from nomadpy.fsm import commands
-from nomadpy.hcl.diagnostics import HclFaultsError
+from nomadpy.hcl.diagnostics import HclError
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.access.acl import ANONYMOUS, Policy
@@ -87,9 +87,9 @@ class Policies:
         """Create or replace a policy."""
         policy = request.policy
         stored = self._core.snapshot().acl_policy(policy.name)
-        faults = check_policy(policy, stored)
-        if faults:
-            raise InvalidRequestError(f"policy 0 invalid: {format_errors(faults)}")
+        problems = check_policy(policy, stored)
+        if problems:
+            raise InvalidRequestError(f"policy 0 invalid: {format_errors(problems)}")
         written = [policy.name, policy.description, policy.rules, policy.job_acl]
         policy = msgspec.structs.replace(policy, hash=digest(written))
         applied = await self._core.propose(
@@ -111,27 +111,27 @@ def check_policy(policy: Policy, stored: Policy | None = None) -> list[str]:
     `stored` is the policy being replaced. Unchanged rules may contain ineffective names that
     earlier releases accepted.
     """
-    faults = check_name(policy.name, policy.description)
+    problems = check_name(policy.name, policy.description)
     try:
         if stored is not None and stored.rules == policy.rules:
             parse_rules(policy.rules)
         else:
             check_rules(policy.rules)
-    except HclFaultsError as fault:
-        faults.append(f"failed to parse rules: {FAILED}{fault.message}")
-    except InvalidRequestError as fault:
-        faults.append(f"failed to parse rules: {fault.message}")
+    except HclError as problem:
+        problems.append(f"failed to parse rules: {FAILED}{problem.message}")
+    except InvalidRequestError as problem:
+        problems.append(f"failed to parse rules: {problem.message}")
     bound = policy.job_acl
     if bound is not None:
         if bound.job_id and not bound.namespace:
-            faults.append("namespace must be set to set job ID")
+            problems.append("namespace must be set to set job ID")
         if bound.group and not bound.job_id:
-            faults.append("job ID must be set to set group")
+            problems.append("job ID must be set to set group")
         if bound.task and not bound.group:
-            faults.append("group must be set to set task")
+            problems.append("group must be set to set task")
         if max(map(len, (bound.namespace, bound.job_id, bound.group, bound.task))) > MAX_PLACE:
-            faults.append(f"names in a job ACL must be at most {MAX_PLACE} characters")
-    return faults
+            problems.append(f"names in a job ACL must be at most {MAX_PLACE} characters")
+    return problems
 
 
 def _stub(policy: Policy) -> ACLPolicyListStub:

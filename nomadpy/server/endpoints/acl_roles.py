@@ -96,9 +96,9 @@ class Roles:
     async def upsert(self, _: CallContext, request: RoleWrite) -> Answer:
         """Create a role, or update the one with this ID."""
         role = request.role
-        faults = check_role(role)
-        if faults:
-            raise InvalidRequestError(f"role 0 invalid: {format_errors(faults)}")
+        problems = check_role(role)
+        if problems:
+            raise InvalidRequestError(f"role 0 invalid: {format_errors(problems)}")
         before = self._core.snapshot().acl_role(role.id)
         if role.id and before is None:
             raise InvalidRequestError(f"cannot find role {role.id[:MAX_TEXT]}")
@@ -126,7 +126,7 @@ class Roles:
 
 def check_role(role: Role) -> list[str]:
     """Return a role's validation errors."""
-    faults = check_name(role.name, role.description)
+    problems = check_name(role.name, role.description)
     if not role.policies:
-        faults.append("at least one policy should be specified")
-    return faults + check_links("policies", [link.name for link in role.policies or []])
+        problems.append("at least one policy should be specified")
+    return problems + check_links("policies", [link.name for link in role.policies or []])

@@ -44,15 +44,15 @@ def stored_token(
     if before is None:
         if not expires_ns and wanted.expiration_ttl:
             expires_ns = now_ns + wanted.expiration_ttl
-        faults = _faults_of_times(wanted.expiration_ttl, expires_ns, now_ns, settings)
+        problems = _errors_of_times(wanted.expiration_ttl, expires_ns, now_ns, settings)
     else:
         if wanted.expiration_ttl == before.ttl != 0:
             # Terraform repeats the TTL and omits the time.
             expires_ns = expires_ns or before.expires_ns
-        faults = _faults_of_change(wanted, expires_ns, before)
-    faults = _faults_of_links(wanted) + faults
-    if faults:
-        raise InvalidRequestError(f"token 0 invalid: {format_errors(faults)}")
+        problems = _errors_of_change(wanted, expires_ns, before)
+    problems = _errors_of_links(wanted) + problems
+    if problems:
+        raise InvalidRequestError(f"token 0 invalid: {format_errors(problems)}")
     policies, roles = list(dict.fromkeys(wanted.policies or [])), _role_ids(wanted, snapshot)
     return Token(
         accessor_id=accessor_id,
@@ -113,50 +113,50 @@ def _shown(snapshot: Snapshot, token: Token) -> dict[str, Any]:
     }
 
 
-def _faults_of_links(wanted: ACLToken) -> list[str]:
+def _errors_of_links(wanted: ACLToken) -> list[str]:
     """Validate the name, and the policies and roles allowed for the token type."""
-    faults = ["token name too long"] if len(wanted.name) > MAX_TEXT else []
+    problems = ["token name too long"] if len(wanted.name) > MAX_TEXT else []
     policies, roles = wanted.policies or [], wanted.roles or []
     if wanted.type == MANAGEMENT:
         if policies or roles:
-            faults.append("management token cannot be associated with policies or roles")
+            problems.append("management token cannot be associated with policies or roles")
     elif wanted.type != "client":
-        faults.append("token type must be client or management")
+        problems.append("token type must be client or management")
     elif not policies and not roles:
-        faults.append("client token missing policies or roles")
-    faults += check_links("policies", policies)
-    return faults + check_links("roles", [link.id or link.name for link in roles])
+        problems.append("client token missing policies or roles")
+    problems += check_links("policies", policies)
+    return problems + check_links("roles", [link.id or link.name for link in roles])
 
 
-def _faults_of_times(
+def _errors_of_times(
     ttl: int, expires_ns: int, created_ns: int, settings: ServerSettings
 ) -> list[str]:
-    faults: list[str] = []
+    problems: list[str] = []
     if ttl < 0:
-        faults.append(f"token expiration TTL '{format_duration(ttl)}' should not be negative")
+        problems.append(f"token expiration TTL '{format_duration(ttl)}' should not be negative")
     if not expires_ns:
-        return faults
+        return problems
     life = expires_ns - created_ns
     least, most = (int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s))
     if life < 0:
-        faults.append("expiration time cannot be before create time")
+        problems.append("expiration time cannot be before create time")
     if not least <= life <= most:
         bound = f"more than {format_duration(most)}" if life > most else None
         bound = bound or f"less than {format_duration(least)}"
-        faults.append(
+        problems.append(
             f"expiration time cannot be {bound} in the future (was {format_duration(life)})"
         )
-    return faults
+    return problems
 
 
-def _faults_of_change(wanted: ACLToken, expires_ns: int, before: Token) -> list[str]:
+def _errors_of_change(wanted: ACLToken, expires_ns: int, before: Token) -> list[str]:
     """Validate that an update leaves the immutable fields unchanged."""
     same = {
         "cannot toggle global mode": wanted.is_global == before.is_global,
         "cannot update expiration TTL": wanted.expiration_ttl == before.ttl,
         "cannot update expiration time": expires_ns == before.expires_ns,
     }
-    return [fault for fault, holds in same.items() if not holds]
+    return [problem for problem, holds in same.items() if not holds]
 
 
 def _role_ids(wanted: ACLToken, snapshot: Snapshot) -> list[str]:

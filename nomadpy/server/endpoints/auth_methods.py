@@ -27,8 +27,8 @@ from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.login.method_rules import (
     merged_method,
-    method_faults,
-    rule_faults,
+    method_errors,
+    rule_errors,
     with_defaults,
 )
 from nomadpy.server.reads.encoded import encode
@@ -87,9 +87,9 @@ class AuthMethods:
         method = merged_method(request.method, core.snapshot().acl_auth_method(request.method.name))
         settings = core.settings
         least, most = (int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s))
-        faults = method_faults(method, least, most)
-        if faults:
-            raise InvalidRequestError(f"auth method 0 invalid: {format_errors(faults)}")
+        problems = method_errors(method, least, most)
+        if problems:
+            raise InvalidRequestError(f"auth method 0 invalid: {format_errors(problems)}")
         method = with_defaults(method)
         shown = sanitized(method)
         written_by_user = [
@@ -172,9 +172,9 @@ class BindingRules:
             )
         elif rule.id:
             raise InvalidRequestError(f"cannot find binding rule {rule.id}")
-        faults = rule_faults(rule)
-        if faults:
-            raise InvalidRequestError(f"binding rule 0 invalid: {format_errors(faults)}")
+        problems = rule_errors(rule)
+        if problems:
+            raise InvalidRequestError(f"binding rule 0 invalid: {format_errors(problems)}")
         rule = msgspec.structs.replace(
             rule,
             id=rule.id or core.entropy.uuid(),

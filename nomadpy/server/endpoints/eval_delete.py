@@ -24,7 +24,7 @@ from nomadpy.server.reads.pace import Pace
 from nomadpy.server.reads.query import check_uuid
 from nomadpy.state.engine.snapshot import Snapshot
 
-MOST_IDS = 7281
+MAX_IDS = 7281
 """The maximum number of IDs per request, as in Nomad."""
 
 
@@ -44,9 +44,9 @@ class EvalDeletion:
             raise InvalidRequestError("evals cannot be deleted by both ID and filter")
         if not request.filter and not request.eval_ids:
             raise InvalidRequestError("evals must be deleted by either ID or filter")
-        if len(request.eval_ids) > MOST_IDS:
+        if len(request.eval_ids) > MAX_IDS:
             raise InvalidRequestError(
-                f"request includes {len(request.eval_ids)} evaluation IDs, must be {MOST_IDS} or fewer"
+                f"request includes {len(request.eval_ids)} evaluation IDs, must be {MAX_IDS} or fewer"
             )
         snapshot = self._core.snapshot()
         if not snapshot.scheduler_config().pause_eval_broker:

@@ -116,7 +116,7 @@ class Events:
                     or at.begun
                     or not await self._passed_on(asked, stream)
                 ):
-                    raise self._anew(at.entry)
+                    raise self._restart_error(at.entry)
                 return
             if kept.rights_changed != checked:
                 checked = kept.rights_changed
@@ -160,7 +160,7 @@ class Events:
             raise PermissionDeniedError("this token's permissions have changed; subscribe again")
         return self._view(rights, request)
 
-    def _anew(self, index: int) -> EventsGoneError:
+    def _restart_error(self, index: int) -> EventsGoneError:
         kept = self._stream
         if kept.replaced >= index:
             return EventsGoneError(

@@ -22,7 +22,7 @@ from nomadpy.server.reads.query import Found, check_uuid
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 
-_MOST_NODES = 10_000
+_MAX_NODES = 10_000
 
 
 class Explain:
@@ -106,8 +106,8 @@ _TABLES: list[Key] = [("table", name) for name in _NAMES]
 def _shown(text: str) -> int:
     if not text:
         return NODES_SHOWN
-    if not (text.isdecimal() and len(text) < 10) or int(text) > _MOST_NODES:
-        raise InvalidRequestError(f"nodes must be a number from 0 to {_MOST_NODES}")
+    if not (text.isdecimal() and len(text) < 10) or int(text) > _MAX_NODES:
+        raise InvalidRequestError(f"nodes must be a number from 0 to {_MAX_NODES}")
     return int(text)
 
 

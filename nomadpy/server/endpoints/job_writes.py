@@ -168,20 +168,20 @@ class JobWrites:
         """Report every error in a job without storing it."""
         snapshot = self._core.snapshot()
         notes: list[str] = []
-        faults: list[str] = []
+        problems: list[str] = []
         text = ""
         try:
             notes += (await self._admit(context, request, snapshot)).notes
         except (InvalidRequestError, ValidationError) as error:
             text = error.message
-            faults = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]
+            problems = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]
         notes += await self._findings(context, request, snapshot)
         if not context.principal.rights.allows("node:read"):
             notes.append(NODES_NOT_CHECKED)
         return written(
             JobValidateResponse(
                 driver_config_validated=True,
-                validation_errors=faults or None,
+                validation_errors=problems or None,
                 error=text,
                 warnings=format_warnings(notes),
             )

@@ -43,7 +43,7 @@ _NS = 1_000_000_000
 TTL_NS = 3600 * _NS
 MIN_TTL_NS, MAX_TTL_NS = _NS, 7 * 24 * 3600 * _NS
 MAX_USES = 1000
-TOLD_SERVERS = 3
+ADVERTISED_SERVERS = 3
 """The maximum number of addresses in a token, to keep it short."""
 _DAY_S = 86_400
 
@@ -150,16 +150,16 @@ class Joining:
         )
         # No request ID, because a retry would return the secret of a token that was never stored.
         applied = await core.propose(commands.JoinTokenUpsert(token=token))
-        said = JoinText(
+        contents = JoinText(
             id=token.id,
             secret=secret,
             role=token.role,
             region=core.settings.region,
             authority=requests.fingerprint(authority.ca_certificate_pem),
-            servers=[*self._http_addresses()[:TOLD_SERVERS]],
+            servers=[*self._http_addresses()[:ADVERTISED_SERVERS]],
         )
         stub = _stub(msgspec.structs.replace(token, create_index=applied.index))
-        made = joining.MadeJoinToken(**msgspec.structs.asdict(stub), token=encode(said))
+        made = joining.MadeJoinToken(**msgspec.structs.asdict(stub), token=encode(contents))
         return written(made, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:

@@ -59,47 +59,47 @@ class Logins:
 
     async def login(self, _: CallContext, request: Login) -> Answer:
         """Exchange a JWT for a token. A retried request gets the same token."""
-        said = request.request
+        body = request.request
         _check_given(
-            "login", {"auth method name": said.auth_method_name, "login token": said.login_token}
+            "login", {"auth method name": body.auth_method_name, "login token": body.login_token}
         )
-        method = self._method(said.auth_method_name, JWT)
+        method = self._method(body.auth_method_name, JWT)
         config = method.config or AuthMethodConfig()
         # Bound to the JWT, so nobody else can get this token by reusing the request ID.
-        name = f"login {request.options.request_id} {method.name} {said.login_token}"
+        name = f"login {request.options.request_id} {method.name} {body.login_token}"
         with _refusals_logged(method):
-            claims = await _in_time(self.providers.claims(config, said.login_token))
+            claims = await _in_time(self.providers.claims(config, body.login_token))
             check_claims(config, claims, self._core.clock.now_ns())
             return await self._give(method, claims, hashlib.sha256(name.encode()).hexdigest())
 
     async def auth_url(self, _: CallContext, request: AuthURL) -> Answer:
         """Return the URL where the user logs in."""
-        said = request.request
+        body = request.request
         given = {
-            "auth method name": said.auth_method_name,
-            "client nonce": said.client_nonce,
-            "redirect URI": said.redirect_uri,
+            "auth method name": body.auth_method_name,
+            "client nonce": body.client_nonce,
+            "redirect URI": body.redirect_uri,
         }
         _check_given("OIDC auth-url", given, most=1024)
-        method = self._method(said.auth_method_name, OIDC)
+        method = self._method(body.auth_method_name, OIDC)
         with _refusals_logged(method):
-            url = await _in_time(self._oidc.auth_url(method, said.redirect_uri, said.client_nonce))
+            url = await _in_time(self._oidc.auth_url(method, body.redirect_uri, body.client_nonce))
         return written({"AuthURL": url})
 
     async def complete_auth(self, _: CallContext, request: CompleteAuth) -> Answer:
         """Exchange the provider's authorization code for a token."""
-        said = request.request
+        body = request.request
         given = {
-            "auth method name": said.auth_method_name,
-            "client nonce": said.client_nonce,
-            "state": said.state,
-            "code": said.code,
-            "redirect URI": said.redirect_uri,
+            "auth method name": body.auth_method_name,
+            "client nonce": body.client_nonce,
+            "state": body.state,
+            "code": body.code,
+            "redirect URI": body.redirect_uri,
         }
         _check_given("OIDC complete-auth", given)
-        method = self._method(said.auth_method_name, OIDC)
+        method = self._method(body.auth_method_name, OIDC)
         with _refusals_logged(method):
-            claims, state = await _in_time(self._oidc.identity(method, said))
+            claims, state = await _in_time(self._oidc.identity(method, body))
             return await self._give(method, claims, f"oidc login {state.id}", once=True)
 
     # -- parts ----------------------------------------------------------------------------------------------
@@ -174,14 +174,14 @@ def _refusals_logged(method: AuthMethod) -> Iterator[None]:
 
 def _check_given(what: str, given: dict[str, str], *, most: int = MAX_FIELD) -> None:
     """Raise InvalidRequestError that names the fields that are missing or too long."""
-    faults = [f"missing {name}" for name, text in given.items() if not text]
-    faults += [
+    problems = [f"missing {name}" for name, text in given.items() if not text]
+    problems += [
         f"{name} longer than {most}"
         for name, text in given.items()
         if len(text) > most and name not in ("login token", "state")
     ]
-    if faults:
-        raise InvalidRequestError(f"invalid {what} request: {format_errors(faults)}")
+    if problems:
+        raise InvalidRequestError(f"invalid {what} request: {format_errors(problems)}")
 
 
 async def _in_time(work: Awaitable[T]) -> T:

@@ -26,7 +26,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces
 from nomadpy.state.engine.snapshot import Snapshot
 
-MOST_DESCRIPTION = 256
+MAX_DESCRIPTION = 256
 MAX_CLAIM_RULES = 1000
 _HOST_PATTERN = re.compile(r"[a-zA-Z0-9*._-]{0,252}[a-zA-Z0-9*]")
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
@@ -71,9 +71,11 @@ class Namespaces:
     async def upsert(self, _: CallContext, request: calls.NamespaceWrite) -> Answer:
         """Create or replace a namespace."""
         namespace = request.namespace
-        faults = faults_of(namespace)
-        if faults:
-            raise ValidationError(f'Invalid namespace "{namespace.name}": {format_errors(faults)}')
+        problems = errors_of(namespace)
+        if problems:
+            raise ValidationError(
+                f'Invalid namespace "{namespace.name}": {format_errors(problems)}'
+            )
         if namespace.has_claim_rules and self._core.log_format() < CLAIMS_FORMAT:
             raise ValidationError(
                 needs_finalization(
@@ -97,36 +99,36 @@ class Namespaces:
         return Answer(index=applied.index)
 
 
-def faults_of(namespace: Namespace) -> list[str]:
+def errors_of(namespace: Namespace) -> list[str]:
     """Return a namespace's validation errors, using Nomad's wording where it exists."""
-    faults: list[str] = []
+    problems: list[str] = []
     if not _NAME.fullmatch(namespace.name):
-        faults.append(f'invalid name "{namespace.name}". Must match regex {_NAME.pattern}')
-    if len(namespace.description) > MOST_DESCRIPTION:
-        faults.append(f"description longer than {MOST_DESCRIPTION}")
+        problems.append(f'invalid name "{namespace.name}". Must match regex {_NAME.pattern}')
+    if len(namespace.description) > MAX_DESCRIPTION:
+        problems.append(f"description longer than {MAX_DESCRIPTION}")
     pools = namespace.node_pool_configuration
     if pools is not None and pools.allowed is not None and pools.denied is not None:
-        faults.append("set either allowed or denied node pools, not both")
+        problems.append("set either allowed or denied node pools, not both")
     ports = _entries(namespace.port_configuration)
     names = _entries(namespace.host_name_configuration)
     if max(len(ports), len(names)) > MAX_CLAIM_RULES:
         return [
-            *faults,
+            *problems,
             f"port_config and host_name_config are limited to {MAX_CLAIM_RULES} entries each",
         ]
-    faults += [
+    problems += [
         f"invalid port_config entry {go_quote(entry)}: use a port from 1 to 65535, or a range "
         'such as "8000-8999"'
         for entry in ports
         if not port_range(entry)
     ]
-    faults += [
+    problems += [
         f"invalid host_name_config entry {go_quote(entry)}: use a hostname, or a pattern such as "
         '"*.example.org"'
         for entry in names
         if not _HOST_PATTERN.fullmatch(entry)
     ]
-    return faults
+    return problems
 
 
 def _entries(rules: ClaimRules | None) -> list[str]:

@@ -117,7 +117,7 @@ class NodeAgents:
             if evaluations:
                 await core.propose(commands.EvalUpsert(evals=evaluations))
         if now is not None and pressure_of(now) != (pressure_of(known) if known else ""):
-            await self._tell_pressure(now)
+            await self._record_pressure(now)
         if now is not None:
             await self._replace_stranded(now, frozenset(request.local_addresses))
         return self._reply(node.id, applied.index, evaluations)
@@ -145,7 +145,7 @@ class NodeAgents:
             )
         )
 
-    async def _tell_pressure(self, node: Node) -> None:
+    async def _record_pressure(self, node: Node) -> None:
         """Emit a node event when it stops or resumes accepting allocations."""
         pressure, now_ns = pressure_of(node), self._core.clock.now_ns()
         text = (

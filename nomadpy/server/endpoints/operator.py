@@ -196,7 +196,7 @@ class Operators:
 
     async def hello(self, _: CallContext, request: calls.ServerHello) -> calls.ServerHelloReply:
         """Handle another server's hello."""
-        return self._members.heard(request)
+        return self._members.handle_hello(request)
 
     async def read_index(self, _: CallContext, _request: calls.IndexRequest) -> calls.IndexReply:
         """Return an index that covers every acknowledged write. Only a confirmed leader can provide

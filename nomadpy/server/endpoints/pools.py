@@ -141,16 +141,16 @@ class Pools:
     async def upsert(self, _: CallContext, request: calls.NodePoolWrite) -> Answer:
         """Create or change a pool."""
         pool = request.pool
-        faults: list[str] = []
+        problems: list[str] = []
         if not _NAME.fullmatch(pool.name):
-            faults.append(f'invalid name "{pool.name}", must match regex {_NAME.pattern}')
+            problems.append(f'invalid name "{pool.name}", must match regex {_NAME.pattern}')
         if len(pool.description) > 256:
-            faults.append("description longer than 256")
+            problems.append("description longer than 256")
         own = pool.scheduler_configuration
         if own is not None and own.scheduler_algorithm not in ("", *SCHEDULER_ALGORITHMS):
-            faults.append(f'invalid scheduler algorithm "{own.scheduler_algorithm}"')
-        if faults:
-            raise InvalidRequestError(f'invalid node pool "{pool.name}": {format_errors(faults)}')
+            problems.append(f'invalid scheduler algorithm "{own.scheduler_algorithm}"')
+        if problems:
+            raise InvalidRequestError(f'invalid node pool "{pool.name}": {format_errors(problems)}')
         if pool.name in ("all", "default"):
             raise InvalidRequestError(f'modifying node pool "{pool.name}" is not allowed')
         pool = msgspec.structs.replace(

@@ -23,7 +23,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.tables.proxies import table_of, upstreams_of
 
-MOST_WATCHED = 100
+MAX_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the
 readers.
 """
@@ -88,6 +88,6 @@ def watched(snapshot: Snapshot) -> list[Key]:
     if any(one.meshed for _, one in services):
         # They say where their proxies are.
         keys.append(("table", "nodes"))
-    if len(names) > MOST_WATCHED:
+    if len(names) > MAX_WATCHED:
         return [*keys, ("table", "services")]
     return [*keys, *(("by", "services", "name", name) for name in names)]

@@ -25,7 +25,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 
-MOST_DESCRIPTION = 256
+MAX_DESCRIPTION = 256
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 _DEVICE = re.compile(r"[^/]+(/[^/]+(/.+)?)?")
 _USED = ("quotas", "namespaces", "allocs", "variables", "host_volumes")
@@ -98,9 +98,9 @@ class Quotas:
         quota = request.quota
         settings = self._core.settings
         others = settings.federated_regions if self._core.log_format() >= REGIONS_FORMAT else ()
-        faults = faults_of(quota, settings.region, others)
-        if faults:
-            raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(faults)}')
+        problems = errors_of(quota, settings.region, others)
+        if problems:
+            raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(problems)}')
         applied = await self._core.propose(
             commands.QuotaUpsert(quotas=[for_region(completed(quota), settings.region)]),
             request_id=request.options.request_id,
@@ -115,15 +115,15 @@ class Quotas:
         return Answer(index=applied.index)
 
 
-def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> list[str]:
+def errors_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> list[str]:
     """Return a quota's validation errors. Unenforced limits are errors, so that nobody relies on
     them.
     """
-    faults: list[str] = []
+    problems: list[str] = []
     if not _NAME.fullmatch(quota.name):
-        faults.append(f'invalid name "{quota.name}". Must match regex {_NAME.pattern}')
-    if len(quota.description) > MOST_DESCRIPTION:
-        faults.append(f"description longer than {MOST_DESCRIPTION}")
+        problems.append(f'invalid name "{quota.name}". Must match regex {_NAME.pattern}')
+    if len(quota.description) > MAX_DESCRIPTION:
+        problems.append(f"description longer than {MAX_DESCRIPTION}")
     limits = quota.limits or []
     known = {limit.region for limit in limits} & {region, *others}
     if not limits or len(known) != len(limits):
@@ -131,10 +131,10 @@ def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> li
         rule = f'exactly one limit, for the cluster\'s only region, "{region}"'
         if others:
             rule = f"one limit per region for one or more of {', '.join((region, *others))}"
-        faults.append(f"a quota must have {rule}; found: {found}")
+        problems.append(f"a quota must have {rule}; found: {found}")
     for limit in limits:
         allowed = limit.region_limit or QuotaResources()
-        faults += [
+        problems += [
             f"limits on {what} are not supported"
             for what, given in (
                 ("NUMA", allowed.numa),
@@ -144,19 +144,19 @@ def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> li
             if given
         ]
         names = [device.name for device in allowed.devices or ()]
-        faults += [
+        problems += [
             f'device "{name}" has more than one limit'
             for name in dict.fromkeys(names)
             if names.count(name) > 1
         ]
         for device in allowed.devices or ():
             if not _DEVICE.fullmatch(device.name):
-                faults.append(
+                problems.append(
                     f'invalid device "{device.name}": use type, vendor/type or vendor/type/model'
                 )
             if device.constraints or device.affinities or device.share:
-                faults.append(f'the limit for device "{device.name}" must set only a count')
-    return faults
+                problems.append(f'the limit for device "{device.name}" must set only a count')
+    return problems
 
 
 def completed(quota: QuotaSpec) -> QuotaSpec:

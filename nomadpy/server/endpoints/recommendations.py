@@ -40,9 +40,9 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import prefixed
 from nomadpy.state.schema import RECOMMENDATIONS, JobKey
 
-MOST_IDS = 200
-MOST_BYTES = 16 << 10
-MOST_CONTAINERS = 64
+MAX_IDS = 200
+MAX_BYTES = 16 << 10
+MAX_CONTAINERS = 64
 """The maximum number of lists and objects in a recommendation, which also bounds nesting depth."""
 
 
@@ -144,9 +144,9 @@ class Recommendations:
     ) -> dict[JobKey, list[str]]:
         """Check every ID of the request before anything is written; return those to apply."""
         apply, dismiss = request.body.apply or [], request.body.dismiss or []
-        if not 0 < len(apply) + len(dismiss) <= MOST_IDS:
+        if not 0 < len(apply) + len(dismiss) <= MAX_IDS:
             raise InvalidRequestError(
-                f"Apply and Dismiss must list a total of 1 to {MOST_IDS} recommendations"
+                f"Apply and Dismiss must list a total of 1 to {MAX_IDS} recommendations"
             )
         if both := set(apply) & set(dismiss):
             raise InvalidRequestError(
@@ -221,9 +221,9 @@ def _find(
 
 def _check(wanted: Recommendation) -> None:
     encoded = msgspec.json.encode(wanted)
-    if len(encoded) > MOST_BYTES or encoded.count(b"[") + encoded.count(b"{") > MOST_CONTAINERS:
+    if len(encoded) > MAX_BYTES or encoded.count(b"[") + encoded.count(b"{") > MAX_CONTAINERS:
         raise InvalidRequestError(
-            f"a recommendation is limited to {MOST_BYTES} bytes and {MOST_CONTAINERS} opening "
+            f"a recommendation is limited to {MAX_BYTES} bytes and {MAX_CONTAINERS} opening "
             "brackets; shorten Meta and Stats"
         )
     if not (wanted.job_id and wanted.group and wanted.task):

@@ -38,7 +38,7 @@ from nomadpy.state.engine.watch import Key
 from nomadpy.state.tables import services as registered
 
 TABLE = "services"
-MOST_OF_ALLOCATION = 1000
+MAX_OF_ALLOCATION = 1000
 """The maximum number of registrations per allocation."""
 
 
@@ -125,10 +125,10 @@ class ServiceRegistrations:
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
         for alloc_id, rows in request.services.items():
-            if len(rows) > MOST_OF_ALLOCATION:
+            if len(rows) > MAX_OF_ALLOCATION:
                 raise InvalidRequestError(
                     f"allocation {alloc_id} has {len(rows)} services; the limit is "
-                    f"{MOST_OF_ALLOCATION}"
+                    f"{MAX_OF_ALLOCATION}"
                 )
         if any(
             registered.differences(core.snapshot(), node.id, request.services, whole=request.whole)

@@ -306,12 +306,12 @@ def check(request: calls.VariableApply) -> None:
     size = sum(len(k.encode()) + len(v.encode()) for k, v in (request.items or {}).items())
     if size > MAX_BYTES:
         raise _refused("variables are limited to 64KiB in total size")
-    fault = path_fault(request.path)
-    if fault:
-        raise _refused(fault)
+    problem = path_error(request.path)
+    if problem:
+        raise _refused(problem)
 
 
-def path_fault(path: str) -> str:
+def path_error(path: str) -> str:
     """Return why a path is invalid, or "". Under nomad/, only jobs and job templates can have
     variables.
     """

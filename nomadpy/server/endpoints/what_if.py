@@ -22,7 +22,7 @@ from nomadpy.server.job_admission.admission import admit
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 
-_MOST_MOVES = 1_000
+_MAX_MOVES = 1_000
 
 
 class WhatIf:
@@ -103,7 +103,7 @@ class WhatIf:
 def _check(request: RebalanceRequest) -> None:
     if request.goal not in ("", PACK, SPREAD_OUT):
         raise InvalidRequestError(f"goal must be pack or spread, not {request.goal!r}")
-    if not 0 < request.max_moves <= _MOST_MOVES:
-        raise InvalidRequestError(f"MaxMoves must be from 1 to {_MOST_MOVES}")
+    if not 0 < request.max_moves <= _MAX_MOVES:
+        raise InvalidRequestError(f"MaxMoves must be from 1 to {_MAX_MOVES}")
     if request.max_per_job < 1:
         raise InvalidRequestError("MaxPerJob must be at least 1")

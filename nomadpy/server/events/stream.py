@@ -110,7 +110,7 @@ class EventStream:
         if not self.enabled:
             return
         if changes.restored:
-            self._begin_anew(changes)
+            self._reset(changes)
         elif not changes.changes:
             return
         elif not _RIGHTS.isdisjoint(change.table for change in changes.changes):
@@ -131,7 +131,7 @@ class EventStream:
         if self._waiting:
             self._fresh.set()
 
-    def _begin_anew(self, changes: ChangeSet) -> None:
+    def _reset(self, changes: ChangeSet) -> None:
         self.rights_changed = changes.index
         if changes.command:
             # An operator's restore: an entry of the log, with an event of its own.

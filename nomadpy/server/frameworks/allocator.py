@@ -228,7 +228,7 @@ class Allocator(Duty):
         )
         self._rescind(displaced, _LATE)
         for one in made:
-            self._sessions.tell(one.owner, FrameworkEvent(type="OFFER", offer=one.offer))
+            self._sessions.send_event(one.owner, FrameworkEvent(type="OFFER", offer=one.offer))
 
     def _rooms(self, node_ids: Iterable[str]) -> dict[str, drf.Room]:
         """Return the free resources on the nodes that accept new allocations."""
@@ -244,7 +244,7 @@ class Allocator(Duty):
 
     def _rescind(self, offers: list[OpenOffer], reason: str) -> None:
         for one in offers:
-            self._sessions.tell(
+            self._sessions.send_event(
                 one.owner, FrameworkEvent(type="RESCIND", offer_id=one.offer.id, message=reason)
             )
             self._wake.set()

@@ -79,7 +79,7 @@ class Sessions(Duty):
         if self.executors.get(alloc_id) is outbox:
             del self.executors[alloc_id]
 
-    def tell(self, key: FrameworkKey, event: FrameworkEvent) -> None:
+    def send_event(self, key: FrameworkKey, event: FrameworkEvent) -> None:
         """Send an event if the framework is connected."""
         if key in self.frameworks:
             self.frameworks[key].put(event)
@@ -143,7 +143,7 @@ class Sessions(Duty):
         for task in self._core.snapshot().unacknowledged_tasks(key):
             if task.unacknowledged[0].sequence <= index:
                 for status in task.unacknowledged:
-                    self.tell(key, FrameworkEvent(type="UPDATE", status=status))
+                    self.send_event(key, FrameworkEvent(type="UPDATE", status=status))
 
     def _framework_changed(self, change: Change) -> None:
         if change.after is None:
@@ -156,7 +156,7 @@ class Sessions(Duty):
 
     def _task_changed(self, task: FrameworkTask) -> None:
         status = task.status
-        self.tell(task.framework, FrameworkEvent(type="UPDATE", status=status))
+        self.send_event(task.framework, FrameworkEvent(type="UPDATE", status=status))
         self._instruct(task)
         if task.executor and status.state in ("failed", "lost"):
             event = FrameworkEvent(
@@ -165,7 +165,7 @@ class Sessions(Duty):
                 node_id=status.node_id,
                 message=status.message,
             )
-            self.tell(task.framework, event)
+            self.send_event(task.framework, event)
 
     def _instruct(self, task: FrameworkTask) -> None:
         status = task.status
@@ -186,4 +186,4 @@ class Sessions(Duty):
             return
         allocs = self._core.snapshot().allocs_by_node(before.id)
         for key in sorted({owner_of(alloc) for alloc in allocs if not client_terminal(alloc)}):
-            self.tell(key, event)
+            self.send_event(key, event)

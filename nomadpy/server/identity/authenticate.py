@@ -21,7 +21,7 @@ from nomadpy.server.identity.workloads import Workloads, policies_of_task
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.trust import is_revoked, trust_state
 
-MOST_KNOWN = 10_000
+MAX_KNOWN = 10_000
 """The size of the principal cache."""
 
 _TABLES = ("acl_tokens", "acl_policies", "acl_roles")
@@ -92,7 +92,7 @@ class Authenticator:
         found = self._identify(snapshot, token)
         if found is not None and found.kind not in ("node", "workload"):
             # A node or an allocation can be removed without a change of these tables.
-            if len(self._known) >= MOST_KNOWN:
+            if len(self._known) >= MAX_KNOWN:
                 self._known.clear()
             self._known[token] = found
         return found

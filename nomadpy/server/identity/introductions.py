@@ -49,22 +49,22 @@ class Introductions:
         enforcement = self._core.settings.introduction_enforcement
         if enforcement == "none":
             return
-        fault = self._fault(snapshot, node, token)
-        if not fault:
+        problem = self._problem(snapshot, node, token)
+        if not problem:
             return
         if enforcement == "strict":
             raise PermissionDeniedError(
-                f"node {node.name} is new to this cluster, and {fault}. Create a token with "
+                f"node {node.name} is new to this cluster, and {problem}. Create a token with "
                 "`nomadpy node intro create`, set it as client.intro_token in the client's "
                 "configuration, and restart the client"
             )
         log.warning(
             "new node is registering without a valid introduction token",
             node=node.name,
-            reason=fault,
+            reason=problem,
         )
 
-    def _fault(self, snapshot: Snapshot, node: Node, token: str) -> str:
+    def _problem(self, snapshot: Snapshot, node: Node, token: str) -> str:
         if not token:
             return "it has no introduction token"
         try:

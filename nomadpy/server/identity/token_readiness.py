@@ -10,7 +10,7 @@ from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.engine.snapshot import Snapshot
 
-MOST_NAMED = 10
+MAX_NAMED = 10
 
 
 def require_readiness(nodes: Iterable[Node]) -> None:
@@ -25,10 +25,10 @@ def require_readiness(nodes: Iterable[Node]) -> None:
     ]
     if not old:
         return
-    more = f" and {len(old) - MOST_NAMED} more" if len(old) > MOST_NAMED else ""
+    more = f" and {len(old) - MAX_NAMED} more" if len(old) > MAX_NAMED else ""
     raise ConflictError(
         "ACLs require clients that can check tokens, and these cannot: "
-        f"{', '.join(old[:MOST_NAMED])}{more}. Upgrade or stop them, then try again"
+        f"{', '.join(old[:MAX_NAMED])}{more}. Upgrade or stop them, then try again"
     )
 
 
@@ -40,5 +40,5 @@ def require_ready_node(snapshot: Snapshot, node: Node, *, acl_enabled: bool) -> 
 
 
 def _version(node: Node) -> str:
-    said = (node.attributes or {}).get("nomad.version", "")
-    return f"an older version with the Nomad {said} API" if said else "an older version"
+    reported = (node.attributes or {}).get("nomad.version", "")
+    return f"an older version with the Nomad {reported} API" if reported else "an older version"

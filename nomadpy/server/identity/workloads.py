@@ -17,7 +17,7 @@ from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 from nomadpy.server.core import Core
 from nomadpy.state.engine.snapshot import Snapshot
 
-MOST_KEPT = 10_000
+MAX_KEPT = 10_000
 """The size of the caches for verified identities and task permissions."""
 
 
@@ -52,7 +52,7 @@ class Workloads:
     def verified(self, snapshot: Snapshot, token: str) -> dict[str, Any] | None:
         """Return an identity's claims, or None if it has expired or was not signed by this cluster."""
         keys = snapshot.tables["root_keys"]
-        if keys is not self._keys or len(self._claims) >= MOST_KEPT:
+        if keys is not self._keys or len(self._claims) >= MAX_KEPT:
             self._keys = keys
             self._claims.clear()
         now_ns = self._core.clock.now_ns()
@@ -71,7 +71,7 @@ class Workloads:
         key = (workload, policies)
         known = self._rights.get(key)
         if known is None:
-            if len(self._rights) >= MOST_KEPT:
+            if len(self._rights) >= MAX_KEPT:
                 self._rights.clear()
             known = self._rights[key] = WorkloadRights(workload, policies)
         return known

@@ -15,10 +15,10 @@ from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import (
     DEPENDENCIES_FORMAT,
-    cycle_fault,
+    cycle_error,
     uses_queue_or_dependencies,
 )
-from nomadpy.jobspec.multiregion import multiregion_faults
+from nomadpy.jobspec.multiregion import multiregion_errors
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.schedules.periodic import REPEATS_FORMAT, uses_repeats
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
@@ -75,18 +75,20 @@ def admit(
     job = canonicalize(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
     )
-    faults = validate(job, max_priority=settings.job_max_priority, max_count=settings.job_max_count)
-    faults += refused(job)
+    problems = validate(
+        job, max_priority=settings.job_max_priority, max_count=settings.job_max_count
+    )
+    problems += refused(job)
     federated = bool(settings.federated_regions)
     if job.multiregion is not None and federated:
-        faults += region_faults(job.multiregion, job.type, settings)
+        problems += region_errors(job.multiregion, job.type, settings)
     elif job.multiregion is not None:
         # A copy from another federation would wait for regions that this cluster does not have.
         block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
         job = msgspec.structs.replace(job, multiregion=block)
-    faults += _too_new(job, snapshot, federated=federated)
-    if faults:
-        raise ValidationError(format_errors(faults))
+    problems += _too_new(job, snapshot, federated=federated)
+    if problems:
+        raise ValidationError(format_errors(problems))
     own = snapshot.namespace(job.namespace)
     if own is None:
         raise ValidationError(
@@ -97,7 +99,7 @@ def admit(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
-    broken += cycle_fault(job, snapshot.job)
+    broken += cycle_error(job, snapshot.job)
     if broken:
         raise ValidationError(format_errors(broken))
     clashes = port_claims.conflicts(
@@ -119,7 +121,7 @@ def check_registration_enabled(snapshot: Snapshot) -> None:
         raise ValidationError("job registration is currently disabled by the operator")
 
 
-def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
+def region_errors(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
     """Return the errors in a multiregion block for this federation."""
     known = (settings.region, *settings.federated_regions)
     if block.rollout is not None and settings.region not in block.names:
@@ -129,7 +131,7 @@ def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -
                 "instead"
             )
         ]
-    return multiregion_faults(block, job_type) or [
+    return multiregion_errors(block, job_type) or [
         f"the multiregion block lists region {go_quote(name)}, which is not federated; the "
         f"federated regions are {', '.join(known)}"
         for name in block.names

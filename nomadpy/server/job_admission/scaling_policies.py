@@ -41,22 +41,22 @@ def evaluated(job: Job) -> dict[str, TaskGroup]:
 
 
 def policy_of(group: TaskGroup, settings: AutoscalerSettings, known: Mapping[str, str]) -> Read:
-    """Return a group's policy with all its faults, those of its queries included. known: from `drivers`."""
+    """Return a group's policy with all its errors, those of its queries included. known: from `drivers`."""
     block = None if group.scaling is None else group.scaling.policy
     defaults = Defaults(
         interval_ns=round(settings.interval_s * _NS), cooldown_ns=round(settings.cooldown_s * _NS)
     )
     found = read_policy(block, defaults, sources=known)
-    if found.faults:
+    if found.problems:
         return found
-    faults: list[str] = []
+    problems: list[str] = []
     for check in found.policy.checks:
         if check.strategy.measures:
             try:
                 read_query(known[check.source], check.query)
             except ValueError as error:
-                faults.append(f'check "{check.name}": {error}')
-    return msgspec.structs.replace(found, faults=faults)
+                problems.append(f'check "{check.name}": {error}')
+    return msgspec.structs.replace(found, problems=problems)
 
 
 def policy_notes(job: Job, settings: AutoscalerSettings | None) -> list[str]:
@@ -67,6 +67,8 @@ def policy_notes(job: Job, settings: AutoscalerSettings | None) -> list[str]:
     _, notes = read_sizings(job)
     for name, group in evaluated(job).items():
         found = policy_of(group, settings, known)
-        notes += [f'group "{name}": its scaling policy is not evaluated: {f}' for f in found.faults]
+        notes += [
+            f'group "{name}": its scaling policy is not evaluated: {f}' for f in found.problems
+        ]
         notes += [f'group "{name}": scaling policy: {ignored}' for ignored in found.ignored]
     return notes

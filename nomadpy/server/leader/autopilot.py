@@ -44,7 +44,7 @@ class Autopilot(Duty):
         self._formats = formats
         self._healthy_since: dict[str, float] = {}
         self._dead_since: dict[str, float] = {}
-        self._said: dict[str, str] = {}
+        self._logged: dict[str, str] = {}
 
     async def run(self) -> None:
         """Manage the servers until canceled."""
@@ -184,14 +184,14 @@ class Autopilot(Duty):
         except NomadError as error:
             self._say(peer, error.message)
             return False
-        self._said.pop(peer.id, None)
+        self._logged.pop(peer.id, None)
         log.info(text, name=peer.name, id=peer.id, address=peer.address)
         return True
 
     def _say(self, peer: PeerSpec, reason: str) -> None:
         """Log each distinct reason once."""
-        if self._said.get(peer.id) != reason:
-            self._said[peer.id] = reason
+        if self._logged.get(peer.id) != reason:
+            self._logged[peer.id] = reason
             log.warning(
                 "failed to change server membership", name=peer.name, id=peer.id, error=reason
             )

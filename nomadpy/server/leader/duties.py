@@ -109,8 +109,8 @@ class LeaderDuties:
 
     def loops(self) -> list[LeaderLoop]:
         """What each duty did last, in the order of names."""
-        told = [duty.rounds.told(duty.name, running=self.active) for duty in self._duties]
-        return sorted(told, key=lambda loop: loop.name)
+        summaries = [duty.rounds.summary(duty.name, running=self.active) for duty in self._duties]
+        return sorted(summaries, key=lambda loop: loop.name)
 
     def _restore(self) -> None:
         # Use a separate call, because a snapshot held by `run` would stay in memory for the whole term.

@@ -40,7 +40,7 @@ class Rounds:
             self._under_way -= 1
             self._took_ns = int((clock.monotonic() - began_s) * 1e9)
 
-    def told(self, name: str, *, running: bool) -> LeaderLoop:
+    def summary(self, name: str, *, running: bool) -> LeaderLoop:
         """As the API shows it."""
         return LeaderLoop(
             name=name,

@@ -71,7 +71,7 @@ def matches(selector: str, claims: Claims) -> bool:
         return False
 
 
-def selector_fault(selector: str) -> str:
+def selector_error(selector: str) -> str:
     """What is wrong with a selector, "" when nothing is."""
     if not selector:
         return ""

@@ -63,8 +63,8 @@ def audiences_of(claims: Raw) -> list[str]:
     return [one for one in (found if isinstance(found, list) else [found]) if isinstance(one, str)]
 
 
-def _leeway(said_ns: int, default_ns: int) -> int:
-    return max(said_ns, 0) if said_ns else default_ns
+def _leeway(claimed_ns: int, default_ns: int) -> int:
+    return max(claimed_ns, 0) if claimed_ns else default_ns
 
 
 def _moment(claims: Raw, name: str) -> int:

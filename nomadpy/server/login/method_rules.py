@@ -17,7 +17,7 @@ from nomadpy.models.access.auth_method import (
     BindingRule,
     ClientAssertion,
 )
-from nomadpy.server.login.binding import DEFAULT_NAME_FORMAT, selector_fault
+from nomadpy.server.login.binding import DEFAULT_NAME_FORMAT, selector_error
 from nomadpy.server.login.keys import is_private_pem, read_pem
 
 ALGORITHMS = "RS256 RS384 RS512 ES256 ES384 ES512 PS256 PS384 PS512 EdDSA".split()
@@ -37,27 +37,27 @@ MAX_ITEM = 16_384
 _NAME = re.compile(r"[a-zA-Z0-9-]{1,128}")
 
 
-def method_faults(method: AuthMethod, least_ns: int, most_ns: int) -> list[str]:
+def method_errors(method: AuthMethod, least_ns: int, most_ns: int) -> list[str]:
     """Return an auth method's validation errors. `least_ns` and `most_ns` bound its token TTL."""
-    faults = []
+    problems = []
     if not _NAME.fullmatch(method.name):
-        faults.append(f"invalid name '{method.name[:MAX_TEXT]}'")
+        problems.append(f"invalid name '{method.name[:MAX_TEXT]}'")
     if method.token_locality not in ("local", "global"):
-        faults.append(f"invalid token locality '{method.token_locality[:MAX_TEXT]}'")
+        problems.append(f"invalid token locality '{method.token_locality[:MAX_TEXT]}'")
     if method.type not in (OIDC, JWT):
-        faults.append(f"invalid token type '{method.type[:MAX_TEXT]}'")
+        problems.append(f"invalid token type '{method.type[:MAX_TEXT]}'")
     if not least_ns <= method.max_token_ttl <= most_ns:
-        faults.append(
+        problems.append(
             f"invalid MaxTokenTTL value '{format_duration(method.max_token_ttl)}' (should be between "
             f"{format_duration(least_ns)} and {format_duration(most_ns)})"
         )
     if len(method.token_name_format) > MAX_TEXT:
-        faults.append(f"TokenNameFormat longer than {MAX_TEXT}")
+        problems.append(f"TokenNameFormat longer than {MAX_TEXT}")
     if method.config is None:
-        return [*faults, "missing auth method Config"]
-    faults += _config_faults(method.config)
+        return [*problems, "missing auth method Config"]
+    problems += _config_errors(method.config)
     if method.type == OIDC:
-        faults += _oidc_faults(method.config)
+        problems += _oidc_errors(method.config)
     elif method.type == JWT:
         sources = (
             method.config.jwt_validation_pub_keys,
@@ -65,32 +65,32 @@ def method_faults(method: AuthMethod, least_ns: int, most_ns: int) -> list[str]:
             method.config.oidc_discovery_url,
         )
         if sum(map(bool, sources)) != 1:
-            faults.append(
+            problems.append(
                 "a JWT auth method requires one of JWTValidationPubKeys, JWKSURL or "
                 "OIDCDiscoveryURL"
             )
-    return faults
+    return problems
 
 
-def rule_faults(rule: BindingRule) -> list[str]:
+def rule_errors(rule: BindingRule) -> list[str]:
     """Return a binding rule's validation errors."""
-    faults = [] if rule.auth_method else ["auth method is missing"]
+    problems = [] if rule.auth_method else ["auth method is missing"]
     if len(rule.description) > MAX_TEXT:
-        faults.append(f"description longer than {MAX_TEXT}")
+        problems.append(f"description longer than {MAX_TEXT}")
     if not rule.bind_type:
-        faults.append("bind type is missing")
+        problems.append("bind type is missing")
     elif rule.bind_type in ("role", "policy"):
         if not rule.bind_name:
-            faults.append("bind name is missing")
+            problems.append("bind name is missing")
         elif len(rule.bind_name) > MAX_TEXT:
-            faults.append(f"bind name longer than {MAX_TEXT}")
+            problems.append(f"bind name longer than {MAX_TEXT}")
     elif rule.bind_type == "management":
         if rule.bind_name:
-            faults.append("bind name should be empty")
+            problems.append("bind name should be empty")
     else:
-        faults.append(f'unsupported bind type: "{rule.bind_type[:MAX_TEXT]}"')
-    selector = selector_fault(rule.selector)
-    return [*faults, selector] if selector else faults
+        problems.append(f'unsupported bind type: "{rule.bind_type[:MAX_TEXT]}"')
+    selector = selector_error(rule.selector)
+    return [*problems, selector] if selector else problems
 
 
 def merged_method(method: AuthMethod, before: AuthMethod | None) -> AuthMethod:
@@ -141,8 +141,8 @@ def _with_secrets(config: AuthMethodConfig, before: AuthMethodConfig) -> AuthMet
     return config
 
 
-def _config_faults(config: AuthMethodConfig) -> list[str]:
-    faults = [
+def _config_errors(config: AuthMethodConfig) -> list[str]:
+    problems = [
         f'unsupported signing algorithm "{name[:MAX_TEXT]}": use {", ".join(ALGORITHMS)}'
         for name in config.signing_algs or []
         if name not in ALGORITHMS
@@ -151,31 +151,33 @@ def _config_faults(config: AuthMethodConfig) -> list[str]:
         try:
             read_pem(pem)
         except ValueError as cause:
-            faults.append(f"JWTValidationPubKeys[{number}] is not a valid PEM public key: {cause}")
+            problems.append(
+                f"JWTValidationPubKeys[{number}] is not a valid PEM public key: {cause}"
+            )
     urls = {"JWKSURL": config.jwks_url, "OIDCDiscoveryURL": config.oidc_discovery_url}
     for name, url in urls.items():
         if url and not is_web_url(url):
-            faults.append(f"{name} must start with https:// or http:// and include a host")
+            problems.append(f"{name} must start with https:// or http:// and include a host")
     for field, value in msgspec.to_builtins(config).items():
         if isinstance(value, (list, dict)) and len(value) > MAX_ITEMS:
-            faults.append(f"{field} has more than {MAX_ITEMS} items")
+            problems.append(f"{field} has more than {MAX_ITEMS} items")
         if any(len(text) > MAX_ITEM for text in _texts(value)):
-            faults.append(f"{field} has a value longer than {MAX_ITEM} characters")
-    return faults
+            problems.append(f"{field} has a value longer than {MAX_ITEM} characters")
+    return problems
 
 
-def _oidc_faults(config: AuthMethodConfig) -> list[str]:
-    faults = []
+def _oidc_errors(config: AuthMethodConfig) -> list[str]:
+    problems = []
     if not config.oidc_discovery_url:
-        faults.append("missing OIDCDiscoveryURL")
+        problems.append("missing OIDCDiscoveryURL")
     if not config.oidc_client_id:
-        faults.append("missing OIDCClientID")
+        problems.append("missing OIDCClientID")
     if config.oidc_client_assertion is not None:
-        faults += _assertion_faults(config.oidc_client_assertion, config)
-    return faults
+        problems += _assertion_errors(config.oidc_client_assertion, config)
+    return problems
 
 
-def _assertion_faults(assertion: ClientAssertion, config: AuthMethodConfig) -> list[str]:
+def _assertion_errors(assertion: ClientAssertion, config: AuthMethodConfig) -> list[str]:
     if assertion.key_source not in KEY_SOURCES:
         return [f"OIDCClientAssertion: KeySource must be one of {', '.join(KEY_SOURCES)}"]
     algorithms = _ASSERTION_ALGORITHMS[assertion.key_source]
@@ -190,22 +192,22 @@ def _assertion_faults(assertion: ClientAssertion, config: AuthMethodConfig) -> l
     key = assertion.private_key
     if key is None or not (key.pem_key or key.pem_key_file):
         return ["OIDCClientAssertion: missing PemKey or PemKeyFile"]
-    faults = []
+    problems = []
     if key.pem_key and key.pem_key_file:
-        faults.append("OIDCClientAssertion: require only one of PemKey or PemKeyFile")
+        problems.append("OIDCClientAssertion: require only one of PemKey or PemKeyFile")
     if key.pem_key and not is_private_pem(key.pem_key):
-        faults.append("OIDCClientAssertion: PemKey is not an unencrypted PEM private key")
+        problems.append("OIDCClientAssertion: PemKey is not an unencrypted PEM private key")
     names = [key.key_id, key.pem_cert, key.pem_cert_file]
     if not any(names):
-        faults.append("OIDCClientAssertion: missing PemCert, PemCertFile, or KeyID")
+        problems.append("OIDCClientAssertion: missing PemCert, PemCertFile, or KeyID")
     elif sum(map(bool, names)) > 1:
-        faults.append("OIDCClientAssertion: require only one of PemCert, PemCertFile, or KeyID")
+        problems.append("OIDCClientAssertion: require only one of PemCert, PemCertFile, or KeyID")
     for name, path in (("PemKeyFile", key.pem_key_file), ("PemCertFile", key.pem_cert_file)):
         if path and not path.startswith("/"):
-            faults.append(f"OIDCClientAssertion: invalid {name}: it must be an absolute path")
+            problems.append(f"OIDCClientAssertion: invalid {name}: it must be an absolute path")
     if key.key_id_header not in KEY_ID_HEADERS:
-        faults.append("OIDCClientAssertion: invalid KeyIDHeader")
-    return faults
+        problems.append("OIDCClientAssertion: invalid KeyIDHeader")
+    return problems
 
 
 def is_web_url(url: str) -> bool:

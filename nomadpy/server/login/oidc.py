@@ -175,12 +175,12 @@ class OidcLogins:
             )
         tokens = _object(reply)
         if reply.status != 200 or "error" in tokens:
-            said = " ".join(
+            description = " ".join(
                 str(tokens[name])[:200] for name in ("error", "error_description") if name in tokens
             )
             raise LoginDeniedError(
                 f"failed to exchange token with provider: {host_of(provider.token_endpoint)} "
-                f"returned {said or f'status {reply.status}'}"
+                f"returned {description or f'status {reply.status}'}"
             )
         if not tokens.get("id_token"):
             raise ProviderError(f"{host_of(provider.token_endpoint)} did not return an ID token")

@@ -146,7 +146,7 @@ class Providers:
         try:
             return verified(token, matching(keys, key_id), algorithms)
         except UnknownKeyError:
-            keys = await self._document(url, ca_pem, read_key_set, anew=True)
+            keys = await self._document(url, ca_pem, read_key_set, refresh=True)
         try:
             return verified(token, matching(keys, key_id), algorithms)
         except UnknownKeyError as cause:
@@ -156,14 +156,14 @@ class Providers:
             ) from cause
 
     async def _document(
-        self, url: str, ca_pem: str, read: Callable[[Any], T], *, anew: bool = False
+        self, url: str, ca_pem: str, read: Callable[[Any], T], *, refresh: bool = False
     ) -> T:
         """Return a document parsed by `read`, which raises ValueError. `anew` bypasses the cache."""
         name = (url, ca_pem)
         # Concurrent callers share the result of the fetch in progress.
         async with self._locks.setdefault(name, asyncio.Lock()):
             kept, now_s = self._kept.get(name) or _Kept(), self._clock.monotonic()
-            if (anew or not kept.good(now_s)) and now_s - kept.tried_s >= REFETCH_S:
+            if (refresh or not kept.good(now_s)) and now_s - kept.tried_s >= REFETCH_S:
                 kept.tried_s, kept.error = now_s, ""
                 try:
                     kept.value = await self._fetch(url, ca_pem, read)
@@ -171,7 +171,7 @@ class Providers:
                 except ProviderError as error:
                     kept.error = error.message
                 self._keep(name, kept)
-        if kept.error and (anew or not kept.good(now_s)):
+        if kept.error and (refresh or not kept.good(now_s)):
             raise ProviderError(kept.error)
         value: T = kept.value
         return value

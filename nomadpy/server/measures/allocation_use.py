@@ -18,7 +18,7 @@ from nomadpy.scheduler.scaling.queries import Query, over_allocations
 from nomadpy.scheduler.scaling.strategies import Measurement
 from nomadpy.server.measures.source import Group
 
-MOST_ASKED = 100
+MAX_ASKED = 100
 """The maximum number of allocations to query per group. Larger groups are sampled evenly."""
 AT_ONCE = 16
 ANSWER_S = 5.0
@@ -41,7 +41,7 @@ class AllocationUse:
 
     async def __call__(self, group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG002
         """See Source. At least half of those that are asked must answer."""
-        step = -(-len(group.running) // MOST_ASKED) or 1
+        step = -(-len(group.running) // MAX_ASKED) or 1
         asked = group.running[::step]
         slots = asyncio.Semaphore(AT_ONCE)
 

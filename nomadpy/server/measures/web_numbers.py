@@ -23,7 +23,7 @@ from nomadpy.server.login.providers import Web, host_of
 from nomadpy.server.measures.source import Group
 from nomadpy.server.settings import ApmSettings
 
-MOST_POINTS = 60
+MAX_POINTS = 60
 """Of a time series."""
 _NS = 1_000_000_000
 
@@ -42,7 +42,7 @@ class PrometheusQuery:
         fields: dict[str, Any] = {"query": query.metric}
         if check.window_ns:
             window_s = max(1, check.window_ns // _NS)
-            step_s = -(-window_s // MOST_POINTS)
+            step_s = -(-window_s // MAX_POINTS)
             fields |= {"start": end_s - window_s, "end": end_s, "step": step_s}
             path = "/api/v1/query_range"
         else:
@@ -89,8 +89,8 @@ def points_of(answer: Any, host: str) -> tuple[float, ...]:
     """The values of an answer of Prometheus, oldest first. Raises DefiniteError."""
     body = answer if isinstance(answer, dict) else {}
     if body.get("status") != "success":
-        said = re.sub(r"\s+", " ", str(body.get("error", "no reason given")))[:300]
-        raise DefiniteError(f"{host} rejected the query: {said}")
+        message = re.sub(r"\s+", " ", str(body.get("error", "no reason given")))[:300]
+        raise DefiniteError(f"{host} rejected the query: {message}")
     data = body.get("data")
     try:
         assert isinstance(data, dict)

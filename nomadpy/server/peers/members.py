@@ -137,7 +137,7 @@ class Members:
         """Announce that this server is leaving, so that the others do not add it again."""
         self._leaving = True
 
-    def heard(self, hello: ServerHello) -> ServerHelloReply:
+    def handle_hello(self, hello: ServerHello) -> ServerHelloReply:
         """Answer another server's hello, and remember it."""
         refusal = self._note(hello)
         return ServerHelloReply(
@@ -224,9 +224,9 @@ class Members:
             await self.greet(address)
         except NomadError as error:
             # Once: it is tried again every second.
-            tell = log.debug if address in self._silent else log.warning
+            log_at_level = log.debug if address in self._silent else log.warning
             self._silent[address] = isinstance(error, AddressError)
-            tell("server is not responding", address=address, error=error.message)
+            log_at_level("server is not responding", address=address, error=error.message)
         else:
             self._silent.pop(address, None)
 

@@ -133,7 +133,7 @@ class StateCheck:
 
     def compare(self) -> None:
         """Compare other servers' checksums with this server's at the same index."""
-        told = {
+        details = {
             m.hello.id: m.hello.checked
             for m in self._members.all()
             if m.status == "alive" and m.hello.checked is not None
@@ -141,7 +141,7 @@ class StateCheck:
         for index in sorted(self._own, reverse=True):
             mine = self._own[index]
             same = (index, mine.shape)
-            group = {i: sums for i, sums in told.items() if (sums.index, sums.shape) == same}
+            group = {i: sums for i, sums in details.items() if (sums.index, sums.shape) == same}
             group[self._core.settings.id] = mine
             if len(group) > 1:
                 self._judge(index, group)

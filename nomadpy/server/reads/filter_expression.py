@@ -83,8 +83,8 @@ class _Parser:
     def __init__(self, text: str) -> None:
         self._text = text
         self._tokens = list(_tokens(text))
-        if fault := total_error(_patterns(self._tokens)):
-            raise InvalidRequestError(f"{_WHERE}{fault}")
+        if problem := total_error(_patterns(self._tokens)):
+            raise InvalidRequestError(f"{_WHERE}{problem}")
         self._next = 0
         self._slots: dict[str, int] = {}
         self._comparisons = 0

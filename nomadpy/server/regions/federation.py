@@ -29,7 +29,7 @@ class Federation:
         self._members = services.members
         self.peers = Peers(services.core, services.members, pool)
         self._replication = Replication(services, self.peers, run_blocking)
-        dispatcher.register(regions.HELLO, self.peers.heard)
+        dispatcher.register(regions.HELLO, self.peers.handle_hello)
         Forwarding(settings, dispatcher, self.peers)
         SharedSource(services, dispatcher.guard)
         if settings.federated_regions:

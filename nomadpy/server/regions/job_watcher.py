@@ -121,8 +121,10 @@ class MultiregionWatcher(Duty):
             try:
                 await self._review(job)
             except NomadError as error:
-                tell = log.debug if key_of(job) in failed_before else log.warning
-                tell("failed to advance multi-region job", job_id=job.id, error=error.message)
+                log_at_level = log.debug if key_of(job) in failed_before else log.warning
+                log_at_level(
+                    "failed to advance multi-region job", job_id=job.id, error=error.message
+                )
                 self._failing.add(key_of(job))
             await asyncio.sleep(0)
 

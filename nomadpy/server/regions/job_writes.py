@@ -34,7 +34,7 @@ from nomadpy.runtime.errors import (
     ValidationError,
 )
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.job_admission.admission import admit, check_registration_enabled, region_faults
+from nomadpy.server.job_admission.admission import admit, check_registration_enabled, region_errors
 from nomadpy.server.job_admission.preserved_fields import with_preserved_fields
 from nomadpy.server.regions.rollout import SETTLED, UNDER_WAY, rollout_status
 from nomadpy.state.tables.jobs import enforce, same_spec
@@ -169,10 +169,10 @@ class MultiregionWrites:
             block = msgspec.convert(raw, Multiregion)
         except msgspec.ValidationError as cause:
             raise InvalidRequestError(f"invalid multiregion block: {cause}") from cause
-        if faults := region_faults(
+        if problems := region_errors(
             block, request.job.get("Type") or "service", self._core.settings
         ):
-            raise ValidationError(format_errors(faults))
+            raise ValidationError(format_errors(problems))
         return block.names
 
     def _home(self, names: list[str]) -> str:

@@ -166,7 +166,7 @@ class Peers:
         self._silent.discard(address)
         self._warned.discard(address)
 
-    async def heard(self, context: CallContext, hello: RegionHello) -> RegionHello:
+    async def handle_hello(self, context: CallContext, hello: RegionHello) -> RegionHello:
         """Answer Region.Hello."""
         self._learn(context.peer.region, hello)
         return self._hello()
@@ -175,10 +175,12 @@ class Peers:
         try:
             await self.greet(address)
         except NomadError as error:
-            tell = log.debug if address in self._warned else log.warning
+            log_at_level = log.debug if address in self._warned else log.warning
             self._warned.add(address)
             self._silent.add(address)
-            tell("no server in another region is responding", address=address, error=error.message)
+            log_at_level(
+                "no server in another region is responding", address=address, error=error.message
+            )
 
     def _hello(self) -> RegionHello:
         in_raft = {server.id for server in self._members.configuration}
@@ -220,7 +222,7 @@ class Peers:
     def _end_calls_to_failed(self) -> None:
         """A blocking query or a stream would otherwise wait for minutes on a link that is cut."""
         # A new control connection carries the hello that may end the failure.
-        older = [connection for connection in self._control.connections if connection.heard]
+        older = [connection for connection in self._control.connections if connection.received_data]
         for connection in (*self._users.connections, *older):
             if not self._is_alive(connection.address):
                 connection.close()

@@ -55,7 +55,7 @@ _CONFIG = SchedulerConfiguration(
 )
 
 
-class CrowdedUser(User):
+class PreemptionUser(User):
     """Owns one job of its type and priority."""
 
     may_scale = False

@@ -145,13 +145,13 @@ def check_volumes(cluster: SimCluster, snapshot: Snapshot, *, restored: bool) ->
     for client in cluster.clients:
         node = snapshot.node(client.node.id)
         there = {one.id for one in client.volumes.offered.values()}
-        told = {one.id for one in ((node.host_volumes if node else None) or {}).values()}
+        reported = {one.id for one in ((node.host_volumes if node else None) or {}).values()}
         known = {one.id for one in snapshot.host_volumes_by_node(client.node.id)}
         ready = {
             one.id for one in snapshot.host_volumes_by_node(client.node.id) if one.state == READY
         }
-        if told != there:
-            raise ViolationError(f"{client.name} has volumes {there}, and tells {told}")
+        if reported != there:
+            raise ViolationError(f"{client.name} has volumes {there}, and tells {reported}")
         if not restored and (ready - there or there - known):
             raise ViolationError(
                 f"{client.name} has volumes {there}; servers know {known}, ready {ready}"

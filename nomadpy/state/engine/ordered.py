@@ -1,7 +1,7 @@
 """A persistent sorted sequence of keys, and ordered views of rows.
 
 Keys are stored in chunks. A new version copies the chunk list and records each change against its chunk. A chunk itself is
-copied only when it is read or has MOST_NOTED pending changes. Random IDs touch every chunk, so copying eagerly would copy the
+copied only when it is read or has MAX_NOTED pending changes. Random IDs touch every chunk, so copying eagerly would copy the
 whole table.
 """
 
@@ -17,7 +17,7 @@ P = TypeVar("P")
 V_co = TypeVar("V_co", covariant=True)
 
 CHUNK = 512
-MOST_NOTED = 96
+MAX_NOTED = 96
 
 
 class _Noted(msgspec.Struct, frozen=True, gc=False):
@@ -89,7 +89,7 @@ class SortedKeys(Generic[P]):
         for at in sorted(by_chunk, reverse=True):
             chunk = chunks[at] if chunks else []
             # Chunks gather notes at the same pace. With one limit for all, they would be copied at the same time.
-            noted = _noted(chunk, by_chunk[at], MOST_NOTED - at % MOST_NOTED * 2 // 3)
+            noted = _noted(chunk, by_chunk[at], MAX_NOTED - at % MAX_NOTED * 2 // 3)
             if noted is not None:
                 chunks[at] = noted
                 continue
@@ -128,8 +128,8 @@ def _replayed(chunk: _Chunk) -> list[Any]:
 
 
 def _merged(keys: list[Any], changes: list[tuple[Any, bool]]) -> list[Any]:
-    """A copy of sorted keys with their changes. More than MOST_NOTED changes must each be of another key."""
-    if len(changes) > MOST_NOTED:
+    """A copy of sorted keys with their changes. More than MAX_NOTED changes must each be of another key."""
+    if len(changes) > MAX_NOTED:
         went = {key for key, present in changes if not present}
         kept = [key for key in keys if key not in went] if went else keys
         return sorted(kept + [key for key, present in changes if present])

@@ -67,7 +67,7 @@ class StateStore:
     def replace(self, snapshot: Snapshot, command: str = "") -> None:
         """Replace everything by a restored state; calls subscribers, fires every watch. command: as for a transaction."""
         self._current = snapshot
-        self._tell(ChangeSet(snapshot.index, [], restored=True, command=command))
+        self._notify_listeners(ChangeSet(snapshot.index, [], restored=True, command=command))
         self.watch.fire_all(snapshot.index)
 
     def checksum(self) -> str:
@@ -94,10 +94,10 @@ class StateStore:
 
     def _publish(self, snapshot: Snapshot, changes: ChangeSet) -> None:
         self._current = snapshot
-        self._tell(changes)
+        self._notify_listeners(changes)
         self.watch.fire(snapshot.index, changes.changes)
 
-    def _tell(self, changes: ChangeSet) -> None:
+    def _notify_listeners(self, changes: ChangeSet) -> None:
         for listener in list(self._listeners):
             try:
                 listener(changes)

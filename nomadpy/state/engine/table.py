@@ -149,7 +149,7 @@ def ordered(rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
 class _Order(Generic[K]):
     """The sort order of one table version, stored as an older order plus the changes since.
 
-    The first reader merges them, and later versions start from that result. A writer also merges after MOST_UNMERGED changes,
+    The first reader merges them, and later versions start from that result. A writer also merges after MAX_UNMERGED changes,
     which bounds a reader's wait.
     """
 
@@ -173,7 +173,7 @@ class _Order(Generic[K]):
         base, delta = self._state
         if base is None:
             return _Order(None, delta)
-        if len(delta) + len(changes) > MOST_UNMERGED:
+        if len(delta) + len(changes) > MAX_UNMERGED:
             if delta:
                 base = base.changed(delta.items())
             return _Order(base.changed(changes.items()), Map())
@@ -187,7 +187,7 @@ class _Order(Generic[K]):
         return _Order(base, mutation.finish())
 
 
-MOST_UNMERGED = 192
+MAX_UNMERGED = 192
 _NO_PLACES: SortedKeys[Any] = SortedKeys([])
 _BY_KEY = ""
 """The name of the order of the keys themselves."""

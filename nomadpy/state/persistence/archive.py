@@ -89,13 +89,15 @@ def write(target: IO[bytes], meta: Meta, chunks: Iterable[bytes]) -> None:
             digest.update(chunk)
         size = state.tell()
         state.seek(0)
-        told = msgspec.json.encode(meta)
-        sums = f"{hashlib.sha256(told).hexdigest()}  {META}\n{digest.hexdigest()}  {STATE}\n"
+        encoded_meta = msgspec.json.encode(meta)
+        sums = (
+            f"{hashlib.sha256(encoded_meta).hexdigest()}  {META}\n{digest.hexdigest()}  {STATE}\n"
+        )
         with (
             gzip.GzipFile(fileobj=target, mode="wb", compresslevel=3, mtime=0) as packed,
             tarfile.open(fileobj=packed, mode="w|") as tar,
         ):
-            _add(tar, META, len(told), io.BytesIO(told))
+            _add(tar, META, len(encoded_meta), io.BytesIO(encoded_meta))
             _add(tar, STATE, size, state)
             _add(tar, SUMS, len(sums), io.BytesIO(sums.encode()))
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.jobspec.dependencies import cycle_fault
+from nomadpy.jobspec.dependencies import cycle_error
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
 from nomadpy.models.jobs.job import Job, JobSubmission, JobVersionTag
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -53,7 +53,7 @@ def register(
     _check_places(tx, job)
     if clashes := port_claims.enforced_conflicts(tx, job):
         raise ValidationError("; ".join(clashes))
-    circle = cycle_fault(job, tx.job)
+    circle = cycle_error(job, tx.job)
     if circle:
         # Two registrations at the same time did not know of each other.
         raise ValidationError(circle[0])

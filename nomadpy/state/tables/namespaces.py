@@ -34,15 +34,15 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
 
     Raises InvalidRequestError (the default one), NotFoundError, ValidationError that names everything that is left in one.
     """
-    faults: list[str] = []
+    problems: list[str] = []
     for name in names:
         if name == schema.DEFAULT_NAMESPACE:
             raise InvalidRequestError("can not delete default namespace", status=500)
         if tx.delete(schema.NAMESPACES, name) is None:
             raise NotFoundError("Namespace not found")
-        faults += [f'namespace "{name}" {what}: [{region}]' for what in left_in(tx, name)]
-    if faults:
-        raise ValidationError(format_errors(faults))
+        problems += [f'namespace "{name}" {what}: [{region}]' for what in left_in(tx, name)]
+    if problems:
+        raise ValidationError(format_errors(problems))
 
 
 def left_in(tx: Reads, name: str) -> list[str]:

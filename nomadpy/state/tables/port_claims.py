@@ -52,7 +52,7 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) ->
     may_read: the other namespaces whose jobs the messages may name.
     """
     new = _new_claims(reads, job)
-    found = proxies.faults(reads, job, may_read)
+    found = proxies.problems(reads, job, may_read)
     if new.static or new.proxied or new.ingress:
         check = _Check(reads, job, may_read)
         found += check.static(new.static)
@@ -64,7 +64,7 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) ->
 def enforced_conflicts(reads: Reads, job: Job) -> list[str]:
     """Return the conflicts that the state machine rejects at the current log format."""
     if reads.log_format() < CLAIMS_FORMAT:
-        return proxies.faults(reads, job)
+        return proxies.problems(reads, job)
     return conflicts(reads, job)
 
 

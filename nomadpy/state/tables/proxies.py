@@ -47,7 +47,7 @@ def claims_of(proxy: ServiceProxy) -> list[Claim]:
     return [*port, *(("host name", name.lower()) for name in proxy.host_names or ())]
 
 
-def faults(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
+def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
     """Return the conflicts of a job's proxy blocks with other proxy blocks. Part of the check in port_claims.py."""
     wanted = proxied_services_of(job)
     if not wanted:

@@ -188,7 +188,7 @@ def test_what_is_no_archive_is_refused_and_leaves_nothing(
 
 
 def test_too_many_entries_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_archive, "MOST_ENTRIES", 3)
+    monkeypatch.setattr(disk_archive, "MAX_ENTRIES", 3)
     files = [entry(f"alloc/data/{n}") for n in range(3)]
     with pytest.raises(ArchiveError, match="more than 3"):
         unpacked(sealed(TOP, *files), tmp_path / "new")

@@ -261,7 +261,7 @@ for line in sys.stdin:
     ],
 )
 def test_devices_without_a_name_of_their_own_are_refused(group: dict[str, Any]) -> None:
-    assert wire.fault(msgspec.convert({"devices": [group]}, wire.Fingerprint))
+    assert wire.problem(msgspec.convert({"devices": [group]}, wire.Fingerprint))
 
 
 async def test_a_program_may_write_null_for_what_it_does_not_know(
@@ -295,7 +295,7 @@ def test_whatever_a_program_writes_is_an_answer_or_a_fault_and_nothing_else(line
         answer = wire.read(line)
         for kind in (wire.Fingerprint, wire.Reserved, wire.Stats):
             found = msgspec.convert(answer.result, kind)
-            if isinstance(found, wire.Fingerprint) and not wire.fault(found):
+            if isinstance(found, wire.Fingerprint) and not wire.problem(found):
                 msgspec.msgpack.encode([wire.node_device(one) for one in found.devices])
     except ValueError:
         return

@@ -138,7 +138,7 @@ async def test_names_follow_the_table_and_a_new_process_goes_on(
     await world.client.ensure()
     after = await world.client.ask(Request(op="status"))
     assert after.pid != before.pid
-    assert after.name_faults == []
+    assert after.name_errors == []
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]
 
 
@@ -171,12 +171,12 @@ async def test_a_port_that_is_taken_is_said_and_tried_again(world: World) -> Non
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind((HERE, world.port))
         status = await world.serve(1)
-        (fault,) = status.name_faults
+        (fault,) = status.name_errors
         assert (fault.listener.protocol, fault.reason) == (
             "udp",
             "another process on the node is using this port",
         )
     async with asyncio.timeout(WITHIN_S):
-        while (await world.client.ask(Request(op="status"))).name_faults:
+        while (await world.client.ask(Request(op="status"))).name_errors:
             await asyncio.sleep(0.05)
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]

@@ -169,7 +169,7 @@ def test_a_datagram_has_what_fits_and_says_that_there_is_more(
         query.use_edns(0, payload=payload)
     asked = query.to_wire()
     whole = dns.message.from_wire(reply(asked, stream=True))
-    assert len(whole.answer[0]) == answers.MOST_PLACES
+    assert len(whole.answer[0]) == answers.MAX_PLACES
     assert not whole.flags & dns.flags.TC
     part = reply(asked)
     assert limit - 50 < len(part) <= limit

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.agent.drivers.config_schema import decode, faults
+from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
 
@@ -69,7 +69,7 @@ def test_a_field_of_two_kinds_keeps_the_kind_that_was_given() -> None:
 
 @pytest.mark.parametrize("value", [[1], {"a": 1}])
 def test_a_list_or_a_map_is_no_text(value: Any) -> None:
-    assert faults({"text": value}, Everything)
+    assert problems({"text": value}, Everything)
 
 
 def test_numbers_and_flags_in_arguments_and_labels_of_both_drivers_are_text() -> None:

@@ -29,7 +29,7 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.event_loop.notifier import Pulse
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 from tests.support.agent.agent_world import allocation
 from tests.support.network_namespaces import ip, own_network
 
@@ -97,7 +97,7 @@ class Subject:
     def __init__(self) -> None:
         mode = NetworkResource(mode="bridge")
         self.alloc = allocation(group={"networks": [mode]})
-        self.updates, self.resumed, self.still_running = Pulse(), False, list[str]()
+        self.updates, self.resumed, self.still_running = ChangeNotifier(), False, list[str]()
         self.said: list[str] = []
 
     def say(self, message: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.agent.proxy.hostnames import MOST_BYTES, NoNameError, host_of
+from nomadpy.agent.proxy.hostnames import MAX_BYTES, NoNameError, host_of
 
 
 def client_hello(name: str | None) -> bytes:
@@ -51,7 +51,7 @@ def test_a_hello_in_two_records_is_read() -> None:
         (b"\x00\x01", "neither TLS nor HTTP/1"),
         (client_hello(None), "no server name"),
         (b"\x16\x03\x01\x00\x04\x02\x00\x00\x00", "does not begin with a ClientHello"),
-        (b"GET /" + b"a" * MOST_BYTES, "no host in the first"),
+        (b"GET /" + b"a" * MAX_BYTES, "no host in the first"),
     ],
     ids=["no host", "other protocol", "no name", "no hello", "too long"],
 )

@@ -84,7 +84,7 @@ async def node(
             connected,
         )
         found.follow(Listener("tcp", "127.0.0.1", port))
-        assert found.fault == ""
+        assert found.problem == ""
         yield ProxiedInstance(
             id="i", address="", port=1, alloc_id=server.alloc_id, via=f"127.0.0.1:{port}"
         )

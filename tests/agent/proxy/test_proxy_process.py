@@ -219,14 +219,14 @@ async def test_a_port_that_is_taken_is_named_and_served_once_it_is_free(
     world: World, backends: list[Backend]
 ) -> None:
     with socket.create_server(("127.0.0.1", world.port)):
-        (fault,) = (await world.serve(backends[0])).faults
+        (fault,) = (await world.serve(backends[0])).problems
         assert (fault.listener.port, fault.reason) == (
             world.port,
             "another process on the node is using this port",
         )
 
     async def free() -> bool:
-        return not (await world.client.ask(Request(op="status"))).faults
+        return not (await world.client.ask(Request(op="status"))).problems
 
     await until(free)
     assert await world.greeting() == "a"
@@ -239,7 +239,7 @@ async def test_the_ports_of_the_agent_are_left_free_for_it(
         namespace="default", name="web", port=world.port, instances=[backends[0].instance]
     )
     table = Table(services=[service], addresses=("127.0.0.1",), kept=(world.port,))
-    (fault,) = (await world.client.ask(Request(op="table", table=table))).faults
+    (fault,) = (await world.client.ask(Request(op="table", table=table))).problems
     assert fault.reason == "the agent is already using this port"
     with socket.create_server(("127.0.0.1", world.port)):
         pass
@@ -366,7 +366,7 @@ async def test_datagrams_of_one_client_go_to_one_instance_while_it_is_there(
             instances=list(these),
         )
         table = Table(services=[service], addresses=("127.0.0.1",))
-        assert (await world.client.ask(Request(op="table", table=table))).faults == []
+        assert (await world.client.ask(Request(op="table", table=table))).problems == []
 
     async def asked(sock: socket.socket, data: bytes) -> str:
         async with asyncio.timeout(WITHIN_S):

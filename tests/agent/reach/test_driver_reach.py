@@ -13,7 +13,7 @@ from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources
-from nomadpy.agent.drivers.docker.container_config.request import config_faults, container_spec
+from nomadpy.agent.drivers.docker.container_config.request import config_errors, container_spec
 from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig, VolumesPolicy
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
@@ -168,7 +168,7 @@ def docker_request(
     task = container_tasks.make_task(root, "true", more=config, alloc_id="own", ports=ports)
     if not (link := root / "web/local/link").is_symlink():
         link.symlink_to("/etc")
-    if errors := config_faults(task.config):
+    if errors := config_errors(task.config):
         raise DriverError(errors[0])
     task = with_profiles(task, policy)
     body = container_spec(task, policy, image="id", core_mhz=1000, resolve=os.path.realpath).body

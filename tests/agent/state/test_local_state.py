@@ -241,7 +241,7 @@ async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
     filler = fill(small_disk)
     with monkeypatch.context() as blind:
         # The room goes after the look at it.
-        blind.setattr("nomadpy.agent.state.local_database._LEAST_ROOM", 0)
+        blind.setattr("nomadpy.agent.state.local_database._MIN_ROOM", 0)
         with pytest.raises(OSError, match="cannot be opened: disk I/O error"):
             SQLiteState(path)
     assert contents(small_disk) == before

@@ -65,7 +65,7 @@ def external(tmp_path: Path, text: str) -> ExternalPlugin:
 
 
 async def test_mkdir_makes_a_directory_that_only_the_agent_may_enter(tmp_path: Path) -> None:
-    made = await MkdirPlugin(tmp_path).create(volume(), "n", anew=True)
+    made = await MkdirPlugin(tmp_path).create(volume(), "n", is_new=True)
     assert made.path == f"{tmp_path}/{ID}"
     assert made.capacity_bytes == 0
     assert stat.S_IMODE(os.stat(made.path).st_mode) == 0o700
@@ -78,7 +78,7 @@ async def test_mode_and_owner_are_those_of_the_parameters_whatever_the_umask_say
     old = os.umask(0o077)
     try:
         wanted = volume(parameters={"mode": text, "uid": "12345", "gid": "23456"})
-        made = await MkdirPlugin(tmp_path).create(wanted, "n", anew=True)
+        made = await MkdirPlugin(tmp_path).create(wanted, "n", is_new=True)
     finally:
         os.umask(old)
     status = os.stat(made.path)
@@ -88,9 +88,9 @@ async def test_mode_and_owner_are_those_of_the_parameters_whatever_the_umask_say
 
 async def test_a_repeated_create_keeps_the_data_and_puts_the_mode_right(tmp_path: Path) -> None:
     plugin = MkdirPlugin(tmp_path)
-    made = await plugin.create(volume(), "n", anew=True)
+    made = await plugin.create(volume(), "n", is_new=True)
     Path(made.path, "rows").write_text("precious")
-    again = await plugin.create(volume(parameters={"mode": "0750"}), "n", anew=True)
+    again = await plugin.create(volume(parameters={"mode": "0750"}), "n", is_new=True)
     assert again == made
     assert Path(made.path, "rows").read_text() == "precious"
     assert stat.S_IMODE(os.stat(made.path).st_mode) == 0o750
@@ -98,7 +98,7 @@ async def test_a_repeated_create_keeps_the_data_and_puts_the_mode_right(tmp_path
 
 async def test_a_restart_does_not_make_an_empty_directory_of_lost_data(tmp_path: Path) -> None:
     with pytest.raises(VolumePluginError, match="No such file"):
-        await MkdirPlugin(tmp_path).create(volume(), "n", anew=False)
+        await MkdirPlugin(tmp_path).create(volume(), "n", is_new=False)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -109,13 +109,13 @@ async def test_mkdir_does_not_follow_a_link_in_its_place(tmp_path: Path) -> None
     home.mkdir()
     (home / ID).symlink_to(outside)
     with pytest.raises(VolumePluginError):
-        await MkdirPlugin(home).create(volume(parameters={"mode": "0777"}), "n", anew=True)
+        await MkdirPlugin(home).create(volume(parameters={"mode": "0777"}), "n", is_new=True)
     assert stat.S_IMODE(outside.stat().st_mode) == 0o755
 
 
 async def test_delete_removes_all_and_a_second_one_is_no_error(tmp_path: Path) -> None:
     plugin = MkdirPlugin(tmp_path)
-    made = await plugin.create(volume(), "n", anew=True)
+    made = await plugin.create(volume(), "n", is_new=True)
     Path(made.path, "a/b").mkdir(parents=True)
     other = tmp_path / "other"
     other.mkdir()
@@ -128,7 +128,7 @@ async def test_delete_removes_all_and_a_second_one_is_no_error(tmp_path: Path) -
 
 async def test_what_an_interrupted_delete_left_is_found_and_removed(tmp_path: Path) -> None:
     plugin = MkdirPlugin(tmp_path)
-    await plugin.create(volume(), "n", anew=True)
+    await plugin.create(volume(), "n", is_new=True)
     (tmp_path / ".removed").mkdir()
     os.rename(tmp_path / ID, tmp_path / ".removed" / ID)
     assert leftovers(tmp_path) == [tmp_path / ".removed" / ID]
@@ -173,7 +173,7 @@ async def test_a_plugin_is_told_everything_and_its_answer_counts(tmp_path: Path)
     wanted = volume(
         namespace="prod", capacity_min_bytes=5, capacity_max_bytes=10, parameters={"key": "val"}
     )
-    made = await plugin.create(wanted, "node-1", anew=True)
+    made = await plugin.create(wanted, "node-1", is_new=True)
     assert made.path == f"{tmp_path}/volumes/{ID}"
     assert made.capacity_bytes == 4096
     seen = (tmp_path / "plugins/seen").read_text().splitlines()
@@ -226,7 +226,7 @@ async def test_a_plugin_that_does_not_work_is_an_error_with_its_words(
     tmp_path: Path, text: str, complaint: str
 ) -> None:
     with pytest.raises(VolumePluginError, match=complaint):
-        await external(tmp_path, text).create(volume(), "n", anew=True)
+        await external(tmp_path, text).create(volume(), "n", is_new=True)
 
 
 async def test_a_plugin_that_hangs_is_killed_with_all_its_children(
@@ -236,7 +236,7 @@ async def test_a_plugin_that_hangs_is_killed_with_all_its_children(
     plugin = external(tmp_path, f"sleep 600 & echo $! > {tmp_path}/child; wait")
     began = time.monotonic()
     with pytest.raises(VolumePluginError, match=r"timed out after 0\.5 seconds"):
-        await plugin.create(volume(), "n", anew=True)
+        await plugin.create(volume(), "n", is_new=True)
     assert time.monotonic() - began < 20
     child = int((tmp_path / "child").read_text())
     async with asyncio.timeout(20):
@@ -247,7 +247,7 @@ async def test_a_plugin_that_hangs_is_killed_with_all_its_children(
 async def test_cancelling_ends_the_plugin(tmp_path: Path) -> None:
     plugin = external(tmp_path, f"echo $$ > {tmp_path}/pid; exec sleep 600")
     async with asyncio.TaskGroup() as group:
-        work = group.create_task(plugin.create(volume(), "n", anew=True))
+        work = group.create_task(plugin.create(volume(), "n", is_new=True))
         async with asyncio.timeout(20):
             while not (tmp_path / "pid").exists() or not (tmp_path / "pid").read_text():
                 await asyncio.sleep(0.02)

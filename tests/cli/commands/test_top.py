@@ -78,7 +78,7 @@ def test_one_table_off_a_terminal(
 
 def test_a_large_cluster_is_asked_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [node(f"x{i}") for i in range(5)]
-    monkeypatch.setattr("nomadpy.cli.commands.top.figures.MOST_ASKED", 3)
+    monkeypatch.setattr("nomadpy.cli.commands.top.figures.MAX_ASKED", 3)
     with answering({**ROUTES, "GET /v1/nodes": nodes}, monkeypatch) as agent:
         gatherer = Gatherer(Client(Settings(agent.address)))
         gatherer.round()

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.faults.chaos.guardian import LENGTH, Fault, Told
-from nomadpy.faults.chaos.guardian_client import Keeping
+from nomadpy.faults.chaos.guardian import LENGTH, Fault, FaultEvent
+from nomadpy.faults.chaos.guardian_client import GuardianClient
 from nomadpy.runtime.clock import SystemClock
 
 pytestmark = pytest.mark.real_time
@@ -35,9 +35,9 @@ main(["operator", "fault", "kill-task=web"])
 def test_a_fault_of_a_node_begins_with_the_request(tmp_path: Path) -> None:
     command = shlex.join([sys.executable, "-c", ASKING, str(tmp_path / "times")])
 
-    async def first_told() -> Told:
-        heard: asyncio.Queue[Told] = asyncio.Queue()
-        async with Keeping(SystemClock(), heard.put_nowait, lambda: None) as keeping:
+    async def first_told() -> FaultEvent:
+        heard: asyncio.Queue[FaultEvent] = asyncio.Queue()
+        async with GuardianClient(SystemClock(), heard.put_nowait, lambda: None) as keeping:
             keeping.begin(Fault("kill", command, own_timer=True), 1)
             return await asyncio.wait_for(heard.get(), 60)
 

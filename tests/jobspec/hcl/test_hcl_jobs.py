@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import HclError, NamedText
 from nomadpy.hcl.functions.library import library
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.canonical import canonical
@@ -30,7 +30,7 @@ def parse(text: str, **options: Any) -> dict[str, Any]:
 
 
 def mistakes(text: str, **options: Any) -> str:
-    with pytest.raises(HclFaultsError) as caught:
+    with pytest.raises(HclError) as caught:
         parse(text, **options)
     return caught.value.message
 
@@ -67,7 +67,7 @@ def test_a_job_file_has_the_recorded_answer(number: int) -> None:
         else:
             assert job == case["answer"]
         return
-    with pytest.raises(HclFaultsError) as caught:
+    with pytest.raises(HclError) as caught:
         parse(case["hcl"], files=files, strict=False)
     assert _summary(caught.value.brief()) == _summary(case["answer"])
 
@@ -85,13 +85,13 @@ def test_all_mistakes_come_at_once_with_their_lines() -> None:
 
 def test_all_mistakes_of_syntax_come_at_once() -> None:
     text = 'job "x" {\n  a = 1 2\n  b "c" = 3\n  group "g" {\n    count = (1 +)\n    x y z\n  }\n  d = [1, 2\n}\n'
-    with pytest.raises(HclFaultsError) as caught:
+    with pytest.raises(HclError) as caught:
         parse(text)
-    places = [source.place(fault.start)[0] for source, fault in caught.value.faults]
+    places = [source.place(fault.start)[0] for source, fault in caught.value.problems]
     assert places == [2, 3, 5, 6, 9]
-    with pytest.raises(HclFaultsError) as caught:
+    with pytest.raises(HclError) as caught:
         parse("a = 1 2\n}\n) 3\nb = 1 2\nc {\n")
-    places = [source.place(fault.start)[0] for source, fault in caught.value.faults]
+    places = [source.place(fault.start)[0] for source, fault in caught.value.problems]
     assert places == [1, 2, 3, 4, 5]
 
 
@@ -172,7 +172,7 @@ def test_a_long_or_deep_expression_does_not_break_the_parser(value: str) -> None
     text = "locals {\n  l = [[1]]\n  n = 0\n  v = " + value + "\n}\n" + SMALL
     try:
         parse(text)
-    except HclFaultsError as error:
+    except HclError as error:
         _ = error.brief()
 
 
@@ -242,7 +242,7 @@ def _damaged(seeds: range) -> None:
             )
         try:
             parse(text, strict=False)
-        except HclFaultsError as error:
+        except HclError as error:
             _ = error.brief()
 
 

@@ -8,7 +8,7 @@ import pygohcl
 import pytest
 
 from nomadpy.hcl.body_parser import parse_body
-from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.evaluate import Evaluator
 
 LINES = (Path(__file__).parents[1] / "hcl/jobs.jsonl").read_text().splitlines()
@@ -21,7 +21,7 @@ PIECES = ["", *'{}"[(=,.*$\\#x1 \n', "${", "%{ if", "~}", "<<E\n"]
 def _accepted(text: str) -> bool:
     try:
         parse_body(text)
-    except FaultError:
+    except DiagnosticError:
         return False
     return True
 

@@ -30,7 +30,7 @@ def task_of(lines: str) -> Any:
     return parse(text, name="a.yaml", schemas=SCHEMAS.get)["TaskGroups"][0]["Tasks"][0]
 
 
-def fault_of(text: str, name: str = "a.yaml") -> str:
+def error_of(text: str, name: str = "a.yaml") -> str:
     with pytest.raises(InvalidRequestError) as refused:
         parse(text, name=name, schemas=SCHEMAS.get)
     return refused.value.message
@@ -99,12 +99,12 @@ def test_a_whole_number_may_stand_in_quotes_or_with_a_point(typed: str) -> None:
 
 @pytest.mark.parametrize("typed", ["n/a", "2.5", "yes", "[2]", "1e999", "two"])
 def test_what_is_no_whole_number_is_refused_with_its_place(typed: str) -> None:
-    assert "a.yaml:2,11: Priority must be a whole number" in fault_of(f"ID: a\nPriority: {typed}")
+    assert "a.yaml:2,11: Priority must be a whole number" in error_of(f"ID: a\nPriority: {typed}")
 
 
 def test_what_an_editor_does_not_show_is_named() -> None:
-    assert "non-breaking space" in fault_of("ID: a\nName:\u00a0b\nType: batch")
-    assert "indent with spaces" in fault_of("TaskGroups:\n\t- Name: g")
+    assert "non-breaking space" in error_of("ID: a\nName:\u00a0b\nType: batch")
+    assert "indent with spaces" in error_of("TaskGroups:\n\t- Name: g")
 
 
 def test_the_config_of_an_unknown_driver_loses_nothing() -> None:
@@ -134,7 +134,7 @@ TaskGroups:
         Environment: {GREETING: hello}
         Resources: {CPU: 100, Memory: 2048}
 """
-    assert fault_of(text).splitlines() == [
+    assert error_of(text).splitlines() == [
         'a.yaml:4,5: TaskGroups has no key "Replicas". Did you mean "Count"?',
         'a.yaml:8,41: Config has no key "arg". Did you mean "args"?',
         'a.yaml:9,9: Tasks has no key "Environment". Did you mean "Env"?',
@@ -142,7 +142,7 @@ TaskGroups:
     ]
     as_json = json.dumps({"Job": yaml.safe_load(text)}, indent=1)
     line = as_json[: as_json.index('"Replicas"')].count("\n") + 1
-    assert f'a.json:{line},5: TaskGroups has no key "Replicas"' in fault_of(as_json, "a.json")
+    assert f'a.json:{line},5: TaskGroups has no key "Replicas"' in error_of(as_json, "a.json")
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_a_key_in_another_spelling_is_recognized(word: str, key: str) -> None:
 def test_a_key_that_stands_twice_is_refused_with_both_lines(
     text: str, name: str, fault: str
 ) -> None:
-    assert fault in fault_of(text, name)
+    assert fault in error_of(text, name)
 
 
 def test_notes_and_merged_parts_are_no_unknown_keys() -> None:
@@ -209,7 +209,7 @@ def test_documents_that_hold_nothing_do_not_count(text: str) -> None:
 
 def test_a_second_job_in_a_file_is_refused_with_its_line() -> None:
     assert (
-        fault_of("ID: a\n---\nID: b\n")
+        error_of("ID: a\n---\nID: b\n")
         == "a.yaml:3,1: found a second job; a file can contain only one"
     )
 

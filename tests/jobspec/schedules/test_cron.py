@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.jobspec.schedules.cron import CronError, fault_of, next_launch
+from nomadpy.jobspec.schedules.cron import CronError, error_of, next_launch
 
 
 def at(text: str, zone: str = "UTC") -> int:
@@ -138,7 +138,7 @@ def test_an_expression_without_a_future_has_no_next_launch() -> None:
     ],
 )
 def test_a_bad_expression_names_its_field(spec: str, fault: str) -> None:
-    assert fault_of(spec) == fault
+    assert error_of(spec) == fault
 
 
 def test_an_unknown_zone_is_refused() -> None:
@@ -174,5 +174,5 @@ def test_the_next_launch_is_later_and_nothing_lies_between(
 
 @given(st.text(alphabet="0123456789*/,-LW#?@ abcdjmnorfu", max_size=24))
 def test_any_text_is_a_schedule_or_a_cron_error(text: str) -> None:
-    if not fault_of(text):
+    if not error_of(text):
         next_launch(text, 0)

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from nomadpy.jobspec.schedules.cron import fault_of, next_launch
+from nomadpy.jobspec.schedules.cron import error_of, next_launch
 
 NEW_YEAR_NS = 1_767_225_600 * 10**9
 
@@ -48,6 +48,6 @@ def test_an_odd_repeat_is_refused_or_launches_later() -> None:
     starts = ["", "0001-01-01T00:00+14:00", "2026-02-30", "2026-W10-1", "9999-12-31T23:59Z"]
     periods = ["", "P", "PT0S", "P1H", "P1Y1M1W1DT1S", "PT99999999H", "PT1S/"]
     for spec in map("/".join, itertools.product(counts, starts, periods)):
-        if not fault_of(spec):
+        if not error_of(spec):
             found = next_launch(spec, NEW_YEAR_NS, "Asia/Tokyo")
             assert found is None or found > NEW_YEAR_NS

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
 from nomadpy.jobspec.validation.job import check, validate, warnings
-from nomadpy.jobspec.validation.patterns import version_constraint_fault
+from nomadpy.jobspec.validation.patterns import version_constraint_error
 from nomadpy.runtime.errors import ValidationError
 from tests.support.job_recordings import answered, complete, exchanges, sent, small_job
 
@@ -163,7 +163,7 @@ def test_the_limits_of_the_server_hold() -> None:
 
 @pytest.mark.parametrize("text", [">= 1.2", "~> 1.2.3, < 2", "= v1.0.0-beta+x", "1"])
 def test_version_constraints_are_accepted(text: str) -> None:
-    assert version_constraint_fault(text) == ""
+    assert version_constraint_error(text) == ""
 
 
 @given(

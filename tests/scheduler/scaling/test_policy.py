@@ -53,7 +53,7 @@ def test_a_policy_as_job_files_have_it_is_read_whole() -> None:
         Defaults(),
     )
     policy = found.policy
-    assert (found.faults, found.ignored) == ([], [])
+    assert (found.problems, found.ignored) == ([], [])
     assert (policy.interval_ns, policy.cooldown_ns) == (5 * SECOND, 90 * SECOND)
     assert policy.cooldown_up_ns == 10 * SECOND
     first, second = policy.checks
@@ -69,7 +69,7 @@ def test_a_policy_as_job_files_have_it_is_read_whole() -> None:
 def test_what_is_not_said_has_the_defaults_of_nomads_autoscaler() -> None:
     found = read_policy({"check": [check()]}, Defaults())
     policy = found.policy
-    assert found.faults == []
+    assert found.problems == []
     assert (policy.interval_ns, policy.cooldown_ns) == (10 * SECOND, 300 * SECOND)
     assert policy.cooldown_up_ns == policy.cooldown_ns
     assert read_policy(None, Defaults()).policy.checks == ()
@@ -94,7 +94,7 @@ def test_what_is_not_said_has_the_defaults_of_nomads_autoscaler() -> None:
     ],
 )
 def test_every_fault_is_named_with_its_place(block: dict[str, Any], fault: str) -> None:
-    (said,) = read_policy(block, Defaults(), sources=["nomad-apm"]).faults
+    (said,) = read_policy(block, Defaults(), sources=["nomad-apm"]).problems
     assert fault in said
 
 
@@ -106,7 +106,7 @@ def test_settings_that_nobody_knows_are_named_and_change_nothing() -> None:
         "check": [check(strategy=[{"threshold": [strategy]}], qery="x")],
     }
     found = read_policy(block, Defaults())
-    assert found.faults == []
+    assert found.problems == []
     assert found.policy.checks[0].strategy == Threshold(lower=30, delta=1)
     assert [text.partition(": ")[2] or text for text in found.ignored] == [
         'unknown setting "enabled".',

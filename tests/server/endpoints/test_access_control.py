@@ -228,8 +228,8 @@ async def test_the_leader_names_servers_whose_setting_differs(
     async with running(acl_enabled=True) as world:
         members = world.leader.server.members
         hello = msgspec.structs.replace(members.me(), id="other", name="s9", rpc="s9:4647")
-        members.heard(hello)
+        members.handle_hello(hello)
         assert "differs" not in caplog.text
         for _ in range(2):
-            members.heard(msgspec.structs.replace(hello, access_control=False))
+            members.handle_hello(msgspec.structs.replace(hello, access_control=False))
         assert caplog.text.count("acl.enabled on this server differs from the leader's") == 1

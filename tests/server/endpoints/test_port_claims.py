@@ -148,7 +148,7 @@ async def test_a_job_that_was_registered_with_a_conflict_can_be_updated_and_plac
     async with running() as world:
         await world.register(proxied("web", 8080))
         with monkeypatch.context() as older_release:
-            older_release.setattr(port_claims, "conflicts", proxies.faults)
+            older_release.setattr(port_claims, "conflicts", proxies.problems)
             await world.register(static("old", 8080))
         await world.register(static("old", 8080, cpu=200))
         await world.register(proxied("web", 8080, Balance="least_connections"))

@@ -23,7 +23,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     UnreachableError,
 )
-from nomadpy.server.endpoints.variables import path_fault
+from nomadpy.server.endpoints.variables import path_error
 from tests.support.server.server_world import World, running
 
 SECOND = 1_000_000_000
@@ -328,7 +328,7 @@ async def test_just_64_kibibytes_fit() -> None:
     ],
 )
 def test_paths(path: str, good: bool) -> None:
-    assert (path_fault(path) == "") is good
+    assert (path_error(path) == "") is good
 
 
 # -- secrets --------------------------------------------------------------------------------------------

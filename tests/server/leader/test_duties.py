@@ -65,7 +65,7 @@ async def test_a_round_that_fails_is_told_with_its_error_and_its_length() -> Non
     with pytest.raises(DefiniteError), rounds.one(clock):
         await asyncio.sleep(2.0)
         raise DefiniteError("the log is full")
-    told = rounds.told("drainer", running=True)
+    told = rounds.summary("drainer", running=True)
     assert (told.rounds, told.failures, told.last_duration) == (1, 1, 2_000_000_000)
     assert told.last_error == "the log is full"
 

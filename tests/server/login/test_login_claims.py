@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from nomadpy.models.access.auth_method import AuthMethodConfig
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.login.binding import interpolate, matches, selector_fault
+from nomadpy.server.login.binding import interpolate, matches, selector_error
 from nomadpy.server.login.claims import Claims, map_claims, with_user_info
 
 NAMES = st.sampled_from(["a", "b", "c"])
@@ -87,7 +87,7 @@ def test_a_selector_is_true_of_exactly_the_claims_that_it_describes(
 ) -> None:
     text, expected = expression
     assert matches(text, Claims(values, lists)) == expected(values, lists)
-    assert selector_fault(text) == ""
+    assert selector_error(text) == ""
 
 
 def test_a_selector_that_cannot_be_read_matches_nobody() -> None:

@@ -22,7 +22,7 @@ from nomadpy.pki.issuing import write_ca
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.login.client_proof import ASSERTION_TYPE, Proof, prove_client
-from nomadpy.server.login.method_rules import method_faults
+from nomadpy.server.login.method_rules import method_errors
 from nomadpy.server.login.oidc import redirect_allowed
 from nomadpy.server.login.providers import Discovery
 
@@ -116,7 +116,7 @@ def test_an_assertion_that_cannot_be_signed_is_refused_at_once() -> None:
         method = AuthMethod(
             name="sso", type="OIDC", token_locality="local", max_token_ttl=1, config=config
         )
-        return " ".join(method_faults(method, 1, 1))
+        return " ".join(method_errors(method, 1, 1))
 
     assert faults(key_source="nomad") == ""
     assert "KeySource must be one of" in faults(key_source="vault")

@@ -204,7 +204,7 @@ async def test_a_server_of_another_region_is_no_member() -> None:
             version="1",
         )
         members = world.leader.server.members
-        reply = members.heard(stranger)
+        reply = members.handle_hello(stranger)
         assert reply.me.name == "s0"
         assert [m.hello.name for m in members.all()] == ["s0"]
 
@@ -270,7 +270,7 @@ class Lone:
         self.core.raft.initialized = True
 
     def hear(self, name: str, *, known: str = "abc", **fields: Any) -> None:
-        self.members.heard(
+        self.members.handle_hello(
             ServerHello(
                 id=name,
                 name=name,

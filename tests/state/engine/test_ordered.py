@@ -65,7 +65,7 @@ def test_a_page_reads_only_its_own_rows() -> None:
 @settings(max_examples=30)
 @given(st.lists(st.tuples(st.sets(st.integers(0, 80), max_size=6), st.booleans()), min_size=30))
 def test_small_changes_are_merged_rightly_whenever_the_keys_are_read(steps) -> None:
-    with mock.patch.multiple(ordered, CHUNK=4, MOST_NOTED=5):
+    with mock.patch.multiple(ordered, CHUNK=4, MAX_NOTED=5):
         there = set(range(20, 60, 2))
         keys = SortedKeys.of(there)
         for changes, read in steps:

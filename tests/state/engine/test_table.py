@@ -163,11 +163,11 @@ def test_a_table_is_a_dict_with_indexes_whatever_is_written_and_whenever_it_is_l
                 members = sorted(k for k, row in expected.items() if index_of(row) == index_key)
                 assert version.members(name, index_key) == members
                 assert version.count(name, index_key) == len(members)
-        for colour in ("red", "blue", ""):
-            numbers = [row[1] for row in expected.values() if colour and row[0] == colour]
+        for color in ("red", "blue", ""):
+            numbers = [row[1] for row in expected.values() if color and row[0] == color]
             sums = {"rows": len(numbers), "number": sum(numbers)}
-            assert version.total(colour) == {name: sum_ for name, sum_ in sums.items() if sum_}
-            assert table_of(SPEC, expected.items()).total(colour) == version.total(colour)
+            assert version.total(color) == {name: sum_ for name, sum_ in sums.items() if sum_}
+            assert table_of(SPEC, expected.items()).total(color) == version.total(color)
 
 
 def test_keys_stay_in_order_when_far_more_changes_than_the_order_remembers() -> None:

@@ -20,7 +20,7 @@ from nomadpy.agent.drivers.base import (
     TaskVolume,
     translated,
 )
-from nomadpy.agent.drivers.config_schema import decode, faults, seconds
+from nomadpy.agent.drivers.config_schema import decode, problems, seconds
 from nomadpy.agent.drivers.docker.container_config.permissions import (
     ConfigRefusedError,
     check_permissions,
@@ -42,7 +42,7 @@ __all__ = [
     "SEEN",
     "ConfigRefusedError",
     "ContainerSpec",
-    "config_faults",
+    "config_errors",
     "container_labels",
     "container_name",
     "container_spec",
@@ -76,9 +76,9 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
     tty: bool
 
 
-def config_faults(config: dict[str, Any]) -> list[str]:
+def config_errors(config: dict[str, Any]) -> list[str]:
     """Return every config error that can be detected without knowing the node."""
-    found = faults(config, DockerTaskConfig)
+    found = problems(config, DockerTaskConfig)
     if found:
         return found
     parsed = decode(config, DockerTaskConfig)

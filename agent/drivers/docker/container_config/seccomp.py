@@ -14,7 +14,7 @@ from nomadpy.agent.drivers.docker.container_config.request import SEEN
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.hcl.text_files import read_text
 
-MOST_BYTES = 1 << 20
+MAX_BYTES = 1 << 20
 _PREFIXES = ("seccomp=", "seccomp:")
 _REFUSING = ("SCMP_ACT_ERRNO", "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD")
 
@@ -57,8 +57,8 @@ def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
     root = "/" if policy.volumes.enabled else posixpath.dirname(task.paths.alloc)
     try:
         with pinned_file(path, root) as pinned, open(pinned, "rb") as file:
-            data = file.read(MOST_BYTES + 1)
-        if len(data) <= MOST_BYTES:
+            data = file.read(MAX_BYTES + 1)
+        if len(data) <= MAX_BYTES:
             return read_text(data)
     except OutsideError as error:
         raise DriverError(

@@ -22,7 +22,7 @@ PROGRESS_S = 10.0
 """The delay before the first progress event. Each later delay triples, because a task keeps only ten events."""
 _LONGER = 3
 
-Tell = Callable[[str], None]
+Report = Callable[[str], None]
 """Emits a task event with the given message."""
 
 Fetch = Callable[[str, str], AsyncIterator[dict[str, Any]]]
@@ -43,7 +43,7 @@ class Pulls:
         header: str,
         *,
         limit_s: float,
-        tell: Tell,
+        tell: Report,
         quiet: bool = False,
         own_access: bool = False,
     ) -> None:
@@ -94,8 +94,8 @@ class Pulls:
 class _Listener:
     """A task waiting for a pull. It gets an event when the pull starts, followed by progress events."""
 
-    def __init__(self, tell: Tell, *, quiet: bool) -> None:
-        self._tell = tell
+    def __init__(self, tell: Report, *, quiet: bool) -> None:
+        self._report_progress = tell
         self._quiet = quiet
         self._began_s = self._due_s = 0.0
         self._pause_s = PROGRESS_S
@@ -103,22 +103,22 @@ class _Listener:
     def begin(self, name: str, now_s: float) -> None:
         self._began_s, self._due_s = now_s, now_s + PROGRESS_S
         if not self._quiet:
-            self._tell(f"Downloading image {name}")
+            self._report_progress(f"Downloading image {name}")
 
     def hear(self, name: str, progress: PullProgress, now_s: float) -> None:
         if self._quiet and progress.downloads:
             self._quiet = False
-            self._tell(f"Downloading image {name}")
+            self._report_progress(f"Downloading image {name}")
         elif now_s >= self._due_s:
             self._quiet = False
             self._pause_s *= _LONGER
             self._due_s = now_s + self._pause_s
-            self._tell(f"Downloading image {name}: {progress.text(now_s)}")
+            self._report_progress(f"Downloading image {name}: {progress.text(now_s)}")
 
     def end(self, name: str, now_s: float) -> None:
         if now_s - self._began_s >= PROGRESS_S:
             took = format_duration(round(now_s - self._began_s) * SECOND)
-            self._tell(f"Downloaded image {name} in {took}")
+            self._report_progress(f"Downloaded image {name} in {took}")
 
 
 class _Pull:

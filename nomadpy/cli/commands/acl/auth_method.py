@@ -143,12 +143,12 @@ def _given(call: Call) -> dict[str, Any]:
     return fields
 
 
-def _config(said: str) -> dict[str, Any]:
-    if said == "-":
+def _config(argument: str) -> dict[str, Any]:
+    if argument == "-":
         return dict(with_numbers(read_json(read_file("-"), "standard input")))
-    if said.startswith("@"):
-        return dict(with_numbers(read_json(read_file(said[1:]), said[1:])))
-    return dict(with_numbers(read_json(said, "-config")))
+    if argument.startswith("@"):
+        return dict(with_numbers(read_json(read_file(argument[1:]), argument[1:])))
+    return dict(with_numbers(read_json(argument, "-config")))
 
 
 def _shown(call: Call, method: dict[str, Any]) -> int:

@@ -40,16 +40,16 @@ CALLBACK = "localhost:4649"
 def login(call: Call) -> int:
     """Log in with an identity provider."""
     method = _method(call)
-    said = call.options.text("login-token")
+    given = call.options.text("login-token")
     if method["Type"] == "JWT":
-        if not said:
+        if not given:
             raise UsageError(
                 f"Auth method {method['Name']} is a JWT method and requires -login-token"
             )
-        jwt = read_file(said) if said == "-" else said
+        jwt = read_file(given) if given == "-" else given
         body = {"AuthMethodName": method["Name"], "LoginToken": jwt.strip()}
         token = call.client.put("/v1/acl/login", body, doing="logging in")
-    elif said:
+    elif given:
         raise UsageError(
             f"Auth method {method['Name']} is an OIDC method. Use -login-token only with JWT methods."
         )

@@ -80,8 +80,8 @@ class Callback:
                 f"Login timed out after {WAIT_S:g} seconds. To try again, run: nomadpy login"
             ) from cause
         if "error" in answer:
-            said = " ".join(filter(None, (answer["error"], answer.get("error_description"))))
-            raise CliError(f"The identity provider denied the login: {said}")
+            description = " ".join(filter(None, (answer["error"], answer.get("error_description"))))
+            raise CliError(f"The identity provider denied the login: {description}")
         return {name: answer.get(name.lower(), "") for name in ("State", "Code", "Iss")}
 
     def _receive(self, target: str) -> tuple[int, tuple[str, str]]:

@@ -146,15 +146,15 @@ def _is_management(client: Client) -> bool:
 def _show_mistakes(rules: str, name: str, doing: str) -> None:
     """Raise CliError with the errors in rejected rules, adding the file name, which the server does not know."""
     from nomadpy.acl.policy import check_rules
-    from nomadpy.hcl.diagnostics import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclError
     from nomadpy.runtime.errors import InvalidRequestError
 
     try:
         check_rules(rules, name=name)
-    except HclFaultsError as fault:
-        raise CliError(f"Error {doing}: invalid policy rules.\n{fault.message}") from fault
-    except InvalidRequestError as fault:
-        raise CliError(f"Error {doing}: {name}: {fault.message}") from fault
+    except HclError as problem:
+        raise CliError(f"Error {doing}: invalid policy rules.\n{problem.message}") from problem
+    except InvalidRequestError as problem:
+        raise CliError(f"Error {doing}: {name}: {problem.message}") from problem
 
 
 def _path(call: Call) -> str:

@@ -42,21 +42,21 @@ RECONNECT_S = 10.0
 """How long a member gets to reach the cluster on its own before it enrolls again."""
 
 
-def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> None:
+def enter(machine: Machine, join_token: JoinText, *, now: float, as_service: bool) -> None:
     """Join the cluster of the token `said`. now: Unix time in seconds."""
     known = member(machine)
-    trusted = known is not None and _trusts(known.ca_file, said)
+    trusted = known is not None and _trusts(known.ca_file, join_token)
     if known is not None and trusted and _resume(known, requested=machine, as_service=as_service):
         return
-    authority, _, chain = find_authority(said, now=now)
+    authority, _, chain = find_authority(join_token, now=now)
     plan = Plan(machine)
     machine, config = plan.machine, plan.config
-    if config.region != said.region:
+    if config.region != join_token.region:
         raise CliError(
-            f'{config.origin("region")}This host is in region "{config.region}", but the token is for "{said.region}".'
+            f'{config.origin("region")}This host is in region "{config.region}", but the token is for "{join_token.region}".'
         )
     ca_file = Path(config.tls.ca_file)
-    changes_ca = not plan.is_new and ca_file.exists() and not _trusts(ca_file, said)
+    changes_ca = not plan.is_new and ca_file.exists() and not _trusts(ca_file, join_token)
     was_rotated = changes_ca and succeeds(authority, chain, ca_file.read_bytes())
     home = _home_cluster(plan) if changes_ca and not was_rotated else ""
     make_folders(machine)
@@ -66,7 +66,7 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
     request = signing_request(private_key(Path(config.tls.key_file)), plan.addresses.names)
     node_facts = {"NodeName": config.name, "NodePool": config.client.node_pool}
     admission = ask_admission(
-        said,
+        join_token,
         authority,
         role=machine.role,
         signing_request=request,
@@ -75,7 +75,7 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
     if home and home != admission.get("ClusterID"):
         raise _in_another_cluster(plan)
     service.stop(machine, as_service=as_service)
-    if not _trusts(ca_file, said):
+    if not _trusts(ca_file, join_token):
         write(ca_file, authority)
     _install(plan, admission)
     node = Member(machine, plan.addresses.http, config)

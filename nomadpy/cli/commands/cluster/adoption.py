@@ -16,7 +16,7 @@ from nomadpy.cli.commands.cluster.plan import Plan
 from nomadpy.cli.core.output import say
 from nomadpy.config.cluster_defaults import quoted
 from nomadpy.config.load import read_paths, unused_settings
-from nomadpy.config.read import Said
+from nomadpy.config.read import ParsedSettings
 from nomadpy.runtime.errors import ConfigError
 
 _NOMAD_STATE = ("server/raft/raft.db", "server/raft/wal", "client/state.db", "client/client-id")
@@ -87,7 +87,7 @@ def describe_adoption(plan: Plan) -> None:
         say(f"  No effect: {setting}")
 
 
-def _check_conflicts(machine: Machine, theirs: Said, *, founding: bool) -> None:
+def _check_conflicts(machine: Machine, theirs: ParsedSettings, *, founding: bool) -> None:
     for path, patterns in _SEPARATE_STATE.items():
         if (directory := _value(theirs, path)) and _holds(Path(directory), patterns):
             raise CliError(
@@ -103,7 +103,7 @@ def _check_conflicts(machine: Machine, theirs: Said, *, founding: bool) -> None:
         raise CliError(f"{machine.admin_file} would be overwritten. Rename it first.")
 
 
-def _settings(machine: Machine) -> Said:
+def _settings(machine: Machine) -> ParsedSettings:
     """Return what the operator's own files set."""
     generated = (machine.config_file, machine.first_start, machine.defaults_file)
     try:
@@ -112,8 +112,8 @@ def _settings(machine: Machine) -> Said:
         raise CliError(f"Cannot adopt {machine.config_dir}: {error.message}") from error
 
 
-def _value(said: Said, path: str) -> Any:
-    value: Any = said.settings
+def _value(parsed: ParsedSettings, path: str) -> Any:
+    value: Any = parsed.settings
     for name in path.split("."):
         value = value.get(name) if isinstance(value, dict) else None
     return value

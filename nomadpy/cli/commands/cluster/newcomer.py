@@ -42,9 +42,9 @@ class Authority(NamedTuple):
     chain: bytes = b""
 
 
-def find_authority(said: JoinText, *, now: float) -> Authority:
+def find_authority(join_token: JoinText, *, now: float) -> Authority:
     """Fetch the CA from the first server that responds. Raises CliError if it does not match the token, or on clock skew."""
-    found = _first(said, lambda address: _ask_authority(address, said))
+    found = _first(join_token, lambda address: _ask_authority(address, join_token))
     if found.server_time and abs(found.server_time - now) > CLOCK_S:
         minutes = round(abs(found.server_time - now) / 60)
         raise CliError(
@@ -56,7 +56,7 @@ def find_authority(said: JoinText, *, now: float) -> Authority:
 
 
 def ask_admission(
-    said: JoinText,
+    join_token: JoinText,
     authority: bytes,
     *,
     role: str,
@@ -69,25 +69,25 @@ def ask_admission(
     """
     context = verifying_context(cadata=authority.decode("ascii"))
     body = {
-        "ID": said.id,
-        "Secret": said.secret.hex(),
+        "ID": join_token.id,
+        "Secret": join_token.secret.hex(),
         "Role": role,
         "SigningRequest": signing_request.decode("ascii"),
         **(node or {}),
     }
 
     def ask(address: str) -> dict[str, Any]:
-        server = f"server.{said.region}.nomad"
+        server = f"server.{join_token.region}.nomad"
         answer, _ = _exchange(address, "PUT", "/v1/cluster/join", context, server, body)
         return answer
 
-    return _first(said, ask)
+    return _first(join_token, ask)
 
 
-def _first(said: JoinText, ask: Callable[[str], T]) -> T:
+def _first(join_token: JoinText, ask: Callable[[str], T]) -> T:
     """Try the token's servers in order, skipping those that are unreachable."""
     reasons = []
-    for address in said.servers:
+    for address in join_token.servers:
         try:
             return ask(address)
         except RefusedError as error:
@@ -108,14 +108,14 @@ def _first(said: JoinText, ask: Callable[[str], T]) -> T:
     )
 
 
-def _ask_authority(address: str, said: JoinText) -> Authority:
+def _ask_authority(address: str, join_token: JoinText) -> Authority:
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     answer, date = _exchange(address, "GET", "/v1/cluster/authority", context, "", None)
     certificate = str(answer.get("Certificate", "")).encode("utf-8", "replace")
     try:
-        same = fingerprint(certificate) == said.authority
+        same = fingerprint(certificate) == join_token.authority
     except ConfigError:
         same = False
     if not same:

@@ -63,7 +63,7 @@ def drawn(found: Row) -> list[str]:
             waiting.add(below)
     spaces = len({namespace for namespace, _ in nodes}) > 1
     lines: list[str] = []
-    told: set[_Key] = set()
+    printed: set[_Key] = set()
     # A dependency chain can exceed Python's recursion limit.
     ahead: list[tuple[_Key, int, list[Row]]] = [
         (key, 0, []) for key in sorted(nodes.keys() - waiting, reverse=True)
@@ -71,14 +71,14 @@ def drawn(found: Row) -> list[str]:
     while ahead:
         key, depth, edges = ahead.pop()
         name = "/".join(key) if spaces else key[1]
-        again = key in told and bool(dependents.get(key))
+        again = key in printed and bool(dependents.get(key))
         text = f"{'   ' * (depth - 1)}{'└─ ' if depth else ''}{name}  {nodes[key]['State'] or '?'}"
         notes = [_note(edge) for edge in edges]
         lines.append(one_line(text + (f"  ({'; '.join(notes)})" if notes else "")))
         if again:
             lines[-1] += "  (see above)"
             continue
-        told.add(key)
+        printed.add(key)
         below_it = sorted(dependents.get(key, {}).items(), reverse=True)
         ahead += [(below, depth + 1, edges) for below, edges in below_it if below in nodes]
     return lines

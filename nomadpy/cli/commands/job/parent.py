@@ -41,8 +41,8 @@ def next_launch(job: Row) -> str:
     specs = periodic.get("Specs") or [periodic["Spec"]]
     try:
         found = [next_launch(one, now, periodic.get("TimeZone") or "UTC") for one in specs]
-    except CronError as fault:
-        return f"unknown: {fault}"
+    except CronError as problem:
+        return f"unknown: {problem}"
     launches = [one for one in found if one is not None]
     return (
         f"{stamp(min(launches))} ({until(min(launches))})"

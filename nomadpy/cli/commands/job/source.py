@@ -141,14 +141,14 @@ def _files(operands: list[str], *, deep: bool) -> list[str]:
 
 
 def _formatted(text: str, path: str) -> str:
-    from nomadpy.hcl.diagnostics import FaultError, NamedText
+    from nomadpy.hcl.diagnostics import DiagnosticError, NamedText
     from nomadpy.hcl.format import format_text
 
     try:
         return format_text(text)
-    except FaultError as error:
+    except DiagnosticError as error:
         name = "standard input" if path == "-" else path
-        raise CliError(NamedText(name, text).shown(error.fault)) from error
+        raise CliError(NamedText(name, text).shown(error.problem)) from error
 
 
 def _write(path: str, text: str) -> None:

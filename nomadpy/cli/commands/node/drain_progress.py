@@ -11,7 +11,7 @@ from nomadpy.cli.commands.node.status import drain_progress, why_it_stays
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import say, short, stamp
-from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, wants_colour
+from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, wants_color
 from nomadpy.cli.progress.follow import INTERRUPTED
 from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.progress.rollout import clock_text
@@ -27,7 +27,7 @@ _LISTED = 8
 def follow_drain(call: Call, identity: str) -> int:
     """Monitor a drain until it finishes. Raises CliError if the user interrupts, which does not cancel the drain."""
     live = is_terminal(sys.stdout) and not call.options.on("verbose")
-    view = _Live(identity, colour=wants_colour(call.options, sys.stdout)) if live else _Lines()
+    view = _Live(identity, color=wants_color(call.options, sys.stdout)) if live else _Lines()
     view.begin(identity)
     try:
         node = _until_over(call.client, identity, view)
@@ -84,7 +84,7 @@ class _Lines:
     def __init__(self) -> None:
         self._before = ""
         self._seen: dict[str, str] = {}
-        self._told: dict[str, str] = {}
+        self._printed: dict[str, str] = {}
 
     def begin(self, identity: str) -> None:
         say(
@@ -100,12 +100,12 @@ class _Lines:
                 say(f"    {stamp()}: {_named(alloc)}: {known} -> {state}")
         left = _left(allocs, progress)
         text = f"{left} allocation{'' if left == 1 else 's'} left"
-        if text != self._before and (progress or not self._told):
+        if text != self._before and (progress or not self._printed):
             say(f"    {stamp()}: {text}")
             self._before = text
         for alloc in progress.get("Allocations") or []:
-            if self._told.get(alloc["ID"]) != alloc["Description"]:
-                self._told[alloc["ID"]] = alloc["Description"]
+            if self._printed.get(alloc["ID"]) != alloc["Description"]:
+                self._printed[alloc["ID"]] = alloc["Description"]
                 say(f"    {stamp()}: {_named(alloc)}: {why_it_stays(alloc)}")
 
     def say(self, text: str) -> None:
@@ -121,14 +121,14 @@ class _Lines:
 class _Live:
     """A live display of the remaining allocations and why each is still on the node."""
 
-    def __init__(self, identity: str, *, colour: bool) -> None:
+    def __init__(self, identity: str, *, color: bool) -> None:
         self._now = SystemClock().monotonic
         self._began_s = self._now()
         self._title = f'Node "{short(identity)}" drains'
         self._most = 0
         self._count = ""
         self._waits: list[str] = []
-        self._block = LiveBlock(self._lines, colour=colour)
+        self._block = LiveBlock(self._lines, color=color)
 
     def begin(self, identity: str) -> None:
         """Do nothing, because the display has already started."""

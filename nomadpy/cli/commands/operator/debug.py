@@ -23,8 +23,8 @@ from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
 from nomadpy.cli.core.output import now_ns, parse_duration, say, stamp
 from nomadpy.runtime.clock import SystemClock
 
-MOST_NODES = 10
-MOST_LOG_BYTES = 64 << 20
+MAX_NODES = 10
+MAX_LOG_BYTES = 64 << 20
 
 ONCE = {
     "agent-self.json": "/v1/agent/self",
@@ -86,7 +86,7 @@ class Target(NamedTuple):
         ),
         Flag("log-file-export", "Include the agents' log files."),
         number(
-            "max-nodes", f"The maximum number of nodes to collect from. Defaults to {MOST_NODES}."
+            "max-nodes", f"The maximum number of nodes to collect from. Defaults to {MAX_NODES}."
         ),
         text("node-class", "Collect only from nodes in this class.", "class"),
         text(
@@ -191,7 +191,7 @@ class Bundle:
             ),
             *(
                 Target({"node_id": node_id}, self._root / "client" / node_id)
-                for node_id in chosen[: MOST_NODES if most is None else most]
+                for node_id in chosen[: MAX_NODES if most is None else most]
             ),
         ]
 
@@ -252,24 +252,24 @@ class Bundle:
             ):
                 for data in decoded(chunks):
                     written += file.write(data)
-                    if self._clock.monotonic() >= end_s or written > MOST_LOG_BYTES:
+                    if self._clock.monotonic() >= end_s or written > MAX_LOG_BYTES:
                         return
         except (CliError, OSError) as error:
             self.errors.append(f"{path} {query}: {error}")
 
 
 def _seconds(call: Call, flag: str, default: float) -> float:
-    said = call.options.text(flag)
-    if not said:
+    given = call.options.text(flag)
+    if not given:
         return default
-    found = parse_duration(said)
+    found = parse_duration(given)
     if found is None or found < 0:
-        raise UsageError(f'-{flag} must be a duration such as 30s, not "{said}"')
+        raise UsageError(f'-{flag} must be a duration such as 30s, not "{given}"')
     return found / 1e9
 
 
-def _list(said: str) -> list[str]:
-    return [one.strip() for one in said.split(",") if one.strip() not in ("", "all")]
+def _list(given: str) -> list[str]:
+    return [one.strip() for one in given.split(",") if one.strip() not in ("", "all")]
 
 
 def _file_name(name: str) -> str:

@@ -24,7 +24,7 @@ from nomadpy.cli.commands.top.table import (
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.output import say, table
-from nomadpy.cli.core.terminal import Line, Span, is_terminal, painted, size_of, wants_colour
+from nomadpy.cli.core.terminal import Line, Span, is_terminal, painted, size_of, wants_color
 
 INTERVAL_S = 2
 _KEYS = "j jobs  a allocations  n nodes  |  c CPU  m memory  i name  |  / filter  q quit"
@@ -64,8 +64,8 @@ def top(call: Call) -> int:
     live = is_terminal(sys.stdout) and sys.stdin.isatty()
     if live and not call.options.on("once") and not call.wants_data:
         interval_s = max(call.options.number("interval") or INTERVAL_S, 1)
-        colour = wants_colour(call.options, sys.stdout)
-        _Live(gatherer, view, order, wanted, colour=colour).run(interval_s)
+        color = wants_color(call.options, sys.stdout)
+        _Live(gatherer, view, order, wanted, color=color).run(interval_s)
         return 0
     gatherer.round()
     threading.Event().wait(_BETWEEN_S)
@@ -79,14 +79,14 @@ class _Live:
     """A screen that is redrawn after each sample and keypress."""
 
     def __init__(
-        self, gatherer: Gatherer, view: str, order: str, wanted: str, *, colour: bool
+        self, gatherer: Gatherer, view: str, order: str, wanted: str, *, color: bool
     ) -> None:
         self._gatherer = gatherer
         self._view = view
         self._order = order
         self._wanted = wanted
         self._typing = False
-        self._colour = colour
+        self._color = color
         self._sample: Sample | None = None
         self._trouble = ""
         self._ended = threading.Event()
@@ -141,7 +141,7 @@ class _Live:
     def _paint(self) -> None:
         columns, rows = size_of(sys.stdout)
         lines = self._lines(rows)[:rows]
-        shown = "\x1b[K\r\n".join(painted(line, columns, colour=self._colour) for line in lines)
+        shown = "\x1b[K\r\n".join(painted(line, columns, color=self._color) for line in lines)
         encoding = sys.stdout.encoding or "utf-8"
         sys.stdout.write(f"\x1b[H{shown}\x1b[K\x1b[J".encode(encoding, "replace").decode(encoding))
         sys.stdout.flush()

@@ -9,7 +9,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.runtime.clock import Clock, SystemClock
 
 Row = dict[str, Any]
-MOST_ASKED = 50
+MAX_ASKED = 50
 """The number of clients queried per round. In larger clusters, those with the oldest data go first."""
 ROUND_S = 1.0
 """Stop querying more clients once a round has taken this long."""
@@ -59,7 +59,7 @@ class Gatherer:
         rows = [node for node in self._nodes if node["Status"] == "ready"] or self._allocs
         ask = self._ask if self._nodes else self._ask_alloc
         began_s = self._clock.monotonic()
-        for row in sorted(rows, key=lambda one: self._asked_s.get(one["ID"], 0))[:MOST_ASKED]:
+        for row in sorted(rows, key=lambda one: self._asked_s.get(one["ID"], 0))[:MAX_ASKED]:
             if self._clock.monotonic() - began_s > ROUND_S:
                 break
             self._asked_s[row["ID"]] = self._clock.monotonic()

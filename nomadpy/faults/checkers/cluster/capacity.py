@@ -63,7 +63,7 @@ def check_capacity(history: History) -> Result:
                 checker="capacity",
                 valid=False,
                 summary=f"at index {state.index}: {reason}",
-                offending=[_told(call, alloc) for alloc in allocs],
+                offending=[_describe(call, alloc) for alloc in allocs],
                 moments=[call.start_ns],
             )
     wrong = timeline.contradiction(timeline.state(index, call) for index, call in _indexed(seen))
@@ -116,7 +116,7 @@ def _judge(state: State) -> tuple[tuple[str, list[Takes]] | None, float]:
     return None, fullest
 
 
-def _told(call: Call, alloc: Takes) -> str:
+def _describe(call: Call, alloc: Takes) -> str:
     when = f"{call.start_ns / 1e9:9.4f} .. {call.done.time / 1e9:9.4f} s"
     ports = f", ports {' '.join(alloc.ports)}" if alloc.ports else ""
     return f"{when}  {alloc.name} ({alloc.id[:8]}): {alloc.cpu} MHz, {alloc.memory_mb} MiB{ports}"

@@ -56,16 +56,16 @@ def check_deployments(history: History) -> Result:
         return Result(
             checker="deploy", valid=None, summary="no deployment was successful", facts=facts
         )
-    told = ", ".join(f"{count} {status}" for status, count in facts.items())
+    details = ", ".join(f"{count} {status}" for status, count in facts.items())
     return Result(
         checker="deploy",
         valid=True,
-        summary=f"every deployment finished exactly once: {told}",
+        summary=f"every deployment finished exactly once: {details}",
         facts=facts,
     )
 
 
-def _told(row: Row, call: Call) -> str:
+def _describe(row: Row, call: Call) -> str:
     when = f"{call.start_ns / 1e9:9.4f} .. {call.done.time / 1e9:9.4f} s"
     return f"{when}  deployment {row.id[:8]} of {row.job} at {row.version}: {row.status} ({row.description})"
 
@@ -80,16 +80,20 @@ def _end(
         # Reads at the same time may see one the state before the other.
         and (known[1].end_ns < call.start_ns or row.status in ENDED)
     ):
-        told = [_told(*known), _told(row, call)]
-        return "a finished deployment changed its status", told, [known[1].start_ns, call.start_ns]
+        details = [_describe(*known), _describe(row, call)]
+        return (
+            "a finished deployment changed its status",
+            details,
+            [known[1].start_ns, call.start_ns],
+        )
     if row.status not in ENDED:
         return None
     if known is None or call.end_ns < known[1].end_ns:
         ends[row.id] = (row, call)
     run = runs.get(row.version)
     if row.status == "successful" and run is not None and not run.invoke.value["good"]:
-        told = [run.told(), _told(row, call)]
-        return "a deployment of a broken version succeeded", told, [run.start_ns, call.start_ns]
+        details = [run.describe(), _describe(row, call)]
+        return "a deployment of a broken version succeeded", details, [run.start_ns, call.start_ns]
     return None
 
 
@@ -98,11 +102,11 @@ def _open(settle: Call, runs: dict[int, Call]) -> Fault | None:
     for row in found.rows:
         if row.status not in ENDED:
             reason = f"a deployment is still {row.status} {found.seconds:.0f} s after the run"
-            return reason, [_told(row, settle)], [settle.start_ns]
+            return reason, [_describe(row, settle)], [settle.start_ns]
         run = runs.get(row.version)
         # Only what began when all faults were over must go well.
         calm = run is not None and run.invoke.phase == "liveness"
         if run is not None and calm and run.invoke.value["good"] and row.status == "failed":
-            told = [run.told(), _told(row, settle)]
-            return "a deployment of healthy tasks failed without a fault", told, [run.start_ns]
+            details = [run.describe(), _describe(row, settle)]
+            return "a deployment of healthy tasks failed without a fault", details, [run.start_ns]
     return None

@@ -22,7 +22,7 @@ def meets(request: str, nemesis: str) -> bool:
     return request in ANY or nemesis == request or nemesis.startswith(f"{request}-")
 
 
-def check_struck(
+def check_fault_effects(
     history: History, requested: Sequence[str], off: Mapping[str, str], too_short: str = TOO_SHORT
 ) -> Result:
     """Return invalid if an operation failed verification, and unknown if a requested fault was never injected.
@@ -49,12 +49,12 @@ def check_struck(
             for request in absent
         ]
         return Result(checker="faults", valid=None, summary="; ".join(reasons), facts=facts)
-    told = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(struck.items()))
+    details = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(struck.items()))
     without = f"; unavailable: {', '.join(sorted(off))}" if off else ""
     return Result(
         checker="faults",
         valid=True,
-        summary=f"injected: {told}{without}" if requested else "no faults were requested",
+        summary=f"injected: {details}{without}" if requested else "no faults were requested",
         facts=facts,
     )
 

@@ -29,11 +29,11 @@ def check_job_writes(history: History) -> Result:
                 writes.append(call)
             elif call.done.type == "ok" and (fault := _fault(writes, call)):
                 return refuted("job-writes", key, fault, facts)
-    told = ", ".join(f"{f} {facts[f]}x" for f in WRITES)
+    details = ", ".join(f"{f} {facts[f]}x" for f in WRITES)
     return Result(
         checker="job-writes",
         valid=True if facts["run"] and facts["read"] else None,
-        summary=f"{facts['read']} reads reflected all acknowledged writes: {told}",
+        summary=f"{facts['read']} reads reflected all acknowledged writes: {details}",
         facts=facts,
     )
 

@@ -67,7 +67,7 @@ def check_leaks(history: History) -> Result:
             checker="leaks",
             valid=None,
             summary="the remaining resources could not be read",
-            offending=[last.told()],
+            offending=[last.describe()],
             moments=moments,
             facts=facts,
         )

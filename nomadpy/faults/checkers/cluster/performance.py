@@ -30,12 +30,13 @@ def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
     found = []
     for begin, end, what in faults(history):
         back = end
-        for said in seen.values():
+        for observed in seen.values():
             # Servers are asked some times a second, so the last silence may be seen only after the end.
-            before = [op for op in said if op.time <= end + NOTICED_NS]
+            before = [op for op in observed if op.time <= end + NOTICED_NS]
             if before and before[-1].value in AWAY and before[-1].time >= begin:
                 back = max(
-                    back, next((o.time for o in said[len(before) :] if o.value not in AWAY), last)
+                    back,
+                    next((o.time for o in observed[len(before) :] if o.value not in AWAY), last),
                 )
         found.append((begin, back, what))
     return found
@@ -153,6 +154,6 @@ def check_liveness(history: History, nodes: Sequence[str]) -> Result:
         checker="liveness",
         valid=False,
         summary=f"no write succeeded through {', '.join(silent)} after healing",
-        offending=[c.told() for c in last],
+        offending=[c.describe() for c in last],
         moments=[c.start_ns for c in last],
     )

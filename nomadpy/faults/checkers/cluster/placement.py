@@ -121,7 +121,7 @@ def at(seen: Seen, *rest: str) -> str:
     )
 
 
-def _told(row: Row | None) -> str:
+def _describe(row: Row | None) -> str:
     if row is None:
         return "unknown to servers"
     return f"allocation {row.id[:8]} on node {row.node[:8]}: {row.desired}, {row.client}"
@@ -141,7 +141,7 @@ def _named_twice(seen: Seen) -> Fault | None:
         if len(rows) > 1:
             return (
                 f"{name} was placed twice",
-                [at(seen, _told(row)) for row in rows],
+                [at(seen, _describe(row)) for row in rows],
                 [seen.call.start_ns],
             )
     return None
@@ -155,8 +155,8 @@ def _runs_twice(seen: Seen, later: Seen) -> Fault | None:
             names[f"{live.name}/{live.task}"].append(live)
     for name, lives in names.items():
         if len({one.alloc for one in lives}) > 1:
-            told = [at(seen, f"process {one.pid} runs {name};", _told(later.rows[one.alloc])) for one in lives]  # fmt: skip
-            return f"{name} ran twice", told, [seen.call.start_ns]
+            details = [at(seen, f"process {one.pid} runs {name};", _describe(later.rows[one.alloc])) for one in lives]  # fmt: skip
+            return f"{name} ran twice", details, [seen.call.start_ns]
     return None
 
 
@@ -169,8 +169,10 @@ def _twins(seen: Seen, later: Seen) -> Fault | None:
             tasks[live.alloc, live.task].append(live)
     for (alloc, task), lives in tasks.items():
         if len(lives) > 1:
-            told = [at(seen, f"process {one.pid} is task {task} of {alloc[:8]}") for one in lives]
-            return f"task {task} of {alloc[:8]} ran in two processes", told, [seen.call.start_ns]
+            details = [
+                at(seen, f"process {one.pid} is task {task} of {alloc[:8]}") for one in lives
+            ]
+            return f"task {task} of {alloc[:8]} ran in two processes", details, [seen.call.start_ns]
     return None
 
 
@@ -184,9 +186,13 @@ def _wanted_again(seen: list[Seen]) -> Fault | None:
                 if before is None or one.call.end_ns < before.call.end_ns:
                     stopped[row.id] = one
             elif before is not None and before.call.end_ns < one.call.start_ns:
-                told = [at(before, _told(before.rows[row.id])), at(one, _told(row))]
+                details = [at(before, _describe(before.rows[row.id])), at(one, _describe(row))]
                 moments = [before.call.start_ns, one.call.start_ns]
-                return f"allocation {row.id[:8]} went from stopped back to desired", told, moments
+                return (
+                    f"allocation {row.id[:8]} went from stopped back to desired",
+                    details,
+                    moments,
+                )
     return None
 
 
@@ -215,13 +221,13 @@ def _goes_on(seen: list[Seen]) -> Fault | None:
             first = since.setdefault(key, one)
             if one.call.start_ns - first.call.end_ns > STOP_S * S:
                 alloc, pid, _ = key
-                told = [
-                    at(s, f"process {pid} runs {alloc[:8]};", _told(s.rows.get(alloc)))
+                details = [
+                    at(s, f"process {pid} runs {alloc[:8]};", _describe(s.rows.get(alloc)))
                     for s in (first, one)
                 ]
                 return (
                     f"a task of {alloc[:8]} kept running after it was stopped",
-                    told,
+                    details,
                     [first.call.start_ns, one.call.start_ns],
                 )
         for key in since.keys() - unwanted:
@@ -251,15 +257,15 @@ def _unsettled(history: History, seen: list[Seen]) -> Fault | None:
         there = [count for job, count in last.look.counts.items() if job.endswith(f"-{key}")]
         count = there[0] if there else 0
         if count not in possible_counts(calls):
-            told = [c.told() for c in calls[-3:]]
-            return f"{key} has a count of {count} at the end", [*told, at(last)], moments
+            details = [c.describe() for c in calls[-3:]]
+            return f"{key} has a count of {count} at the end", [*details, at(last)], moments
     for job, count in last.look.counts.items():
         rows = [r for r in last.look.allocs if r.job == job and r.is_wanted]
         running = [one for one in last.look.live if one.job == job]
         good = {one.alloc for one in running} == {r.id for r in rows if r.client == "running"}
         if len(running) != count or not good:
-            told = [at(last, _told(r)) for r in last.look.allocs if r.job == job]
-            told += [at(last, f"process {one.pid} runs {one.alloc[:8]}") for one in running]
+            details = [at(last, _describe(r)) for r in last.look.allocs if r.job == job]
+            details += [at(last, f"process {one.pid} runs {one.alloc[:8]}") for one in running]
             what = f"{len(running)} of {count} tasks of {job} were running {last.look.seconds:.0f} s after healing"
-            return what, told or [at(last, "no matching allocation")], moments
+            return what, details or [at(last, "no matching allocation")], moments
     return None

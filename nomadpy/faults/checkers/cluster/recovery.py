@@ -49,7 +49,7 @@ class Outage(msgspec.Struct, frozen=True, kw_only=True):
     rest_ns: int = 0
 
 
-LEAST_PAUSE_NS = S
+MIN_PAUSE_NS = S
 """A busy machine lets so much time pass between two writes without any fault."""
 
 
@@ -102,7 +102,7 @@ def outages(history: History) -> list[Outage]:
 def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
     """Twice the longest time between two writes before the first fault."""
     early = [*acknowledged[: bisect.bisect_left(acknowledged, first_fault)], first_fault]
-    return max(LEAST_PAUSE_NS, 2 * max((b - a for a, b in itertools.pairwise(early)), default=0))
+    return max(MIN_PAUSE_NS, 2 * max((b - a for a, b in itertools.pairwise(early)), default=0))
 
 
 def _rest(calls: Iterable[Call]) -> int:
@@ -118,7 +118,7 @@ def _rest(calls: Iterable[Call]) -> int:
                 rests.append(rested.pop(client))
         answered[client] = call.done.time
     rest = statistics.median_low(rests) if rests else 0
-    return rest if rest > LEAST_PAUSE_NS else 0
+    return rest if rest > MIN_PAUSE_NS else 0
 
 
 def _silence(acknowledged: list[int], begin: int, until: int, *, is_last: bool) -> int:
@@ -209,10 +209,10 @@ def check_recovery(history: History) -> Result:
             moments=[op.time for op in broken],
         )
     rows = by_nemesis(outages(history))
-    told = ", ".join(f"{r.nemesis} {r.silence_s:.2f} s" for r in rows)
+    details = ", ".join(f"{r.nemesis} {r.silence_s:.2f} s" for r in rows)
     return Result(
         checker="recovery",
         valid=True,
-        summary=f"longest write outage by fault: {told or 'no fault ran in isolation'}",
+        summary=f"longest write outage by fault: {details or 'no fault ran in isolation'}",
         facts={r.nemesis: msgspec.to_builtins(r) for r in rows},
     )

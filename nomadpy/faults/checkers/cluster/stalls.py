@@ -12,7 +12,7 @@ from typing import NamedTuple
 from nomadpy.faults.checkers.result import Result
 from nomadpy.runtime.event_loop.watchdog import STALL_S
 
-MOST_CPU_MS = 500
+MAX_CPU_MS = 500
 """A stall of this length can cost a leader its term."""
 SHOWN = 15
 FRAMES = 4
@@ -45,12 +45,12 @@ def check_stalls(logs: Mapping[str, str]) -> Result:
     most_ms = max((stall.cpu_ms for stall in stalls), default=0)
     return Result(
         checker="stalls",
-        valid=most_ms <= MOST_CPU_MS,
+        valid=most_ms <= MAX_CPU_MS,
         summary=f"{len(working)} while working, with at most {most_ms} ms of CPU time; {len(waiting)} while "
         f"paused or waiting; {sum(stall.not_logged for stall in stalls)} more were not logged",
         offending=[
-            *(f"working: {_told(same)}" for same in worked[:SHOWN]),
-            *(f"waiting: {_told(same)}" for same in waited[: SHOWN // 3]),
+            *(f"working: {_describe(same)}" for same in worked[:SHOWN]),
+            *(f"waiting: {_describe(same)}" for same in waited[: SHOWN // 3]),
         ],
     )
 
@@ -62,6 +62,6 @@ def _by_cause(stalls: list[Stall]) -> list[list[Stall]]:
     return list(groups.values())
 
 
-def _told(same: list[Stall]) -> str:
+def _describe(same: list[Stall]) -> str:
     worst = max(same)
     return f"{len(same)}x, {worst.cpu_ms} ms of CPU time in {worst.stalled_ms} ms on {worst.node}: {worst.cause}"

@@ -91,12 +91,16 @@ def _changed(seen: list[Seen]) -> Fault | None:
             key = (live.alloc, live.task)
             known = first.setdefault(key, (one, live.pid, live.identity))
             if known[2] != live.identity:
-                told = [
+                details = [
                     at(known[0], f"process {known[1]} runs {live.name}"),
                     at(one, f"process {live.pid} runs {live.name}"),
                 ]
                 moments = [known[0].call.start_ns, one.call.start_ns]
-                return f"the task of {live.alloc[:8]} was restarted in a new process", told, moments
+                return (
+                    f"the task of {live.alloc[:8]} was restarted in a new process",
+                    details,
+                    moments,
+                )
     return None
 
 
@@ -123,7 +127,7 @@ def _judge(
     moments = [began.start_ns, call.start_ns]
 
     def fault(reason: str, *lines: str) -> Fault:
-        return f"{call.invoke.key}: {reason}", [began.told(), call.told(), *lines], moments
+        return f"{call.invoke.key}: {reason}", [began.describe(), call.describe(), *lines], moments
 
     if call.done.type != "ok":
         return fault("its final state could not be read")

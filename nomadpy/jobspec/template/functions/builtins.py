@@ -10,7 +10,7 @@ from gotpl.runtime.sync_vm import format_value
 from gotpl.runtime.values import INVALID, UNTYPED_NIL
 
 from nomadpy.jobspec.template.functions.values import StringMap, is_nil
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 
 class NoData(str):
@@ -47,12 +47,12 @@ def index(container: Any, *keys: Any) -> Any:
                 else container
             )
             if _kind(key) != "int":
-                raise TemplateFaultError(f"cannot index a list or string with a {_kind(key)}")
+                raise TemplateError(f"cannot index a list or string with a {_kind(key)}")
             if not 0 <= key < len(items):
-                raise TemplateFaultError(f"index {key} is out of range")
+                raise TemplateError(f"index {key} is out of range")
             container = items[key]
         else:
-            raise TemplateFaultError(f"cannot index a value of type {_kind(container)}")
+            raise TemplateError(f"cannot index a value of type {_kind(container)}")
     return container
 
 
@@ -86,9 +86,9 @@ def _equal(first: Any, second: Any) -> bool:
         return is_nil(first) and is_nil(second)
     kinds = _kind(first), _kind(second)
     if kinds[0] != kinds[1]:
-        raise TemplateFaultError(f"incompatible types for comparison: {kinds[0]} and {kinds[1]}")
+        raise TemplateError(f"incompatible types for comparison: {kinds[0]} and {kinds[1]}")
     if kinds[0] in ("list", "map"):
-        raise TemplateFaultError(f"a {kinds[0]} cannot be compared")
+        raise TemplateError(f"a {kinds[0]} cannot be compared")
     return bool(first == second)
 
 

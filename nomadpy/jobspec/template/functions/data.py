@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 from nomadpy.jobspec.template.functions import yaml_text
 from nomadpy.jobspec.template.functions.values import is_nil
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 MAX_DEPTH = 200
 
@@ -33,7 +33,7 @@ def parse_json(text: str) -> Any:
     try:
         return json.loads(text, parse_int=float, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as cause:
-        raise TemplateFaultError(f"parseJSON: {_place(cause)}") from cause
+        raise TemplateError(f"parseJSON: {_place(cause)}") from cause
 
 
 def _reject_constant(name: str) -> NoReturn:
@@ -76,14 +76,14 @@ def to_yaml(value: Any) -> str:
 def to_toml(value: Any) -> str:
     found = plain(value)
     if not isinstance(found, dict):
-        raise TemplateFaultError("toTOML: expected a map")
+        raise TemplateError("toTOML: expected a map")
     return "\n".join(_toml_table(found, (), "")).strip("\n")
 
 
 def plain(value: Any, depth: int = 0) -> Any:
     """The value in Python's own types, with whole floats as integers, as Go writes them."""
     if depth > MAX_DEPTH:
-        raise TemplateFaultError(f"a value is nested more than {MAX_DEPTH} levels deep")
+        raise TemplateError(f"a value is nested more than {MAX_DEPTH} levels deep")
     if isinstance(value, Mapping):
         return {str(key): plain(item, depth + 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -111,7 +111,7 @@ def _json(value: Any, indent: int | None = None) -> str:
             allow_nan=False,
         )
     except ValueError as cause:
-        raise TemplateFaultError("toJSON: cannot encode NaN or infinity") from cause
+        raise TemplateError("toJSON: cannot encode NaN or infinity") from cause
     return _SMALL_NUMBER.sub(_in_go_notation, text) if "e-0" in text else text
 
 
@@ -154,7 +154,7 @@ def _toml_value(value: Any) -> str:
         inner = ", ".join(f"{_toml_key(k)} = {_toml_value(v)}" for k, v in sorted(value.items()))
         return f"{{{inner}}}"
     if value is None:
-        raise TemplateFaultError("toTOML: TOML lists cannot contain null")
+        raise TemplateError("toTOML: TOML lists cannot contain null")
     return json.dumps(value, ensure_ascii=False)
 
 
@@ -213,7 +213,7 @@ def explode_map(value: Any) -> dict[str, Any]:
         for part in parents:
             place = place.setdefault(part, {})
             if not isinstance(place, dict):
-                raise TemplateFaultError("explodeMap: one key is a path prefix of another")
+                raise TemplateError("explodeMap: one key is a path prefix of another")
         if last:
             place[last] = item
     return found
@@ -240,13 +240,13 @@ def _kind(value: Any) -> str:
 
 def _list(name: str, value: Any) -> list[Any]:
     if not isinstance(value, list | tuple):
-        raise TemplateFaultError(f"{name}: expected a list")
+        raise TemplateError(f"{name}: expected a list")
     return list(value)
 
 
 def _map(name: str, value: Any) -> Mapping[str, Any]:
     if not isinstance(value, Mapping):
-        raise TemplateFaultError(f"{name}: expected a map")
+        raise TemplateError(f"{name}: expected a map")
     return value
 
 

@@ -23,7 +23,7 @@ from nomadpy.jobspec.template import limits
 from nomadpy.jobspec.template.functions import builtins, data, numbers, refused, text
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import Scratch
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 _BCRYPT = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 _BASE64 = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -56,7 +56,7 @@ def functions(
 
     def timestamp(*layout: str) -> str:
         if len(layout) > 1:
-            raise TemplateFaultError("timestamp: expected at most one layout argument")
+            raise TemplateError("timestamp: expected at most one layout argument")
         if layout == ("unix",):
             return str(now_ns // 1_000_000_000)
         moment = Time.from_unix(now_ns // 1_000_000_000, now_ns % 1_000_000_000)
@@ -69,7 +69,7 @@ def functions(
 
     def htpasswd(user: str, password: str) -> str:
         if ":" in user:
-            raise TemplateFaultError("sprig_htpasswd: the username must not contain a colon")
+            raise TemplateError("sprig_htpasswd: the username must not contain a colon")
         return f"{user}:{hashed(password)}"
 
     sprig = hermetic_text_func_map(clock=lambda: now, entropy=chance.bytes, randbelow=chance.below)
@@ -106,7 +106,7 @@ def loop(first: Any, *end: Any) -> Sequence[int]:
     """Integers from 0 up to `first`, or from `first` up to `end`, exclusive. A bound may be a string."""
     bounds = [numbers.parse_int(one) if isinstance(one, str) else one for one in (first, *end)]
     if len(bounds) > 2 or any(type(one) is not int for one in bounds):
-        raise TemplateFaultError("loop: expected one or two integers")
+        raise TemplateError("loop: expected one or two integers")
     found = range(*bounds)
     # A longer one can only be left with `break`, so it is never built.
     return found if found[limits.MAX_ITERATIONS :] else list(found)
@@ -114,12 +114,12 @@ def loop(first: Any, *end: Any) -> Sequence[int]:
 
 def _execute_template(context: RenderContext, name: str, *values: Any) -> str:
     if len(values) > 1:
-        raise TemplateFaultError("executeTemplate: expected a template name and at most one value")
+        raise TemplateError("executeTemplate: expected a template name and at most one value")
     return context.render_template(name, *values)
 
 
 def _refusal(name: str, reason: str) -> Callable[..., Any]:
     def refuse(*_: Any) -> Any:
-        raise TemplateFaultError(f"{name}: {reason}")
+        raise TemplateError(f"{name}: {reason}")
 
     return refuse

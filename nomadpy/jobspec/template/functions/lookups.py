@@ -12,7 +12,7 @@ from typing import Any, Literal
 from nomadpy.jobspec.template import inputs
 from nomadpy.jobspec.template.functions.text import split_to_map
 from nomadpy.jobspec.template.functions.values import Fields, Moment, StringMap
-from nomadpy.jobspec.template.inputs import Input, TemplateFaultError
+from nomadpy.jobspec.template.inputs import Input, TemplateError
 
 VARIABLE_FUNCTIONS: dict[str, Literal["variable", "variables"]] = {
     "nomadVar": "variable",
@@ -156,7 +156,7 @@ class Lookups:
 
     def must_env(self, name: str) -> str:
         if not self.env(name):
-            raise TemplateFaultError(f"required environment variable {name!r} is empty")
+            raise TemplateError(f"required environment variable {name!r} is empty")
         return self.env(name)
 
     def env_or_default(self, name: str, default: str) -> str:
@@ -193,7 +193,7 @@ class Lookups:
 
     def _list_variables(self, prefix: Sequence[str]) -> tuple[Input, list[Metadata]]:
         if len(prefix) > 1:
-            raise TemplateFaultError(
+            raise TemplateError(
                 "nomadVarList: expected one prefix, or no arguments to list all variables"
             )
         wanted = inputs.variable("".join(prefix), "variables", self._namespace, self._region)
@@ -217,7 +217,7 @@ class Lookups:
                 return self._instances(name, "")
             case [int(number), str(key), str(name)] if not isinstance(number, bool):
                 return self._instances(name, f"{number}|{key}")
-        raise TemplateFaultError(
+        raise TemplateError(
             "nomadService: expected a service name, optionally preceded by a count and a key"
         )
 
@@ -264,7 +264,7 @@ def by_port(rows: Any) -> dict[int, list[Any]]:
     found: dict[int, list[Any]] = {}
     for row in _rows("byPort", rows):
         if "Port" not in row:
-            raise TemplateFaultError("byPort: expected a list of service instances")
+            raise TemplateError("byPort: expected a list of service instances")
         found.setdefault(row["Port"], []).append(row)
     return found
 
@@ -273,7 +273,7 @@ def _rows(name: str, rows: Any) -> list[dict[str, Any]]:
     if not isinstance(rows, list) or not all(
         isinstance(row, dict) and "Tags" in row for row in rows
     ):
-        raise TemplateFaultError(f"{name}: expected a list of services")
+        raise TemplateError(f"{name}: expected a list of services")
     return rows
 
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 Number = int | float
 
@@ -21,7 +21,7 @@ def parse_bool(text: str) -> bool:
     if text in ("", *_FALSE):
         return False
     if text not in _TRUE:
-        raise TemplateFaultError(f"parseBool: expected true or false, not {text!r}")
+        raise TemplateError(f"parseBool: expected true or false, not {text!r}")
     return True
 
 
@@ -31,9 +31,9 @@ def parse_float(text: str) -> float:
     try:
         value = float.fromhex(text) if _HEXADECIMAL.fullmatch(text) else float(text)
     except (ValueError, OverflowError) as cause:
-        raise TemplateFaultError(f"parseFloat: invalid syntax in {text!r}") from cause
+        raise TemplateError(f"parseFloat: invalid syntax in {text!r}") from cause
     if math.isinf(value) and "inf" not in text.lower():
-        raise TemplateFaultError(f"parseFloat: {text!r} is out of range")
+        raise TemplateError(f"parseFloat: {text!r} is out of range")
     return value
 
 
@@ -63,7 +63,7 @@ def divide(second: Any, first: Any) -> Number:
 
 def modulo(second: Any, first: Any) -> Number:
     if isinstance(first, float) or isinstance(second, float):
-        raise TemplateFaultError("modulo: expected integers")
+        raise TemplateError("modulo: expected integers")
     return _computed("modulo", first, second, lambda a, b: a - b * _quotient(a, b))
 
 
@@ -78,7 +78,7 @@ def maximum(second: Any, first: Any) -> Number:
 def _quotient(first: Number, second: Number) -> Number:
     if isinstance(first, int) and isinstance(second, int):
         if second == 0:
-            raise TemplateFaultError("integer divide by zero")
+            raise TemplateError("integer divide by zero")
         # Towards zero, where Python's // goes down.
         quotient = abs(first) // abs(second)
         return quotient if (first < 0) == (second < 0) else -quotient
@@ -92,7 +92,7 @@ def _computed(
 ) -> Number:
     for value in (first, second):
         if isinstance(value, bool) or not isinstance(value, int | float):
-            raise TemplateFaultError(
+            raise TemplateError(
                 f"{name}: expected numbers; convert a string with parseInt or parseFloat"
             )
     result = work(first, second)
@@ -106,10 +106,10 @@ def _integer(name: str, text: str, least: int, most: int) -> int:
         return 0
     # Python would be slow to parse a million digits.
     if not _INTEGER.fullmatch(text) or len(text) > 30:
-        raise TemplateFaultError(f"{name}: invalid syntax in {text!r}")
+        raise TemplateError(f"{name}: invalid syntax in {text!r}")
     value = int(text)
     if not least <= value <= most:
-        raise TemplateFaultError(f"{name}: value out of range")
+        raise TemplateError(f"{name}: value out of range")
     return value
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 METHODS = ("Key", "Get", "Set", "SetX", "MapSet", "MapSetX", "MapValues")
 
@@ -47,7 +47,7 @@ class Scratch:
     def _map(self, key: str) -> dict[str, Any]:
         found = self._values.setdefault(key, {})
         if not isinstance(found, dict):
-            raise TemplateFaultError("scratch: the value at this key is not a map")
+            raise TemplateError("scratch: the value at this key is not a map")
         return found
 
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 from nomadpy.runtime import regexp
 
 _WORD = re.compile(r"([^\W\d_])([\w']*)")
@@ -82,7 +82,7 @@ def split_to_map(pairs: str, keys: str, text: str) -> dict[str, str]:
 
 def join(separator: str, parts: Any) -> str:
     if not isinstance(parts, list | tuple) or not all(isinstance(one, str) for one in parts):
-        raise TemplateFaultError("join: expected a list of strings")
+        raise TemplateError("join: expected a list of strings")
     return separator.join(parts)
 
 
@@ -92,7 +92,7 @@ def replace_all(old: str, new: str, text: str) -> str:
 
 def indent(spaces: int, text: str) -> str:
     if not 0 <= spaces <= MAX_INDENT:
-        raise TemplateFaultError(f"indent: expected 0 to {MAX_INDENT} spaces")
+        raise TemplateError(f"indent: expected 0 to {MAX_INDENT} spaces")
     return "".join(
         f"{' ' * spaces}{line}" if line != "\n" else line
         for line in re.findall(r"[^\n]*\n|[^\n]+", text)
@@ -141,14 +141,14 @@ def _decoded(name: str, text: str, others: bytes) -> str:
     try:
         return to_text(base64.b64decode(to_bytes(plain), others, validate=True))
     except binascii.Error as cause:
-        raise TemplateFaultError(f"{name}: the input is not valid base64") from cause
+        raise TemplateError(f"{name}: the input is not valid base64") from cause
 
 
 def _compiled(pattern: str) -> Any:
     try:
         return regexp.with_groups(pattern)
     except ValueError as cause:
-        raise TemplateFaultError("invalid RE2 regular expression") from cause
+        raise TemplateError("invalid RE2 regular expression") from cause
 
 
 FUNCTIONS: dict[str, Callable[..., Any]] = {

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 import yaml
 
-from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateError
 
 _WORDS: dict[str, Any] = {
     **dict.fromkeys("y Y yes Yes YES on On ON true True TRUE".split(), True),
@@ -59,12 +59,12 @@ _Loader.add_constructor(_PLAIN, lambda _, node: scalar(node.value))
 
 
 def load(text: str) -> Any:
-    """The first document. Raises TemplateFaultError, also for an alias: a few of them can expand to gigabytes."""
+    """The first document. Raises TemplateError, also for an alias: a few of them can expand to gigabytes."""
     try:
         # The C loader has no hook for aliases, so they are looked for in a pass of their own.
         for event in yaml.parse(text, Loader=_Loader):
             if isinstance(event, yaml.AliasEvent):
-                raise TemplateFaultError(
+                raise TemplateError(
                     "parseYAML: aliases are not supported; repeat the value instead"
                 )
             if isinstance(event, yaml.DocumentEndEvent):
@@ -73,7 +73,7 @@ def load(text: str) -> Any:
     except (yaml.YAMLError, ValueError, RecursionError) as cause:
         mark = getattr(cause, "problem_mark", None)
         place = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
-        raise TemplateFaultError(f"parseYAML: invalid YAML{place}") from cause
+        raise TemplateError(f"parseYAML: invalid YAML{place}") from cause
 
 
 class _Dumper(yaml.SafeDumper):

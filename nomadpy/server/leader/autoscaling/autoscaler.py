@@ -78,7 +78,7 @@ class _Watched(msgspec.Struct):
     """
 
     policy: Policy
-    faults: list[str]
+    problems: list[str]
     services: frozenset[ServiceKey]
     due_s: float = 0.0
     again: bool = False
@@ -86,7 +86,7 @@ class _Watched(msgspec.Struct):
     busy: bool = False
     latest: ScalingEvaluation | None = None
     failures: dict[str, int] = {}
-    said: set[str] = set()
+    reported: set[str] = set()
     worked: set[str] = set()
 
 
@@ -201,16 +201,16 @@ class Autoscaler(Duty):
         for name, group in evaluated(job).items():
             key = (job.namespace, job.id, name)
             found = policy_of(group, self._settings, self._drivers)
-            policy, faults = found.policy, found.faults
+            policy, problems = found.policy, found.problems
             services = frozenset((job.namespace, service) for service in services_of(group))
             known = self._groups.get(key)
-            if known is not None and (known.policy, known.faults) == (policy, faults):
+            if known is not None and (known.policy, known.problems) == (policy, problems):
                 known.services = services
                 continue
-            watched = self._groups[key] = _Watched(policy, faults, services)
+            watched = self._groups[key] = _Watched(policy, problems, services)
             # Spread evaluations over the interval so that policies created together do not query all nodes at
             # once.
-            share = 0.0 if faults else zlib.crc32("/".join(key).encode()) % 1000 / 1000
+            share = 0.0 if problems else zlib.crc32("/".join(key).encode()) % 1000 / 1000
             self._plan(key, watched, share * policy.interval_ns / _NS)
 
     def _plan(self, key: GroupKey, watched: _Watched, wait_s: float) -> None:
@@ -258,8 +258,8 @@ class Autoscaler(Duty):
         results: list[Result] = []
         if woken is not None:
             verdict, watched.seen = woken
-        elif watched.faults:
-            self._show(watched, group, Verdict(count=0, wanted=0, why="", held=watched.faults[0]))
+        elif watched.problems:
+            self._show(watched, group, Verdict(count=0, wanted=0, why="", held=watched.problems[0]))
             return True
         else:
             results = await self._measure(group_in(snapshot, job, group), policy)
@@ -280,7 +280,7 @@ class Autoscaler(Duty):
         if verdict.count != group.count:
             verdict = await self._scale(job, group, verdict, results)
         self._show(watched, group, verdict, results)
-        await self._say_failures(watched, job, group, results)
+        await self._report_failures(watched, job, group, results)
         return woken is None or not verdict.held
 
     async def _measure(self, group: Group, policy: Policy) -> list[Result]:
@@ -375,7 +375,7 @@ class Autoscaler(Duty):
             ],
         )
 
-    async def _say_failures(
+    async def _report_failures(
         self, watched: _Watched, job: Job, group: TaskGroup, results: Sequence[Result]
     ) -> None:
         """Record one event for each source that starts failing, and no more until it recovers."""
@@ -385,17 +385,17 @@ class Autoscaler(Duty):
             name = result.check.name
             if not result.error:
                 watched.failures[name] = 0
-                watched.said.discard(name)
+                watched.reported.discard(name)
                 watched.worked.add(name)
                 continue
             watched.failures[name] = watched.failures.get(name, 0) + 1
-            if watched.failures[name] < FAILURES or name in watched.said:
+            if watched.failures[name] < FAILURES or name in watched.reported:
                 continue
             events = self._core.snapshot().scaling_events(job.namespace, job.id)
             failed_ns = last_failure(events.get(group.name, []), name)
             if name in watched.worked and self._core.clock.now_ns() - failed_ns < REPEAT_NS:
                 continue
-            watched.said.add(name)
+            watched.reported.add(name)
             if name not in watched.worked and failed_ns:
                 # An earlier leader has said so.
                 continue
@@ -413,7 +413,7 @@ class Autoscaler(Duty):
             try:
                 await scale_group(self._core, job.namespace, request)
             except NomadError as error:
-                watched.said.discard(name)
+                watched.reported.discard(name)
                 log.debug("failed to record scaling event", job_id=job.id, error=error.message)
 
 

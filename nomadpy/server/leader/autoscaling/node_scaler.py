@@ -124,9 +124,11 @@ class NodeScaler(Duty):
         say("scaling node pool", pool=step.scaling.pool, step=event.message)
 
     def _drain(self, step: Step, node: Node) -> NodeDrain:
-        core, told, removal = self._core, step.scaling.events[0], step.scaling.removal
+        core, details, removal = self._core, step.scaling.events[0], step.scaling.removal
         event = NodeEvent(
-            message=f"Autoscaler: {told.message}", subsystem="Drain", timestamp=from_ns(told.time)
+            message=f"Autoscaler: {details.message}",
+            subsystem="Drain",
+            timestamp=from_ns(details.time),
         )
         if removal is not None:
             # No deadline, because tasks are never killed just to scale in.
@@ -135,7 +137,7 @@ class NodeScaler(Duty):
                 node_id=node.id, drain=strategy, meta={DRAIN_MARK: removal.id}, event=event
             )
         evaluations = new_evaluations.for_node(
-            core.snapshot(), node, entropy=core.entropy, now_ns=told.time, new_capacity=True
+            core.snapshot(), node, entropy=core.entropy, now_ns=details.time, new_capacity=True
         )
         return NodeDrain(
             node_id=node.id, drain=None, mark_eligible=True, event=event, evaluations=evaluations
@@ -143,11 +145,11 @@ class NodeScaler(Duty):
 
 
 def _variables(step: Step, rules: PoolRules) -> dict[str, str]:
-    told = {"POOL": rules.name, "POOL_MAX": str(rules.max)}
+    details = {"POOL": rules.name, "POOL_MAX": str(rules.max)}
     addition, removal, node = step.scaling.addition, step.scaling.removal, step.node
     if node is not None and removal is not None:
-        told |= {"REQUEST_ID": removal.id, "NODE_ID": node.id, "NODE_NAME": node.name}
-        told["NODE_ADDRESS"] = (node.attributes or {}).get("unique.network.ip-address", "")
+        details |= {"REQUEST_ID": removal.id, "NODE_ID": node.id, "NODE_NAME": node.name}
+        details["NODE_ADDRESS"] = (node.attributes or {}).get("unique.network.ip-address", "")
     elif addition is not None:
-        told |= {"REQUEST_ID": addition.id, "COUNT": str(addition.count)}
-    return {f"NOMADPY_{name}": value for name, value in told.items()}
+        details |= {"REQUEST_ID": addition.id, "COUNT": str(addition.count)}
+    return {f"NOMADPY_{name}": value for name, value in details.items()}

@@ -197,7 +197,7 @@ class PlanApplier(Duty):
                         self.table.assume(committed)
                 if rejected:
                     metrics.count("nomad.nomad.plan.node_rejected", len(rejected))
-                    # A conflict between workers is not the fault of the node.
+                    # A conflict between workers is not the error of the node.
                     if not (plan.tasks or self.gate.sharing or _is_outdated(snapshot, plan)):
                         self._count_rejections(snapshot, rejected)
                 parts = [self._with_evaluations(snapshot, one) for one in split_plan(committed)]

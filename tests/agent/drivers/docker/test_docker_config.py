@@ -11,7 +11,7 @@ from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.container_config.request import (
     ConfigRefusedError,
     ContainerSpec,
-    config_faults,
+    config_errors,
     container_spec,
     is_ours,
 )
@@ -156,7 +156,7 @@ def test_ports_of_the_tasks_own_network_are_published_as_port_map_says() -> None
 def test_what_reaches_out_of_the_container_is_refused_by_default(
     config: dict[str, Any], reason: str
 ) -> None:
-    assert config_faults({"image": "i", **config}) == []
+    assert config_errors({"image": "i", **config}) == []
     with pytest.raises(ConfigRefusedError, match=reason):
         spec(config)
 
@@ -324,11 +324,11 @@ def test_reserved_cores_become_a_cpu_set() -> None:
 
 
 def test_every_fault_of_a_config_is_named() -> None:
-    found = config_faults({"imag": "x", "args": {"a": 1}, "tty": "perhaps", "port_map": {"a": "b"}})
+    found = config_errors({"imag": "x", "args": {"a": 1}, "tty": "perhaps", "port_map": {"a": "b"}})
     assert len(found) == 5
     assert "image is required" in found
     assert "unknown key 'imag'" in found
-    later = config_faults(
+    later = config_errors(
         {
             "image": "i",
             "image_pull_timeout": "soon",
@@ -353,7 +353,7 @@ def test_every_fault_of_a_config_is_named() -> None:
     ],
 )
 def test_what_has_no_meaning_is_refused_by_name(config: dict[str, Any], fault: str) -> None:
-    (found,) = config_faults({"image": "i", **config})
+    (found,) = config_errors({"image": "i", **config})
     assert fault in found
 
 
@@ -376,7 +376,7 @@ def test_credentials_are_not_printed() -> None:
 
 @pytest.mark.parametrize("value", ["1:2:3", "--1", "1:--2"])
 def test_a_ulimit_that_is_not_one_or_two_numbers_is_a_fault(value: str) -> None:
-    assert config_faults({"image": "i", "ulimit": {"nofile": value}}) == [
+    assert config_errors({"image": "i", "ulimit": {"nofile": value}}) == [
         f"ulimit nofile={value!r} must be SOFT or SOFT:HARD"
     ]
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.diagnostics import Fault, FaultError
+from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
 from nomadpy.hcl.suggest import did_you_mean
 
 
-def label_faults(block: ast.Block, label: str) -> list[Fault]:
+def label_errors(block: ast.Block, label: str) -> list[Diagnostic]:
     """What is wrong with the labels of a block that has one, or none when `label` is ""."""
     wanted = 1 if label else 0
     if len(block.labels) < wanted:
         return [
-            Fault(
+            Diagnostic(
                 block.opened,
                 block.opened + 1,
                 f"Missing {label} for {block.type}",
@@ -23,38 +23,38 @@ def label_faults(block: ast.Block, label: str) -> list[Fault]:
         ]
     if len(block.labels) > wanted:
         extra = block.labels[wanted]
-        said = f"Only 1 labels ({label}) are expected" if label else "No labels are expected"
+        detail = f"Only 1 labels ({label}) are expected" if label else "No labels are expected"
         return [
-            Fault(
+            Diagnostic(
                 extra.start,
                 extra.end,
                 f"Extraneous label for {block.type}",
-                f"{said} for {block.type} blocks.",
+                f"{detail} for {block.type} blocks.",
             )
         ]
     return []
 
 
-def unsupported_argument(attribute: ast.Attribute, known: Any, blocks: Any = ()) -> FaultError:
+def unsupported_argument(attribute: ast.Attribute, known: Any, blocks: Any = ()) -> DiagnosticError:
     """The error of an attribute that a block does not have."""
     hint = did_you_mean(attribute.name, known)
     if attribute.name in blocks:
         hint = f'Did you mean to define a block of type "{attribute.name}"?'
-    said = f'An argument named "{attribute.name}" is not expected here.'
-    return FaultError(
-        attribute.start, attribute.end, "Unsupported argument", f"{said} {hint}".strip()
+    detail = f'An argument named "{attribute.name}" is not expected here.'
+    return DiagnosticError(
+        attribute.start, attribute.end, "Unsupported argument", f"{detail} {hint}".strip()
     )
 
 
-def unsupported_block(block: ast.Block, known: Any, attributes: Any) -> FaultError:
+def unsupported_block(block: ast.Block, known: Any, attributes: Any) -> DiagnosticError:
     """The error of a block that another does not have."""
     hint = did_you_mean(block.type, known)
     if block.type in attributes:
         hint = f'Did you mean to define argument "{block.type}"? If so, use the equals sign to assign it a value.'
-    said = f'Blocks of type "{block.type}" are not expected here.'
-    return FaultError(
+    detail = f'Blocks of type "{block.type}" are not expected here.'
+    return DiagnosticError(
         block.start,
         block.start + len(block.type),
         "Unsupported block type",
-        f"{said} {hint}".strip(),
+        f"{detail} {hint}".strip(),
     )

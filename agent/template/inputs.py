@@ -1,3 +1,0 @@
-"""Compatibility alias for `nomadpy.jobspec.template.inputs`."""
-
-from nomadpy.jobspec.template.inputs import *  # noqa: F403

@@ -1,3 +1,0 @@
-"""Compatibility alias for `nomadpy.jobspec.template.limits`."""
-
-from nomadpy.jobspec.template.limits import *  # noqa: F403
