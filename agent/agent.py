@@ -43,6 +43,7 @@ from nomadpy.agent.template.watches import Watches
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.hcl.durations import format_duration
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
 from nomadpy.models.nodes.node import (
     FEATURES,
@@ -187,6 +188,7 @@ class Agent:
         renderer: Renderer | None = None,
         inside: Callable[[str], str] = lambda _: "",
         local_addresses: Callable[[], list[str]] = list,
+        before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
     ) -> None:
         """state, directories, credentials, renderer: None uses the real ones; the simulator passes its own.
 
@@ -311,6 +313,7 @@ class Agent:
             max_kill_timeout_s=config.max_kill_timeout_s,
             hooks=hooks if more_hooks is None else hooks.then(more_hooks),
             unhealthy_check=self.services.unhealthy,
+            before_removal=before_removal,
         )
         self._entropy = entropy
         self.sync = AllocSync(

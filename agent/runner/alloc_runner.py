@@ -270,6 +270,8 @@ class AllocRunner:
         if not self._cleanup.is_undone:
             self._log.warning("allocation cleanup is incomplete; retrying")
             return False
+        if self._context.before_removal is not None:
+            await self._context.before_removal(self.alloc, self.since_ns)
         self.has_record = not await self._cleanup.remove()
         return True
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
@@ -23,6 +23,7 @@ class RunnerContext:
     """Created once by the agent. contacted: set once this agent process has reached a server.
 
     unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
+    before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
     """
 
     drivers: Mapping[str, Driver]
@@ -37,6 +38,7 @@ class RunnerContext:
     hooks: HookOrder = field(default_factory=HookOrder)
     contacted: asyncio.Event = field(default_factory=asyncio.Event)
     unhealthy_check: Callable[[Allocation], str] = lambda _: ""
+    before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
 
     def kill_timeout_ns(self, task: Task) -> int:
         """How long the task may take to end after its signal."""

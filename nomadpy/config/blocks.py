@@ -12,6 +12,7 @@ import msgspec
 
 from nomadpy.config.autoscaler import AutoscalerBlock
 from nomadpy.config.devices import Device, DevicePlugin
+from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 
 _S = 1_000_000_000
@@ -351,6 +352,7 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
     gc_max_allocs: int = 50
     gc_volumes_on_node_gc: bool = False
     pressure: PressureBlock = PressureBlock()
+    task_logs: TaskLogs = TaskLogs()
     no_host_uuid: bool = True
     disable_remote_exec: bool = False
     template: ClientTemplate = ClientTemplate()

@@ -122,6 +122,7 @@ class Node:
         self.agent = client.agent if client else None
         self.drivers: Mapping[str, Driver] = client.drivers if client else {}
         self.proxy = client.proxy if client else None
+        self._task_logs = client.task_logs if client else None
         self.servers = client.servers if client else None
         self._pool = client.pool if client else None
         self._attachments = client.attachments if client else None
@@ -283,6 +284,8 @@ class Node:
             if shown is not None:
                 metrics.refresh_with(shown.refresh)
             metrics.collect_with(ClientGauges(self.agent, shown).collect)
+            if self._task_logs is not None:
+                metrics.collect_with(self._task_logs.collect)
             if self.proxy is not None:
                 metrics.refresh_with(self.proxy.refresh)
                 metrics.collect_with(ProxyGauges(self.proxy, metrics).collect)
@@ -314,6 +317,9 @@ class Node:
                     tasks.create_task(collect_steadily(self._clock), name="python-gc")
                 if self.agent is not None:
                     tasks.create_task(self.agent.run(), name="agent")
+                if self.agent is not None and self._task_logs is not None:
+                    restored = self.agent.sync.restored
+                    tasks.create_task(self._task_logs.run(restored), name="task-logs")
                 if self.proxy is not None:
                     tasks.create_task(self.proxy.run(), name="service-proxy")
                 if self.agent is not None and self.server is not None:

@@ -50,6 +50,7 @@ from nomadpy.server.endpoints.fuzzy_search import FuzzySearch
 from nomadpy.server.endpoints.host_volumes import HostVolumes
 from nomadpy.server.endpoints.job_children import JobChildren
 from nomadpy.server.endpoints.job_graph import JobGraphs
+from nomadpy.server.endpoints.job_logs import JobLogs
 from nomadpy.server.endpoints.job_plan import JobPlan
 from nomadpy.server.endpoints.job_policies import JobPolicies
 from nomadpy.server.endpoints.job_reads import JobReads
@@ -121,6 +122,7 @@ _ENDPOINTS = (
     JobReads,
     JobGraphs,
     JobChildren,
+    JobLogs,
     JobPlan,
     JobPolicies,
     Explain,

@@ -22,6 +22,7 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
     LogFrame,
 )
+from nomadpy.agent.drivers.supervisor import time_index
 from nomadpy.agent.drivers.supervisor.rotation import RotatingLog, indexes
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
@@ -72,9 +73,13 @@ class _Stamps:
 class _Stream:
     """Copies a container's stdout or stderr to its log files."""
 
-    def __init__(self, prefix: str, max_files: int, max_bytes: int, at: StreamPosition) -> None:
+    def __init__(
+        self, prefix: str, max_files: int, max_bytes: int, at: StreamPosition, times_dir: str
+    ) -> None:
         self._prefix = prefix
-        self._log = RotatingLog(prefix, max_files=max_files, max_bytes=max_bytes)
+        self._log = RotatingLog(
+            prefix, max_files=max_files, max_bytes=max_bytes, times_dir=times_dir
+        )
         self.position = at
         self.rotated = False
         self.skip = self._beyond(at)
@@ -93,9 +98,9 @@ class _Stream:
         self._seen = (0, 0)
         self._replaying = True
 
-    def take(self, frames: list[LogFrame]) -> None:
-        """Write what is new of a batch; blocking."""
-        data = bytearray()
+    def take(self, frames: list[LogFrame], now_ns: int) -> None:
+        """Write the new messages of a batch. now_ns: the time for those without a timestamp. Blocks."""
+        runs: list[tuple[int, bytearray]] = []
         for frame in frames:
             if frame.timestamp_ns == self._seen[0]:
                 self._seen = (frame.timestamp_ns, self._seen[1] + 1)
@@ -109,12 +114,16 @@ class _Stream:
                 self._replaying = False
             self._taken = self._seen
             self._stamps.add(frame.timestamp_ns)
-            data += frame.data
-        skipped = min(self.skip, len(data))
-        self.skip -= skipped
-        if len(data) > skipped:
-            self._log.write(bytes(data[skipped:]))
-        if data:
+            at_ns = frame.timestamp_ns or now_ns
+            if not runs or abs(at_ns - runs[-1][0]) >= time_index.RESOLUTION_NS:
+                runs.append((at_ns, bytearray()))
+            runs[-1][1].extend(frame.data)
+        for at_ns, data in runs:
+            skipped = min(self.skip, len(data))
+            self.skip -= skipped
+            if len(data) > skipped:
+                self._log.write(bytes(data[skipped:]), at_ns)
+        if runs:
             self._advance()
 
     def retry(self) -> None:
@@ -146,7 +155,7 @@ class _Stream:
 
 
 class LogFollower:
-    """Follows one container. prefix: path of the log files up to `.stdout`. position_path: its position file."""
+    """Follows one container. prefix: path of the log files up to `.stdout`. position_path: its position file, in the allocation's state directory."""
 
     def __init__(
         self,
@@ -247,7 +256,7 @@ class LogFollower:
                 )
         for name, stream in streams.items():
             stream.retry()
-            stream.take([frame for frame in frames if frame.stream == name])
+            stream.take([frame for frame in frames if frame.stream == name], self._clock.now_ns())
         self._persist(streams)
 
     def _persist(self, streams: dict[str, _Stream], *, force: bool = False) -> None:
@@ -270,9 +279,14 @@ class LogFollower:
 
     def _open(self) -> dict[str, _Stream]:
         positions = _load(self._position_path)
+        times_dir = os.path.join(os.path.dirname(self._position_path), time_index.DIRECTORY)
         return {
             name: _Stream(
-                f"{self._prefix}.{name}", self._max_files, self._max_bytes, positions[name]
+                f"{self._prefix}.{name}",
+                self._max_files,
+                self._max_bytes,
+                positions[name],
+                times_dir,
             )
             for name in STREAMS
         }

@@ -9,6 +9,8 @@ import errno
 import os
 import stat
 
+from nomadpy.agent.drivers.supervisor.time_index import TimeIndex
+
 PENDING_LIMIT = 256 * 1024
 _LINE_ROOM = 16 * 1024
 _NEWLINE = 0x0A
@@ -23,10 +25,13 @@ class RotatingLog:
     prefix: the absolute path without the index, such as `/a/alloc/logs/web.stdout`; symlinks are not followed. A
     restarted task appends to the newest file. Disk errors never reach the caller: up to PENDING_LIMIT bytes are
     buffered for retry, and the rest are dropped, counted in `lost_bytes`, and noted in the log.
+    times_dir: where to record when the output was written (time_index.py); "" records nothing.
     """
 
-    def __init__(self, prefix: str, *, max_files: int, max_bytes: int) -> None:
+    def __init__(self, prefix: str, *, max_files: int, max_bytes: int, times_dir: str = "") -> None:
         self._folder, self._name = os.path.split(prefix)
+        self._times = TimeIndex(times_dir, self._name) if times_dir else None
+        self._at_ns = 0
         self._folder_fd = -1
         self._max_files = max(1, max_files)
         self._max_bytes = max(1, max_bytes)
@@ -45,10 +50,11 @@ class RotatingLog:
         """Whether bytes wait for the disk; call `write(b"")` now and then to try again."""
         return bool(self._pending or self._lost_now)
 
-    def write(self, data: bytes) -> None:
-        """Append; cuts files at the end of a line where one fits."""
+    def write(self, data: bytes, at_ns: int = 0) -> None:
+        """Append output that was produced at `at_ns`. Files are cut at the end of a line where one fits."""
         if self.has_pending:
             self._flush()
+        self._at_ns = at_ns or self._at_ns
         if self._lost_now or (self._pending and len(self._pending) + len(data) > PENDING_LIMIT):
             # After the first drop, drop everything until the outage ends, so the log has only one gap.
             self._lost_now += len(data)
@@ -60,6 +66,8 @@ class RotatingLog:
     def close(self) -> None:
         """Try a last time to write what is pending."""
         self._flush()
+        if self._times is not None:
+            self._times.close()
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -97,6 +105,8 @@ class RotatingLog:
                 self._rotate()
                 return
             cut = cut or room
+        if self._times is not None and self._at_ns:
+            self._times.mark(self.index, self._fd, self._at_ns)
         written = os.write(self._fd, self._pending[:cut])
         self._at_line_start = self._pending[written - 1] == _NEWLINE
         self.size += written
@@ -140,6 +150,8 @@ class RotatingLog:
                     os.unlink(f"{self._name}.{index}", dir_fd=self._folder_fd)
                 except FileNotFoundError:
                     continue
+        if self._times is not None:
+            self._times.remove_through(self.index - self._max_files)
 
 
 def indexes(prefix: str) -> list[int]:

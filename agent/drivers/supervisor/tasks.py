@@ -10,7 +10,7 @@ import json
 import os
 import time
 
-from nomadpy.agent.drivers.supervisor import process
+from nomadpy.agent.drivers.supervisor import process, time_index
 from nomadpy.agent.drivers.supervisor.rotation import RotatingLog
 
 # mypy knows the name; importing typing itself would cost half a megabyte in every supervisor.
@@ -39,7 +39,7 @@ class Stream:
         except BlockingIOError:
             return True
         if data:
-            self.log.write(data)
+            self.log.write(data, time.time_ns())  # noqa: TID251 - its own process, no Clock
         return bool(data)
 
     def close(self) -> None:
@@ -272,5 +272,9 @@ def _spec(request: dict[str, Any], mark: str) -> process.Spec:
 
 def _log(logs: dict[str, Any], name: str) -> RotatingLog:
     return RotatingLog(
-        f"{logs['prefix']}.{name}", max_files=logs["max_files"], max_bytes=logs["max_bytes"]
+        f"{logs['prefix']}.{name}",
+        max_files=logs["max_files"],
+        max_bytes=logs["max_bytes"],
+        # The working directory is the allocation's state directory.
+        times_dir=time_index.DIRECTORY,
     )

@@ -50,7 +50,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
         await response.prepare(request)
         whole = True
         try:
-            async with _until_shutdown(api):
+            async with until_shutdown(api):
                 while chunk is not None:
                     await response.write(written(chunk))
                     whole = chunk.endswith(b"\n")
@@ -68,7 +68,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 @contextlib.asynccontextmanager
-async def _until_shutdown(api: Api) -> AsyncIterator[None]:
+async def until_shutdown(api: Api) -> AsyncIterator[None]:
     """Leave the block when the agent stops, so that clients see the end of the stream instead of a broken connection."""
     deadline = asyncio.timeout(None)
     try:

@@ -22,6 +22,8 @@ from nomadpy.agent.servers.link import Attachments, caller_of_servers
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.task_logs.reader import RotatedLogs
+from nomadpy.agent.task_logs.receiver import NodeLabels
+from nomadpy.agent.task_logs.service import TaskLogService, live_logs
 from nomadpy.agent.usage.stats import HostSampler
 from nomadpy.api.listener.task_sockets import TaskSockets
 from nomadpy.config.interfaces import host_ip_addresses
@@ -46,6 +48,7 @@ from nomadpy.models.nodes.node import Node as NodeFacts
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.methods import job_logs
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import Clock
@@ -132,6 +135,18 @@ class ClientParts:
         except ValueError as error:
             raise ConfigError(f"client {{ options }}: {error}") from error
         residents = Residents(config.region, settings.alloc_dir, names=dns is not None)
+        self.task_logs = TaskLogService(
+            config.client.task_logs,
+            settings.data_dir,
+            self._clock,
+            self._entropy,
+            live=lambda: live_logs(self.agent.sync.runners.values()),
+            alloc_root=lambda alloc_id: str(Path(settings.alloc_dir, alloc_id)),
+            node=lambda: NodeLabels(
+                self.agent.node_id, config.name, config.datacenter, config.region
+            ),
+        )
+        self._calls.register_stream(job_logs.SEARCH, self.task_logs.search)
         agent = Agent(
             settings,
             caller=caller,
@@ -150,6 +165,7 @@ class ClientParts:
             devices=build_devices(config, self._clock, self._entropy),
             inside=residents.inside_of,
             local_addresses=host_ip_addresses,
+            before_removal=self.task_logs.retain,
             more_hooks=HookOrder(
                 allocs=(networks.hook(self._known_node, residents),),
                 tasks=(TaskApiHook(self._task_sockets),),

@@ -1,0 +1,244 @@
+"""All logs on a node: those in allocation directories, and those retained after garbage collection."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from nomadpy.agent.task_logs import archive, eviction
+from nomadpy.agent.task_logs.archive import ArchiveFiles, Manifest
+from nomadpy.agent.task_logs.eviction import Retained
+from nomadpy.agent.task_logs.sources import DirectoryFiles, LogFiles, Segment, Source
+from nomadpy.config.task_logs import Retention
+from nomadpy.models.calls.job_logs import LogPosition
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+
+log = logs.get(__name__)
+
+PRUNE_S = 60.0
+ALLOCATION_SHARE = 4
+"""One allocation retains at most this fraction of the size limit."""
+_SUFFIX = ".zip"
+
+FileEnds = dict[str, list[LogPosition]]
+"""The end of each file that is not empty, by stream name."""
+
+
+class Live(NamedTuple):
+    """An allocation whose directory is on the node. dead_tasks: those whose output is complete."""
+
+    source: Source
+    dead_tasks: frozenset[str]
+    is_terminal: bool
+
+
+class LogStore:
+    """Lists a node's logs, and retains them within the limits. Use it on the event loop, except for `files`."""
+
+    def __init__(
+        self,
+        directory: str,
+        retention: Retention,
+        clock: Clock,
+        *,
+        live: Callable[[], list[Live]],
+        alloc_root: Callable[[str], str],
+    ) -> None:
+        self.directory = directory
+        self.live = live
+        self.on_discard: list[Callable[[Source, FileEnds, int], None]] = []
+        """Called for logs that are deleted for good, with their archive's `retained_ns`, or 0 if they had none."""
+        self.evicted = 0
+        self.failures = 0
+        self._retention = retention
+        self._clock = clock
+        self._alloc_root = alloc_root
+        self._retained: dict[str, Retained] = {}
+        self._newest_ns = 0
+        self._changing = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Enforce the limits forever."""
+        while True:
+            await self.prune()
+            await asyncio.sleep(PRUNE_S)
+
+    async def load(self) -> None:
+        """Load the list of archives. Call this first."""
+        found = await asyncio.to_thread(self._scan)
+        self._retained = {one.source.key: one for one in found}
+        self._newest_ns = found[-1].retained_ns if found else 0
+
+    def retained(self, after_ns: int = 0) -> list[Retained]:
+        """Return the archives with a later `retained_ns`, oldest first."""
+        newest = reversed(self._retained.values())
+        return list(itertools.takewhile(lambda one: one.retained_ns > after_ns, newest))[::-1]
+
+    def files(self, source: Source) -> LogFiles:
+        """Return an allocation's files, wherever they are at the time of each read."""
+        return _MovingFiles(DirectoryFiles(self._alloc_root(source.alloc_id)), self._path(source))
+
+    async def retain(self, source: Source) -> None:
+        """Archive the logs of an allocation whose directory is about to be removed.
+
+        A failure is only logged, because garbage collection must still free the disk.
+        """
+        async with self._changing:
+            # An earlier agent process may have archived it and removed part of the directory.
+            if source.key in self._retained:
+                return
+            self._newest_ns = max(self._clock.now_ns(), self._newest_ns + 1)
+            one, ends = await asyncio.to_thread(self._archive, source, self._newest_ns)
+            if one is not None:
+                self._retained[source.key] = one
+            else:
+                self._discarded(source, ends, 0)
+        if one is not None:
+            await self.prune()
+
+    async def prune(self) -> None:
+        """Delete archives that are too old or take too much space."""
+        async with self._changing:
+            if not self._retained:
+                return
+            expired_ns = self._clock.now_ns() - self._retention.max_age
+            deleted = await asyncio.to_thread(self._evict, self.retained(), expired_ns)
+            for one, ends in deleted:
+                del self._retained[one.source.key]
+                self._discarded(one.source, ends, one.retained_ns)
+            if early := sum(one.retained_ns >= expired_ns for one, _ in deleted):
+                self.evicted += early
+                log.info("retained task logs deleted early to free space", allocations=early)
+
+    def _discarded(self, source: Source, ends: FileEnds, retained_ns: int) -> None:
+        for listener in self.on_discard:
+            listener(source, ends, retained_ns)
+
+    def _path(self, source: Source) -> str:
+        return os.path.join(self.directory, f"{source.key}{_SUFFIX}")
+
+    # -- in a thread ------------------------------------------------------------------------------
+
+    def _scan(self) -> list[Retained]:
+        try:
+            names = os.listdir(self.directory)
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            log.error("failed to list retained task logs", path=self.directory, error=str(error))
+            return []
+        found = []
+        for name in names:
+            path = os.path.join(self.directory, name)
+            try:
+                if name.endswith(f"{_SUFFIX}.new"):
+                    os.unlink(path)
+                elif name.endswith(_SUFFIX):
+                    found.append(_retained(ArchiveFiles(path).manifest, path))
+            except OSError as error:
+                log.warning("retained task logs are unreadable", path=path, error=str(error))
+                with contextlib.suppress(OSError):
+                    if os.stat(path).st_mtime_ns < self._clock.now_ns() - self._retention.max_age:
+                        os.unlink(path)
+        return sorted(found, key=lambda one: one.retained_ns)
+
+    def _archive(self, source: Source, retained_ns: int) -> tuple[Retained | None, FileEnds]:
+        ends: FileEnds = {}
+        try:
+            files = DirectoryFiles(self._alloc_root(source.alloc_id))
+            found = archive.readable_files(source, files)
+            for one in found:
+                if one.segment.size:
+                    ends.setdefault(one.name, []).append(LogPosition(one.number, one.segment.size))
+            if not ends or not self._retention.enabled:
+                return None, ends
+            os.makedirs(self.directory, mode=0o700, exist_ok=True)
+            # Removing the originals frees more than this, if they are on the same disk.
+            room = shutil.disk_usage(self.directory).free // 2
+            max_bytes = min(self._retention.max_bytes // ALLOCATION_SHARE, room)
+            if sum(one.segment.size for one in found) > max_bytes:
+                log.warning(
+                    "task logs are too large; retaining only their end",
+                    alloc_id=source.alloc_id,
+                    bytes=max_bytes,
+                )
+            path = self._path(source)
+            manifest = archive.write(
+                path, source, found, max_bytes=max_bytes, retained_ns=retained_ns
+            )
+            return _retained(manifest, path), ends
+        except OSError as error:
+            self.failures += 1
+            log.error("failed to retain task logs", alloc_id=source.alloc_id, error=str(error))
+            return None, ends
+
+    def _evict(self, retained: list[Retained], expired_ns: int) -> list[tuple[Retained, FileEnds]]:
+        max_bytes = self._retention.max_bytes
+        with contextlib.suppress(OSError):
+            disk = shutil.disk_usage(self.directory)
+            reserve = int((disk.used + disk.free) * self._retention.min_free_percent / 100)
+            max_bytes = min(max_bytes, sum(one.charge for one in retained) + disk.free - reserve)
+        deleted = []
+        for one in eviction.choose(retained, expired_ns=expired_ns, max_bytes=max_bytes):
+            path = self._path(one.source)
+            ends = dict(_ends_in(path)) if self.on_discard else {}
+            try:
+                with contextlib.suppress(FileNotFoundError):
+                    os.unlink(path)
+            except OSError as error:
+                log.warning("failed to delete retained task logs", path=path, error=str(error))
+            else:
+                deleted.append((one, ends))
+        return deleted
+
+
+def _retained(manifest: Manifest, path: str) -> Retained:
+    return Retained(
+        source=manifest.source,
+        retained_ns=manifest.retained_ns,
+        first_ns=manifest.first_ns,
+        last_ns=manifest.last_ns,
+        disk_bytes=os.stat(path).st_size,
+    )
+
+
+def _ends_in(path: str) -> Iterator[tuple[str, list[LogPosition]]]:
+    with contextlib.suppress(OSError):
+        for name, files in ArchiveFiles(path).manifest.files.items():
+            yield name, [LogPosition(file.number, file.size) for file in files if file.size]
+
+
+class _MovingFiles:
+    """LogFiles that switch to the archive once it exists.
+
+    The archive is complete before the directory is removed. So a result from the directory is valid if there is still
+    no archive afterward.
+    """
+
+    def __init__(self, directory: DirectoryFiles, archive_path: str) -> None:
+        self._directory = directory
+        self._archive_path = archive_path
+        self._archive: ArchiveFiles | None = None
+
+    def numbers(self, name: str) -> list[int]:
+        numbers = self._directory.numbers(name) if self._archive is None else []
+        archived = self._archived()
+        return numbers if archived is None else archived.numbers(name)
+
+    def open(self, name: str, number: int) -> Segment:
+        if self._archive is None:
+            with contextlib.suppress(FileNotFoundError):
+                return self._directory.open(name, number)
+        return (self._archived() or self._directory).open(name, number)
+
+    def _archived(self) -> ArchiveFiles | None:
+        if self._archive is None:
+            with contextlib.suppress(FileNotFoundError):
+                self._archive = ArchiveFiles(self._archive_path)
+        return self._archive

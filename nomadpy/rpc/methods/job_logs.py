@@ -1,0 +1,17 @@
+"""Job.Logs and ClientLogs.Search: read a job's logs from every client."""
+
+from __future__ import annotations
+
+from nomadpy.models.calls.job_logs import JobLogsRead, NodeLogsRead
+from nomadpy.rpc.method import SERVERS, StreamMethod
+
+READ = StreamMethod(
+    name="Job.Logs",
+    request=JobLogsRead,
+    where="any",
+    needs=("namespace:read-logs", "namespace:read-fs"),
+)
+"""Sends JSON lines, as /v1/jobs/logs does."""
+
+SEARCH = StreamMethod(name="ClientLogs.Search", request=NodeLogsRead, where="node", roles=SERVERS)
+"""Sends LogBatch messages."""

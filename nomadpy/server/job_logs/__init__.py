@@ -1,0 +1,1 @@
+"""Read a job's logs from every client, and merge them by time."""
