@@ -7,9 +7,9 @@ import msgspec
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT, text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import go_bool, require
 from nomadpy.api.response import body_response, json_response
+from nomadpy.api.rpc_handlers import reader
 from nomadpy.models.cluster.operator import AgentHealth, AgentSelf
 from nomadpy.rpc.methods import status
 from nomadpy.runtime.errors import InvalidRequestError, UnreachableError, UnsupportedError
@@ -22,11 +22,6 @@ async def self_(api: Api, request: Request) -> Reply:
         config=api.local.config(), member=api.local.member(), stats=dict(api.local.stats())
     )
     return await json_response(request, body)
-
-
-async def members(api: Api, request: Request) -> Reply:
-    """GET /v1/agent/members."""
-    return await read(api, request, status.MEMBERS)
 
 
 async def health(api: Api, request: Request) -> Reply:
@@ -116,7 +111,7 @@ def _needs_server(api: Api) -> None:
 
 ROUTES = [
     Route("GET", "/v1/agent/self", self_),
-    Route("GET", "/v1/agent/members", members),
+    Route("GET", "/v1/agent/members", reader(status.MEMBERS)),
     Route("GET", "/v1/agent/health", health),
     Route("GET", "/v1/agent/servers", servers),
     Route("PUT POST", "/v1/agent/servers", set_servers),

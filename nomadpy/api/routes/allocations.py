@@ -5,8 +5,8 @@ from __future__ import annotations
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of
+from nomadpy.api.rpc_handlers import read, reader, write
 from nomadpy.rpc.methods import allocs
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -16,21 +16,11 @@ async def list_allocations(api: Api, request: Request) -> Reply:
     return await read(api, request, allocs.LIST, switches=("resources", "task_states"))
 
 
-async def read_allocation(api: Api, request: Request) -> Reply:
-    """GET /v1/allocation/:id."""
-    return await read(api, request, allocs.GET, request.match_info["id"])
-
-
 async def stop(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/allocation/:id/stop; flags: no_shutdown_delay, reschedule."""
     name = request.match_info["id"]
     switches = ("no_shutdown_delay", "reschedule")
     return await write(api, request, allocs.STOP, name, switches=switches)
-
-
-async def services(api: Api, request: Request) -> Reply:
-    """GET /v1/allocation/:id/services."""
-    return await read(api, request, allocs.SERVICES, request.match_info["id"])
 
 
 async def schedule_state(api: Api, request: Request) -> Reply:
@@ -50,9 +40,9 @@ async def set_schedule_state(api: Api, request: Request) -> Reply:
 
 ROUTES = [
     Route("GET", "/v1/allocations", list_allocations),
-    Route("GET", "/v1/allocation/{id}", read_allocation),
+    Route("GET", "/v1/allocation/{id}", reader(allocs.GET)),
     Route("PUT POST", "/v1/allocation/{id}/stop", stop),
-    Route("GET", "/v1/allocation/{id}/services", services),
+    Route("GET", "/v1/allocation/{id}/services", reader(allocs.SERVICES)),
     Route("GET", "/v1/client/allocation/{id}/pause", schedule_state),
     Route("PUT POST", "/v1/client/allocation/{id}/pause", set_schedule_state),
 ]

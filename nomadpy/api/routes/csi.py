@@ -5,8 +5,8 @@ from __future__ import annotations
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.response import json_response
+from nomadpy.api.rpc_handlers import read, write
 from nomadpy.rpc.methods import csi
 
 

@@ -5,27 +5,12 @@ from __future__ import annotations
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
+from nomadpy.api.rpc_handlers import reader
 from nomadpy.models import calls
 from nomadpy.rpc.methods import deployments
 from nomadpy.runtime.errors import InvalidRequestError
-
-
-async def list_deployments(api: Api, request: Request) -> Reply:
-    """GET /v1/deployments."""
-    return await read(api, request, deployments.LIST)
-
-
-async def read_deployment(api: Api, request: Request) -> Reply:
-    """GET /v1/deployment/:id."""
-    return await read(api, request, deployments.GET, request.match_info["id"])
-
-
-async def allocations(api: Api, request: Request) -> Reply:
-    """GET /v1/deployment/allocations/:id."""
-    return await read(api, request, deployments.ALLOCATIONS, request.match_info["id"])
 
 
 async def fail(api: Api, request: Request) -> Reply:
@@ -102,9 +87,9 @@ def _same(in_body: str, in_path: str) -> None:
 
 
 ROUTES = [
-    Route("GET", "/v1/deployments", list_deployments),
-    Route("GET", "/v1/deployment/{id}", read_deployment),
-    Route("GET", "/v1/deployment/allocations/{id}", allocations),
+    Route("GET", "/v1/deployments", reader(deployments.LIST)),
+    Route("GET", "/v1/deployment/{id}", reader(deployments.GET)),
+    Route("GET", "/v1/deployment/allocations/{id}", reader(deployments.ALLOCATIONS)),
     Route("PUT POST", "/v1/deployment/fail/{id}", fail),
     Route("PUT POST", "/v1/deployment/pause/{id}", pause),
     Route("PUT POST", "/v1/deployment/promote/{id}", promote),

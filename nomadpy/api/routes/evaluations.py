@@ -7,9 +7,9 @@ import msgspec
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, query_options, write_options
 from nomadpy.api.response import read_response, write_response
+from nomadpy.api.rpc_handlers import read, reader
 from nomadpy.models import calls
 from nomadpy.rpc.methods import evals
 from nomadpy.runtime.errors import InvalidRequestError
@@ -30,16 +30,6 @@ async def count(api: Api, request: Request) -> Reply:
     return await read_response(request, answer)
 
 
-async def read_evaluation(api: Api, request: Request) -> Reply:
-    """GET /v1/evaluation/:id; flags: related."""
-    return await read(api, request, evals.GET, request.match_info["id"], switches=("related",))
-
-
-async def allocations(api: Api, request: Request) -> Reply:
-    """GET /v1/evaluation/:id/allocations."""
-    return await read(api, request, evals.ALLOCATIONS, request.match_info["id"])
-
-
 async def delete(api: Api, request: Request) -> Reply:
     """DELETE /v1/evaluations: by ids or by a filter, while the broker is paused."""
     body = await body_of(api, request, bodies.EvalDeleteRequest)
@@ -58,7 +48,7 @@ ROUTES = [
     Route("GET", "/v1/evaluations", list_evaluations),
     Route("DELETE", "/v1/evaluations", delete),
     Route("GET", "/v1/evaluations/count", count),
-    Route("GET", "/v1/evaluation/{id}", read_evaluation),
-    Route("GET", "/v1/evaluation/{id}/allocations", allocations),
+    Route("GET", "/v1/evaluation/{id}", reader(evals.GET, switches=("related",))),
+    Route("GET", "/v1/evaluation/{id}/allocations", reader(evals.ALLOCATIONS)),
     Route("GET", "/v1/evaluation/{id}/explain", explain),
 ]

@@ -8,10 +8,10 @@ from aiohttp import web
 
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamHandler, StreamRoute
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, query_options, raw_body, write_options
 from nomadpy.api.response import write_response
 from nomadpy.api.routes.events import SERVER_SENT
+from nomadpy.api.rpc_handlers import read, write
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.frameworks.framework import Framework

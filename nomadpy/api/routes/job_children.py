@@ -9,9 +9,9 @@ import msgspec
 from nomadpy.api import bodies
 from nomadpy.api.context import Api
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import write
 from nomadpy.api.request import body_bytes, body_of, write_options
 from nomadpy.api.response import write_response
+from nomadpy.api.rpc_handlers import write
 from nomadpy.models import calls
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import InvalidRequestError

@@ -16,7 +16,6 @@ from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route, StreamRoute
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import (
     as_struct,
     body_of,
@@ -33,6 +32,7 @@ from nomadpy.api.routes.exec import action
 from nomadpy.api.routes.job_children import dispatch, dispatch_payload, force
 from nomadpy.api.routes.job_parsing import parse
 from nomadpy.api.routing import raw_tail
+from nomadpy.api.rpc_handlers import read
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.rpc.method import Method

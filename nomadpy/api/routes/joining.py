@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
+from nomadpy.api.rpc_handlers import read, reader, writer
 from nomadpy.models.cluster import joining as models
 from nomadpy.rpc.methods import joining
 
@@ -23,21 +23,11 @@ async def set_authority(api: Api, request: Request) -> Reply:
     return await write_response(request, await api.caller.call(joining.SET_AUTHORITY, call))
 
 
-async def list_tokens(api: Api, request: Request) -> Reply:
-    """GET /v1/cluster/join-tokens."""
-    return await read(api, request, joining.LIST_TOKENS)
-
-
 async def create_token(api: Api, request: Request) -> Reply:
     """PUT /v1/cluster/join-token."""
     body = await body_of(api, request, models.JoinTokenRequest)
     call = models.JoinTokenWrite(request=body, options=write_options(api, request))
     return await write_response(request, await api.caller.call(joining.CREATE_TOKEN, call))
-
-
-async def delete_token(api: Api, request: Request) -> Reply:
-    """DELETE /v1/cluster/join-token/:id."""
-    return await write(api, request, joining.DELETE_TOKEN, request.match_info["id"])
 
 
 async def join(api: Api, request: Request) -> Reply:
@@ -50,8 +40,8 @@ async def join(api: Api, request: Request) -> Reply:
 ROUTES = [
     Route("GET", "/v1/cluster/authority", read_authority),
     Route("PUT POST", "/v1/cluster/authority", set_authority),
-    Route("GET", "/v1/cluster/join-tokens", list_tokens),
+    Route("GET", "/v1/cluster/join-tokens", reader(joining.LIST_TOKENS)),
     Route("PUT POST", "/v1/cluster/join-token", create_token),
-    Route("DELETE", "/v1/cluster/join-token/{id}", delete_token),
+    Route("DELETE", "/v1/cluster/join-token/{id}", writer(joining.DELETE_TOKEN)),
     Route("PUT POST", "/v1/cluster/join", join),
 ]

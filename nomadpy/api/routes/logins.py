@@ -9,9 +9,9 @@ from aiohttp import web
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, flags, query_options, write_options
 from nomadpy.api.response import read_response, write_response
+from nomadpy.api.rpc_handlers import path_name, reader, upserter, writer
 from nomadpy.models import calls
 from nomadpy.models.access import login
 from nomadpy.models.access.auth_method import AuthMethod, BindingRule
@@ -22,8 +22,6 @@ from nomadpy.runtime.errors import InvalidRequestError
 ANSWER_S = 60.0
 """The leader asks identity providers, and may have to be found first."""
 
-# -- auth methods -----------------------------------------------------------------------------------------
-
 
 async def list_methods(api: Api, request: Request) -> Reply:
     """GET /v1/acl/auth-methods, for everybody: an expired token must not keep its owner from a new one."""
@@ -32,58 +30,9 @@ async def list_methods(api: Api, request: Request) -> Reply:
     return await read_response(request, await api.caller.call(logins.LIST_METHODS, call))
 
 
-async def read_method(api: Api, request: Request) -> Reply:
-    """GET /v1/acl/auth-method/:name."""
-    return await read(api, request, logins.GET_METHOD, _name(request, "auth-method name"))
-
-
-async def create_method(api: Api, request: Request) -> Reply:
-    """PUT /v1/acl/auth-method."""
-    return await _write_method(api, request, "")
-
-
-async def change_method(api: Api, request: Request) -> Reply:
-    """PUT /v1/acl/auth-method/:name."""
-    return await _write_method(api, request, _name(request, "auth-method name"))
-
-
-async def _write_method(api: Api, request: Request, name: str) -> Reply:
-    method = await body_of(api, request, AuthMethod)
-    if name and method.name != name:
-        raise InvalidRequestError("ACL auth-method name does not match request path")
-    call = login.AuthMethodWrite(method=method, options=write_options(api, request))
-    return await write_response(request, await api.caller.call(logins.UPSERT_METHOD, call))
-
-
-async def delete_method(api: Api, request: Request) -> Reply:
-    """DELETE /v1/acl/auth-method/:name."""
-    return await write(api, request, logins.DELETE_METHOD, _name(request, "auth-method name"))
-
-
-# -- binding rules ------------------------------------------------------------------------------------------
-
-
-async def list_rules(api: Api, request: Request) -> Reply:
-    """GET /v1/acl/binding-rules."""
-    return await read(api, request, logins.LIST_RULES)
-
-
-async def read_rule(api: Api, request: Request) -> Reply:
-    """GET /v1/acl/binding-rule/:id."""
-    return await read(api, request, logins.GET_RULE, _name(request, "binding rule ID"))
-
-
-async def create_rule(api: Api, request: Request) -> Reply:
-    """PUT /v1/acl/binding-rule."""
-    return await _write_rule(api, request, "")
-
-
-async def change_rule(api: Api, request: Request) -> Reply:
-    """PUT /v1/acl/binding-rule/:id."""
-    return await _write_rule(api, request, _name(request, "binding rule ID"))
-
-
-async def _write_rule(api: Api, request: Request, rule_id: str) -> Reply:
+async def write_rule(api: Api, request: Request) -> Reply:
+    """PUT /v1/acl/binding-rule and /v1/acl/binding-rule/:id. The body may omit the ID."""
+    rule_id = path_name(request, "missing ACL binding rule ID")
     rule = await body_of(api, request, BindingRule)
     if rule_id and not rule.id:
         rule = msgspec.structs.replace(rule, id=rule_id)
@@ -91,14 +40,6 @@ async def _write_rule(api: Api, request: Request, rule_id: str) -> Reply:
         raise InvalidRequestError("ACL binding rule ID does not match request path")
     call = login.BindingRuleWrite(rule=rule, options=write_options(api, request))
     return await write_response(request, await api.caller.call(logins.UPSERT_RULE, call))
-
-
-async def delete_rule(api: Api, request: Request) -> Reply:
-    """DELETE /v1/acl/binding-rule/:id."""
-    return await write(api, request, logins.DELETE_RULE, _name(request, "binding rule ID"))
-
-
-# -- logins -------------------------------------------------------------------------------------------------
 
 
 async def log_in(api: Api, request: Request) -> Reply:
@@ -139,24 +80,42 @@ def _anonymous(api: Api, request: Request) -> WriteOptions:
     return msgspec.structs.replace(write_options(api, request), token="")
 
 
-def _name(request: Request, what: str) -> str:
-    name = request.match_info["name"]
-    if not name:
-        raise InvalidRequestError(f"missing ACL {what}")
-    return name
-
+_upsert_method = upserter(
+    logins.UPSERT_METHOD,
+    AuthMethod,
+    lambda body, options: login.AuthMethodWrite(method=body, options=options),
+    key="name",
+    mismatch="ACL auth-method name does not match request path",
+    missing="missing ACL auth-method name",
+)
 
 ROUTES = [
     Route("GET", "/v1/acl/auth-methods", list_methods),
-    Route("PUT POST", "/v1/acl/auth-method", create_method),
-    Route("GET", "/v1/acl/auth-method/{name:.*}", read_method),
-    Route("PUT POST", "/v1/acl/auth-method/{name:.*}", change_method),
-    Route("DELETE", "/v1/acl/auth-method/{name:.*}", delete_method),
-    Route("GET", "/v1/acl/binding-rules", list_rules),
-    Route("PUT POST", "/v1/acl/binding-rule", create_rule),
-    Route("GET", "/v1/acl/binding-rule/{name:.*}", read_rule),
-    Route("PUT POST", "/v1/acl/binding-rule/{name:.*}", change_rule),
-    Route("DELETE", "/v1/acl/binding-rule/{name:.*}", delete_rule),
+    Route("PUT POST", "/v1/acl/auth-method", _upsert_method),
+    Route(
+        "GET",
+        "/v1/acl/auth-method/{name:.*}",
+        reader(logins.GET_METHOD, missing="missing ACL auth-method name"),
+    ),
+    Route("PUT POST", "/v1/acl/auth-method/{name:.*}", _upsert_method),
+    Route(
+        "DELETE",
+        "/v1/acl/auth-method/{name:.*}",
+        writer(logins.DELETE_METHOD, missing="missing ACL auth-method name"),
+    ),
+    Route("GET", "/v1/acl/binding-rules", reader(logins.LIST_RULES)),
+    Route("PUT POST", "/v1/acl/binding-rule", write_rule),
+    Route(
+        "GET",
+        "/v1/acl/binding-rule/{name:.*}",
+        reader(logins.GET_RULE, missing="missing ACL binding rule ID"),
+    ),
+    Route("PUT POST", "/v1/acl/binding-rule/{name:.*}", write_rule),
+    Route(
+        "DELETE",
+        "/v1/acl/binding-rule/{name:.*}",
+        writer(logins.DELETE_RULE, missing="missing ACL binding rule ID"),
+    ),
     Route("PUT POST", "/v1/acl/login", log_in),
     Route("PUT POST", "/v1/acl/oidc/auth-url", begin_oidc),
     Route("PUT POST", "/v1/acl/oidc/complete-auth", complete_oidc),

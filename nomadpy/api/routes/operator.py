@@ -8,7 +8,6 @@ from aiohttp import web
 from nomadpy.api.context import Api, Route, StreamRoute
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import (
     as_struct,
     body_of,
@@ -21,15 +20,11 @@ from nomadpy.api.request import (
     write_options,
 )
 from nomadpy.api.response import body_response, write_response
+from nomadpy.api.rpc_handlers import read, reader
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.rpc.methods import keyring, operator
 from nomadpy.runtime.errors import InvalidRequestError
-
-
-async def raft_configuration(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/raft/configuration."""
-    return await read(api, request, operator.RAFT_CONFIGURATION)
 
 
 async def raft_remove_peer(api: Api, request: Request) -> Reply:
@@ -94,11 +89,6 @@ async def snapshot_restore(api: Api, request: Request) -> Reply:
     return Reply(200, {"Vary": "Accept-Encoding"})
 
 
-async def autopilot_configuration(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/autopilot/configuration."""
-    return await read(api, request, operator.AUTOPILOT_CONFIGURATION)
-
-
 async def set_autopilot_configuration(api: Api, request: Request) -> Reply:
     """PUT /v1/operator/autopilot/configuration; durations are Go duration strings (nanoseconds are taken too)."""
     raw = await raw_body(api, request, AutopilotConfiguration)
@@ -135,20 +125,10 @@ async def capacity(api: Api, request: Request) -> Reply:
     return await read(api, request, operator.CAPACITY)
 
 
-async def cluster_status(api: Api, request: Request) -> Reply:
-    """GET /v1/cluster/status."""
-    return await read(api, request, operator.CLUSTER_STATUS)
-
-
 async def finalize(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/cluster/finalize."""
     call = calls.Write(options=write_options(api, request))
     return await write_response(request, await api.caller.call(operator.FINALIZE, call))
-
-
-async def scheduler_configuration(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/scheduler/configuration."""
-    return await read(api, request, operator.SCHEDULER_CONFIGURATION)
 
 
 async def set_scheduler_configuration(api: Api, request: Request) -> Reply:
@@ -159,11 +139,6 @@ async def set_scheduler_configuration(api: Api, request: Request) -> Reply:
     )
     answer = await api.caller.call(operator.SET_SCHEDULER_CONFIGURATION, call)
     return await write_response(request, answer)
-
-
-async def keyring_list(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/keyring/keys."""
-    return await read(api, request, keyring.LIST)
 
 
 async def keyring_rotate(api: Api, request: Request) -> Reply:
@@ -189,11 +164,6 @@ async def keyring_delete(api: Api, request: Request) -> Reply:
         flags={"force": "true" if force else "false"},
     )
     return await write_response(request, await api.caller.call(keyring.DELETE, call))
-
-
-async def vault_identities(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/upgrade-check/vault-workload-identity."""
-    return await read(api, request, operator.VAULT_IDENTITIES)
 
 
 async def license_get(_api: Api, _request: Request) -> Reply:
@@ -232,24 +202,28 @@ def _cas(request: Request) -> int | None:
 
 
 ROUTES = [
-    Route("GET", "/v1/operator/raft/configuration", raft_configuration),
+    Route("GET", "/v1/operator/raft/configuration", reader(operator.RAFT_CONFIGURATION)),
     Route("DELETE", "/v1/operator/raft/peer", raft_remove_peer),
     Route("PUT POST", "/v1/operator/raft/transfer-leadership", raft_transfer_leadership),
     StreamRoute("GET", "/v1/operator/snapshot", snapshot_save),
     Route("PUT POST", "/v1/operator/snapshot", snapshot_restore),
-    Route("GET", "/v1/operator/autopilot/configuration", autopilot_configuration),
+    Route("GET", "/v1/operator/autopilot/configuration", reader(operator.AUTOPILOT_CONFIGURATION)),
     Route("PUT", "/v1/operator/autopilot/configuration", set_autopilot_configuration),
     Route("GET", "/v1/operator/autopilot/health", autopilot_health),
     Route("GET", "/v1/operator/loops", loops),
     Route("GET", "/v1/operator/capacity", capacity),
-    Route("GET", "/v1/cluster/status", cluster_status),
+    Route("GET", "/v1/cluster/status", reader(operator.CLUSTER_STATUS)),
     Route("PUT POST", "/v1/cluster/finalize", finalize),
-    Route("GET", "/v1/operator/scheduler/configuration", scheduler_configuration),
+    Route("GET", "/v1/operator/scheduler/configuration", reader(operator.SCHEDULER_CONFIGURATION)),
     Route("PUT POST", "/v1/operator/scheduler/configuration", set_scheduler_configuration),
-    Route("GET", "/v1/operator/keyring/keys", keyring_list),
+    Route("GET", "/v1/operator/keyring/keys", reader(keyring.LIST)),
     Route("PUT POST", "/v1/operator/keyring/rotate", keyring_rotate),
     Route("DELETE", "/v1/operator/keyring/key/{id}", keyring_delete),
-    Route("GET", "/v1/operator/upgrade-check/vault-workload-identity", vault_identities),
+    Route(
+        "GET",
+        "/v1/operator/upgrade-check/vault-workload-identity",
+        reader(operator.VAULT_IDENTITIES),
+    ),
     Route("GET", "/v1/operator/license", license_get),
     Route("PUT POST", "/v1/operator/license", enterprise_only),
     Route("POST", "/v1/operator/utilization", enterprise_only),

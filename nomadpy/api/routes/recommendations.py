@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
+from nomadpy.api.rpc_handlers import read, reader
 from nomadpy.models.autoscaling.recommendation import (
     Recommendation,
     RecommendationApplyRequest,
@@ -19,11 +19,6 @@ from nomadpy.rpc.methods import recommendations
 async def list_recommendations(api: Api, request: Request) -> Reply:
     """GET /v1/recommendations; parameters: job, group, task."""
     return await read(api, request, recommendations.LIST, words=("job", "group", "task"))
-
-
-async def read_recommendation(api: Api, request: Request) -> Reply:
-    """GET /v1/recommendation/:id."""
-    return await read(api, request, recommendations.GET, request.match_info["id"])
 
 
 async def write_recommendation(api: Api, request: Request) -> Reply:
@@ -45,5 +40,5 @@ ROUTES = [
     Route("GET", "/v1/recommendations", list_recommendations),
     Route("PUT POST", "/v1/recommendations/apply", apply_recommendations),
     Route("PUT POST", "/v1/recommendation", write_recommendation),
-    Route("GET", "/v1/recommendation/{id}", read_recommendation),
+    Route("GET", "/v1/recommendation/{id}", reader(recommendations.GET)),
 ]

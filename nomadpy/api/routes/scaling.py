@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
+from nomadpy.api.rpc_handlers import read, reader
 from nomadpy.rpc.methods import scaling
 
 
@@ -13,12 +13,7 @@ async def list_policies(api: Api, request: Request) -> Reply:
     return await read(api, request, scaling.LIST_POLICIES, words=("job", "type"))
 
 
-async def read_policy(api: Api, request: Request) -> Reply:
-    """GET /v1/scaling/policy/:id."""
-    return await read(api, request, scaling.GET_POLICY, request.match_info["id"])
-
-
 ROUTES = [
     Route("GET", "/v1/scaling/policies", list_policies),
-    Route("GET", "/v1/scaling/policy/{id}", read_policy),
+    Route("GET", "/v1/scaling/policy/{id}", reader(scaling.GET_POLICY)),
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
+from nomadpy.api.rpc_handlers import read, write
 from nomadpy.rpc.methods import service_registrations
 
 

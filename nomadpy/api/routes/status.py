@@ -5,9 +5,9 @@ from __future__ import annotations
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import query_options, require
 from nomadpy.api.response import json_response, read_response
+from nomadpy.api.rpc_handlers import read, reader, writer
 from nomadpy.models import calls
 from nomadpy.rpc.methods import keyring, operator, status
 
@@ -15,26 +15,6 @@ from nomadpy.rpc.methods import keyring, operator, status
 async def leader(api: Api, request: Request) -> Reply:
     """GET /v1/status/leader: host:port of its rpc, as a JSON string."""
     return await read(api, request, status.LEADER)
-
-
-async def peers(api: Api, request: Request) -> Reply:
-    """GET /v1/status/peers."""
-    return await read(api, request, status.PEERS)
-
-
-async def regions(api: Api, request: Request) -> Reply:
-    """GET /v1/regions."""
-    return await read(api, request, status.REGIONS)
-
-
-async def collect_garbage(api: Api, request: Request) -> Reply:
-    """PUT /v1/system/gc."""
-    return await write(api, request, operator.GARBAGE_COLLECT, index_header=False)
-
-
-async def reconcile_summaries(api: Api, request: Request) -> Reply:
-    """PUT /v1/system/reconcile/summaries."""
-    return await write(api, request, operator.RECONCILE_SUMMARIES, index_header=False)
 
 
 async def metrics(api: Api, request: Request) -> Reply:
@@ -67,10 +47,14 @@ async def openid_configuration(_api: Api, _request: Request) -> Reply:
 
 ROUTES = [
     Route("GET", "/v1/status/leader", leader),
-    Route("GET", "/v1/status/peers", peers),
-    Route("GET", "/v1/regions", regions),
-    Route("PUT", "/v1/system/gc", collect_garbage),
-    Route("PUT", "/v1/system/reconcile/summaries", reconcile_summaries),
+    Route("GET", "/v1/status/peers", reader(status.PEERS)),
+    Route("GET", "/v1/regions", reader(status.REGIONS)),
+    Route("PUT", "/v1/system/gc", writer(operator.GARBAGE_COLLECT, index_header=False)),
+    Route(
+        "PUT",
+        "/v1/system/reconcile/summaries",
+        writer(operator.RECONCILE_SUMMARIES, index_header=False),
+    ),
     Route("GET", "/v1/metrics", metrics),
     Route("GET", "/.well-known/jwks.json", jwks),
     Route("GET", "/.well-known/openid-configuration", openid_configuration),

@@ -4,16 +4,11 @@ from __future__ import annotations
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
+from nomadpy.api.rpc_handlers import reader, write
 from nomadpy.models.cluster import trust as models
 from nomadpy.rpc.methods import trust
-
-
-async def list_revocations(api: Api, request: Request) -> Reply:
-    """GET /v1/cluster/revocations."""
-    return await read(api, request, trust.LIST_REVOCATIONS)
 
 
 async def revoke(api: Api, request: Request) -> Reply:
@@ -23,19 +18,14 @@ async def revoke(api: Api, request: Request) -> Reply:
     return await write_response(request, await api.caller.call(trust.REVOKE, call))
 
 
-async def rotation_status(api: Api, request: Request) -> Reply:
-    """GET /v1/cluster/ca-rotation."""
-    return await read(api, request, trust.ROTATION)
-
-
 async def rotate(api: Api, request: Request) -> Reply:
     """PUT /v1/cluster/ca-rotation: start a rotation, unless one is in progress."""
     return await write(api, request, trust.ROTATE, switches=("force",))
 
 
 ROUTES = [
-    Route("GET", "/v1/cluster/revocations", list_revocations),
+    Route("GET", "/v1/cluster/revocations", reader(trust.LIST_REVOCATIONS)),
     Route("PUT POST", "/v1/cluster/revoke", revoke),
-    Route("GET", "/v1/cluster/ca-rotation", rotation_status),
+    Route("GET", "/v1/cluster/ca-rotation", reader(trust.ROTATION)),
     Route("PUT POST", "/v1/cluster/ca-rotation", rotate),
 ]

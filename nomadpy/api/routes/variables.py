@@ -6,9 +6,9 @@ from nomadpy.api.bodies import VariableRequest
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, go_uint, write_options
 from nomadpy.api.response import JSON, body_response
+from nomadpy.api.rpc_handlers import read
 from nomadpy.models import calls
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import InvalidRequestError

@@ -6,9 +6,9 @@ from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, flags, write_options
 from nomadpy.api.response import json_response, write_response
+from nomadpy.api.rpc_handlers import read, reader, write
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method
@@ -29,11 +29,6 @@ async def list_volumes(api: Api, request: Request) -> Reply:
     if kind != "host":
         return text_response(404, "")
     return await read(api, request, host_volumes.LIST, words=("node_id", "node_pool"))
-
-
-async def read_volume(api: Api, request: Request) -> Reply:
-    """GET /v1/volume/host/:id."""
-    return await read(api, request, host_volumes.GET, request.match_info["id"])
 
 
 async def create_volume(api: Api, request: Request) -> Reply:
@@ -89,7 +84,7 @@ ROUTES = [
     Route("DELETE", "/v1/volumes/claim/{id}", delete_claim),
     Route("PUT POST", "/v1/volume/host/create", create_volume),
     Route("PUT POST", "/v1/volume/host/register", register_volume),
-    Route("GET", "/v1/volume/host/{id}", read_volume),
+    Route("GET", "/v1/volume/host/{id}", reader(host_volumes.GET)),
     Route("DELETE", "/v1/volume/host/{id}", delete_volume),
     Route("DELETE", "/v1/volume/host/{id}/delete", delete_volume),
 ]

@@ -17,10 +17,9 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import check_name, digest, own_policies, registration
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
-from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 
 MAX_PLACE = 1024
@@ -71,17 +70,14 @@ class Policies:
         if not principal.rights.management and name not in (ANONYMOUS, *own):
             raise refusal(("management",))
 
-        def read(snapshot: Snapshot) -> Found:
-            policy = snapshot.acl_policy(name)
-            if policy is None:
-                index = snapshot.table_index("acl_policies")
-                return Found(index=index, missing="ACL policy not found")
-            whole = ShownPolicy(
-                **msgspec.structs.asdict(policy), rules_json=parse_rules(policy.rules)
-            )
-            return Found(index=policy.modify_index, value=whole)
-
-        return await self._queries.answer(request.options, [("table", "acl_policies", name)], read)
+        return await self._queries.row(
+            request.options,
+            "acl_policies",
+            lambda snapshot: snapshot.acl_policy(name),
+            missing="ACL policy not found",
+            key=name,
+            show=_with_parsed_rules,
+        )
 
     async def upsert(self, _: CallContext, request: PolicyWrite) -> Answer:
         """Create or replace a policy."""
@@ -92,17 +88,15 @@ class Policies:
             raise InvalidRequestError(f"policy 0 invalid: {format_errors(problems)}")
         written = [policy.name, policy.description, policy.rules, policy.job_acl]
         policy = msgspec.structs.replace(policy, hash=digest(written))
-        applied = await self._core.propose(
-            commands.ACLPolicyUpsert(policies=[policy]), request_id=request.options.request_id
+        return await commit(
+            self._core, commands.ACLPolicyUpsert(policies=[policy]), request.options
         )
-        return Answer(index=applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a policy. Deleting a missing policy is not an error."""
-        applied = await self._core.propose(
-            commands.ACLPolicyDelete(names=[request.id]), request_id=request.options.request_id
+        return await commit(
+            self._core, commands.ACLPolicyDelete(names=[request.id]), request.options
         )
-        return Answer(index=applied.index)
 
 
 def check_policy(policy: Policy, stored: Policy | None = None) -> list[str]:
@@ -132,6 +126,10 @@ def check_policy(policy: Policy, stored: Policy | None = None) -> list[str]:
         if max(map(len, (bound.namespace, bound.job_id, bound.group, bound.task))) > MAX_PLACE:
             problems.append(f"names in a job ACL must be at most {MAX_PLACE} characters")
     return problems
+
+
+def _with_parsed_rules(policy: Policy) -> ShownPolicy:
+    return ShownPolicy(**msgspec.structs.asdict(policy), rules_json=parse_rules(policy.rules))
 
 
 def _stub(policy: Policy) -> ACLPolicyListStub:

@@ -24,7 +24,7 @@ from nomadpy.server.endpoints.acl_access import (
     own_roles,
     registration,
 )
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoints.base import Services, commit, written
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
@@ -118,10 +118,7 @@ class Roles:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a role. Tokens that reference it lose it."""
-        applied = await self._core.propose(
-            commands.ACLRoleDelete(ids=[request.id]), request_id=request.options.request_id
-        )
-        return Answer(index=applied.index)
+        return await commit(self._core, commands.ACLRoleDelete(ids=[request.id]), request.options)
 
 
 def check_role(role: Role) -> list[str]:

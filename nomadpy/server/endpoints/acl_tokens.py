@@ -38,7 +38,7 @@ from nomadpy.server.endpoints.acl_token_forms import (
     stored_token,
     token_stub,
 )
-from nomadpy.server.endpoints.base import Services, appears, created_at, written
+from nomadpy.server.endpoints.base import Services, appears, commit, created_at, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.identity.token_readiness import require_readiness
 from nomadpy.server.reads.encoded import encode
@@ -194,11 +194,9 @@ class Tokens:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a token, revoking its access immediately."""
-        applied = await self._core.propose(
-            commands.ACLTokenDelete(accessor_ids=[request.id]),
-            request_id=request.options.request_id,
+        return await commit(
+            self._core, commands.ACLTokenDelete(accessor_ids=[request.id]), request.options
         )
-        return Answer(index=applied.index)
 
     async def upsert_one_time(self, context: CallContext, request: calls.Write) -> Answer:
         """Create a secret that can be exchanged once for the caller's token."""

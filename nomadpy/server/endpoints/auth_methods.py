@@ -24,7 +24,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import logins
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import digest, registration
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoints.base import Services, commit, written
 from nomadpy.server.login.method_rules import (
     merged_method,
     method_errors,
@@ -33,9 +33,7 @@ from nomadpy.server.login.method_rules import (
 )
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
-from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.watch import Key
 
 _TEXT_DURATIONS = ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway")
 
@@ -70,16 +68,14 @@ class AuthMethods:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One auth method; its secrets are redacted."""
-
-        def read(snapshot: Snapshot) -> Found:
-            method = snapshot.acl_auth_method(request.id)
-            if method is None:
-                index = snapshot.table_index("acl_auth_methods")
-                return Found(index=index, missing="ACL auth-method not found")
-            return Found(index=method.modify_index, value=shown_method(method))
-
-        watched: list[Key] = [("table", "acl_auth_methods", request.id)]
-        return await self._queries.answer(request.options, watched, read)
+        return await self._queries.row(
+            request.options,
+            "acl_auth_methods",
+            lambda snapshot: snapshot.acl_auth_method(request.id),
+            missing="ACL auth-method not found",
+            key=request.id,
+            show=shown_method,
+        )
 
     async def upsert(self, _: CallContext, request: AuthMethodWrite) -> Answer:
         """Create or update an auth method. Omitted fields keep their values."""
@@ -106,11 +102,9 @@ class AuthMethods:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an auth method. Tokens that it issued remain valid until they expire."""
-        applied = await self._core.propose(
-            commands.ACLAuthMethodDelete(names=[request.id]),
-            request_id=request.options.request_id,
+        return await commit(
+            self._core, commands.ACLAuthMethodDelete(names=[request.id]), request.options
         )
-        return Answer(index=applied.index)
 
 
 class BindingRules:
@@ -143,16 +137,13 @@ class BindingRules:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One binding rule."""
-
-        def read(snapshot: Snapshot) -> Found:
-            rule = snapshot.acl_binding_rule(request.id)
-            if rule is None:
-                index = snapshot.table_index("acl_binding_rules")
-                return Found(index=index, missing="ACL binding rule not found")
-            return Found(index=rule.modify_index, value=rule)
-
-        watched: list[Key] = [("table", "acl_binding_rules", request.id)]
-        return await self._queries.answer(request.options, watched, read)
+        return await self._queries.row(
+            request.options,
+            "acl_binding_rules",
+            lambda snapshot: snapshot.acl_binding_rule(request.id),
+            missing="ACL binding rule not found",
+            key=request.id,
+        )
 
     async def upsert(self, _: CallContext, request: BindingRuleWrite) -> Answer:
         """Create or update a binding rule. Its auth method cannot change."""
@@ -194,10 +185,9 @@ class BindingRules:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a binding rule. Tokens issued through it remain valid until they expire."""
-        applied = await self._core.propose(
-            commands.ACLBindingRuleDelete(ids=[request.id]), request_id=request.options.request_id
+        return await commit(
+            self._core, commands.ACLBindingRuleDelete(ids=[request.id]), request.options
         )
-        return Answer(index=applied.index)
 
 
 def method_stub(method: AuthMethod) -> AuthMethodStub:

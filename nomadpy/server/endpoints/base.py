@@ -8,8 +8,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from nomadpy.fsm.commands import Command
 from nomadpy.jobspec.findings.cluster import BlockCheck
-from nomadpy.models.envelope import Answer
+from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
@@ -61,6 +62,12 @@ def evaluation_of(snapshot: Snapshot, proposed: Evaluation | None, index: int) -
     """Like `evaluations_of`, for a write that creates at most one evaluation. Returns "" for none."""
     ids = evaluations_of(snapshot, [] if proposed is None else [proposed], index)
     return ids[0] if ids else ""
+
+
+async def commit(core: Core, command: Command, options: WriteOptions) -> Answer:
+    """Propose a command, and build a response that has only its index."""
+    applied = await core.propose(command, request_id=options.request_id)
+    return Answer(index=applied.index)
 
 
 def written(value: Any, index: int = 0) -> Answer:

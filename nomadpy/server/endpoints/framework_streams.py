@@ -26,7 +26,7 @@ from nomadpy.runtime.errors import (
     NoLeaderError,
     NotFoundError,
 )
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.endpoints.frameworks import leading, registered
 from nomadpy.server.frameworks.admission import check_data, check_task_ids
 from nomadpy.server.frameworks.outbox import HEARTBEAT_S, Outbox
@@ -118,8 +118,7 @@ class FrameworkStreams:
             alloc_id=executor.status.alloc_id,
         )
         command = commands.ExecutorReport(key=executor.framework, status=status)
-        applied = await self._core.propose(command, request_id=request.options.request_id)
-        return Answer(index=applied.index)
+        return await commit(self._core, command, request.options)
 
     async def to_executor(self, _: CallContext, request: MessageCall) -> Answer:
         """Pass a framework's message to one of its executors."""

@@ -25,7 +25,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import frameworks
 from nomadpy.runtime.errors import ConflictError, DefiniteError, InvalidRequestError, NotLeaderError
 from nomadpy.scheduler.offers.drf import dominant_share
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoints.base import Services, commit, written
 from nomadpy.server.endpoints.job_writes import single
 from nomadpy.server.frameworks import admission
 from nomadpy.server.reads.visibility import visible_to
@@ -240,8 +240,7 @@ class Frameworks:
         return await self._propose(commands.FrameworkRoleDelete(name=request.id), request)
 
     async def _propose(self, command: commands.Command, request: calls.Write) -> Answer:
-        applied = await self._core.propose(command, request_id=request.options.request_id)
-        return Answer(index=applied.index)
+        return await commit(self._core, command, request.options)
 
     def _statuses(self, found: list[Framework]) -> list[FrameworkStatus]:
         usage, book = self._allocator.usage(), self._allocator.book

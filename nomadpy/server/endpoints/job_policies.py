@@ -18,10 +18,9 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import job_policies
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
-from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
 
@@ -56,16 +55,12 @@ class JobPolicies:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One policy."""
-
-        def read(snapshot: Snapshot) -> Found:
-            policy = snapshot.rows(JOB_POLICIES).get(request.id)
-            if policy is None:
-                return Found(
-                    index=snapshot.table_index(JOB_POLICIES.name), missing="policy not found"
-                )
-            return Found(index=policy.modify_index, value=policy)
-
-        return await self._queries.answer(request.options, [("table", JOB_POLICIES.name)], read)
+        return await self._queries.row(
+            request.options,
+            JOB_POLICIES.name,
+            lambda snapshot: snapshot.rows(JOB_POLICIES).get(request.id),
+            missing="policy not found",
+        )
 
     async def upsert(self, _: CallContext, request: calls.JobPolicyWrite) -> Answer:
         """Create or replace a policy. Existing jobs are not rechecked."""
@@ -75,14 +70,12 @@ class JobPolicies:
         _check(policy)
         await self._enforcement.check_source(policy)
         command = commands.JobPolicyUpsert(policy=policy)
-        applied = await self._core.propose(command, request_id=request.options.request_id)
-        return Answer(index=applied.index)
+        return await commit(self._core, command, request.options)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Remove a policy."""
         command = commands.JobPolicyDelete(name=request.id)
-        applied = await self._core.propose(command, request_id=request.options.request_id)
-        return Answer(index=applied.index)
+        return await commit(self._core, command, request.options)
 
 
 def _stub(policy: SentinelPolicy) -> bytes:

@@ -13,7 +13,7 @@ from nomadpy.pki.identity import jwks
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import keyring
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoints.base import Services, commit, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
@@ -84,11 +84,11 @@ class RootKeys:
         """Delete an inactive key. `force` is required if it still encrypts variables."""
         if not request.id:
             raise InvalidRequestError("root key ID is required", status=500)
-        applied = await self._core.propose(
+        return await commit(
+            self._core,
             commands.RootKeyDelete(key_id=request.id, force=truth(request.flags, "force")),
-            request_id=request.options.request_id,
+            request.options,
         )
-        return Answer(index=applied.index)
 
 
 def key_meta(key: RootKey) -> RootKeyMeta:

@@ -19,10 +19,9 @@ from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT, port_range
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import namespaces
 from nomadpy.runtime.errors import ValidationError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
-from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -58,15 +57,12 @@ class Namespaces:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One namespace."""
-
-        def read(snapshot: Snapshot) -> Found:
-            space = snapshot.namespace(request.id)
-            if space is None:
-                index = snapshot.table_index("namespaces")
-                return Found(index=index, missing="Namespace not found")
-            return Found(index=space.modify_index, value=space)
-
-        return await self._queries.answer(request.options, [("table", "namespaces")], read)
+        return await self._queries.row(
+            request.options,
+            "namespaces",
+            lambda snapshot: snapshot.namespace(request.id),
+            missing="Namespace not found",
+        )
 
     async def upsert(self, _: CallContext, request: calls.NamespaceWrite) -> Answer:
         """Create or replace a namespace."""
@@ -82,21 +78,21 @@ class Namespaces:
                     "port_config or host_name_config", CLAIMS_FORMAT, self._core.log_format()
                 )
             )
-        applied = await self._core.propose(
+        return await commit(
+            self._core,
             commands.NamespaceUpsert(
                 namespaces=[msgspec.structs.replace(namespace, hash=_hash(namespace))]
             ),
-            request_id=request.options.request_id,
+            request.options,
         )
-        return Answer(index=applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an empty namespace."""
-        applied = await self._core.propose(
+        return await commit(
+            self._core,
             commands.NamespaceDelete(names=[request.id], region=self._core.settings.region),
-            request_id=request.options.request_id,
+            request.options,
         )
-        return Answer(index=applied.index)
 
 
 def errors_of(namespace: Namespace) -> list[str]:

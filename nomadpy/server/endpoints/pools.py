@@ -63,15 +63,12 @@ class Pools:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One pool."""
-
-        def read(snapshot: Snapshot) -> Found:
-            pool = snapshot.node_pool(request.id)
-            if pool is None:
-                index = snapshot.table_index("node_pools")
-                return Found(index=index, missing="node pool not found")
-            return Found(index=pool.modify_index, value=pool)
-
-        return await self._queries.answer(request.options, [("table", "node_pools")], read)
+        return await self._queries.row(
+            request.options,
+            "node_pools",
+            lambda snapshot: snapshot.node_pool(request.id),
+            missing="node pool not found",
+        )
 
     async def scaling(self, _: CallContext, request: calls.Read) -> Answer:
         """Return an autoscaled pool's bounds, in-flight requests and recent events."""

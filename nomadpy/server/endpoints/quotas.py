@@ -18,7 +18,7 @@ from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, Q
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
 from nomadpy.runtime.errors import ValidationError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
@@ -71,14 +71,12 @@ class Quotas:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One quota."""
-
-        def read(snapshot: Snapshot) -> Found:
-            quota = snapshot.quota(request.id)
-            if quota is None:
-                return Found(index=snapshot.table_index("quotas"), missing="Quota not found")
-            return Found(index=quota.modify_index, value=quota)
-
-        return await self._queries.answer(request.options, [("table", "quotas")], read)
+        return await self._queries.row(
+            request.options,
+            "quotas",
+            lambda snapshot: snapshot.quota(request.id),
+            missing="Quota not found",
+        )
 
     async def usage(self, _: CallContext, request: calls.Read) -> Answer:
         """Return the usage of one quota."""
@@ -101,18 +99,15 @@ class Quotas:
         problems = errors_of(quota, settings.region, others)
         if problems:
             raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(problems)}')
-        applied = await self._core.propose(
+        return await commit(
+            self._core,
             commands.QuotaUpsert(quotas=[for_region(completed(quota), settings.region)]),
-            request_id=request.options.request_id,
+            request.options,
         )
-        return Answer(index=applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a quota that no namespace uses."""
-        applied = await self._core.propose(
-            commands.QuotaDelete(names=[request.id]), request_id=request.options.request_id
-        )
-        return Answer(index=applied.index)
+        return await commit(self._core, commands.QuotaDelete(names=[request.id]), request.options)
 
 
 def errors_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> list[str]:

@@ -26,7 +26,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import CorruptionError, InvalidRequestError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.snapshot_files import meta_of
 from nomadpy.state.persistence import archive, persist
@@ -180,5 +180,4 @@ class Snapshots:
             command = commands.Restore(
                 restore_id=request.restore_id, parts=request.parts, sha256=request.sha256
             )
-        applied = await core.propose(command, request_id=request.options.request_id)
-        return Answer(index=applied.index)
+        return await commit(core, command, request.options)

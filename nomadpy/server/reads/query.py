@@ -140,6 +140,30 @@ class Queries:
 
         return self._answer(options, await self.find(options, watched, read_since_restore))
 
+    async def row(
+        self,
+        options: QueryOptions,
+        table: str,
+        find: Callable[[Snapshot], Any],
+        *,
+        missing: str,
+        key: str | None = None,
+        show: Callable[[Any], object] = lambda row: row,
+    ) -> Answer:
+        """Return the row that `find` selects, or a 404 with the message `missing`.
+
+        A blocking query waits for a change of the row with `key`, or of the whole table if `key` is None.
+        """
+
+        def read(snapshot: Snapshot) -> Found:
+            row = find(snapshot)
+            if row is None:
+                return Found(index=snapshot.table_index(table), missing=missing)
+            return Found(index=row.modify_index, value=show(row))
+
+        watched: Key = ("table", table) if key is None else ("table", table, key)
+        return await self.answer(options, [watched], read)
+
     async def answer_beside(
         self,
         options: QueryOptions,
