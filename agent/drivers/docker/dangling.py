@@ -13,7 +13,7 @@ from typing import Any
 
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.config_schema import seconds
-from nomadpy.agent.drivers.docker.container_config.request import SEEN
+from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 from nomadpy.agent.drivers.docker.join import PROGRAM, SUFFIX
 from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX, DanglingPolicy

@@ -28,10 +28,13 @@ from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
-from nomadpy.agent.drivers.docker.container_config import request as docker_config
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
+from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
+from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN
+from nomadpy.agent.drivers.docker.container_config.request import container_spec, joins_network
 from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
+from nomadpy.agent.drivers.docker.container_config.validation import config_errors
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
@@ -104,7 +107,7 @@ class _Task:
 class DockerDriver:
     """Runs containers on one Docker daemon. core_mhz: the frequency of one core."""
 
-    host_keys = docker_config.HOST_KEYS
+    host_keys = HOST_KEYS
     joins_networks = True
 
     def __init__(
@@ -146,7 +149,7 @@ class DockerDriver:
 
     def seen(self, paths: TaskPaths) -> TaskPaths:  # noqa: ARG002
         """See HasOwnFiles."""
-        return docker_config.SEEN
+        return SEEN
 
     def ports_inside(self, config: dict[str, Any]) -> dict[str, int]:
         """See MapsPorts."""
@@ -185,7 +188,7 @@ class DockerDriver:
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every config error that can be detected without knowing the node."""
-        return docker_config.config_errors(config)
+        return config_errors(config)
 
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
         """See MakesReady: pull or load the image."""
@@ -225,13 +228,13 @@ class DockerDriver:
         except OSError as cause:
             message = f"failed to read the group's DNS settings: {cause}"
             raise DriverError(message, recoverable=True) from cause
-        docker_config.container_spec(
+        container_spec(
             task, self._policy, image="", core_mhz=self._core_mhz, resolve=os.path.realpath
         )
         return task, decode(task.config, DockerTaskConfig)
 
     async def _start(self, task: TaskConfig, config: DockerTaskConfig, image: str) -> Started:
-        if not docker_config.joins_network(config, task):
+        if not joins_network(config, task):
             return await self._start_in(task, config, image, "")
         helper = await docker_join.open_network(self._engine, task, config, image)
         try:
@@ -243,7 +246,7 @@ class DockerDriver:
     async def _start_in(
         self, task: TaskConfig, config: DockerTaskConfig, image: str, network_of: str
     ) -> Started:
-        spec = docker_config.container_spec(
+        spec = container_spec(
             task,
             self._policy,
             image=image,
@@ -291,7 +294,7 @@ class DockerDriver:
         """
         container = str(handle.state.get("container_id", ""))
         try:
-            facts = await self._engine.inspect(container or docker_config.container_name(task))
+            facts = await self._engine.inspect(container or container_name(task))
         except EngineUnreachableError as error:
             if not container:
                 raise
@@ -303,7 +306,7 @@ class DockerDriver:
                 raise
             await docker_join.close_network(self._engine, task)
             raise TaskNotFoundError(f"no container found for task {handle.task_id}") from error
-        if not container and not docker_config.is_ours(facts["Config"]["Labels"], task):
+        if not container and not is_ours(facts["Config"]["Labels"], task):
             raise TaskNotFoundError(
                 f"the container named for task {handle.task_id} was not created by this client"
             )
@@ -444,7 +447,7 @@ class DockerDriver:
                 if error.answer_status == 404:
                     continue
                 raise
-            if docker_config.is_of(facts["Config"]["Labels"], alloc_id):
+            if is_of(facts["Config"]["Labels"], alloc_id):
                 ran = ran or (container == name and bool(facts["State"].get("Running")))
                 if container != name or task_too:
                     await self._engine.remove(str(facts["Id"]))
@@ -483,7 +486,7 @@ class DockerDriver:
         self, task: TaskConfig, config: DockerTaskConfig, body: dict[str, Any]
     ) -> str:
         """Create the container, first removing one with the same name if it belonged to this task."""
-        name = docker_config.container_name(task)
+        name = container_name(task)
         attempts = config.container_exists_attempts or self._policy.container_exists_attempts
         for attempt in range(max(1, attempts)):
             try:
@@ -505,7 +508,7 @@ class DockerDriver:
             if error.answer_status == 404:
                 return
             raise
-        if not docker_config.is_ours(facts["Config"]["Labels"], task):
+        if not is_ours(facts["Config"]["Labels"], task):
             raise DriverError(
                 f"container name {name} is in use by a container that this client did not create"
             )

@@ -20,10 +20,12 @@ import struct
 from typing import Any
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
-from nomadpy.agent.drivers.docker.container_config.request import (
+from nomadpy.agent.drivers.docker.container_config.labels import (
     container_labels,
     container_name,
     is_of,
+)
+from nomadpy.agent.drivers.docker.container_config.request import (
     name_options,
 )
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError

@@ -8,17 +8,20 @@ import shlex
 import sys
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.stack_apply import apply, supply_command
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, now_ns, say, warn
+from nomadpy.cli.progress.follow import Follower
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
-from nomadpy.importers.jobs.stack import Stack
+from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import FORMATS, convert
 from nomadpy.importers.report import NOT_TAKEN, Finding
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.apply import Row, apply_stack, deployment_after, supply_command
 
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
 APPLYING = (
@@ -148,3 +151,29 @@ def _write(stack: Stack, folder: str) -> None:
     lines = [f"namespace apply {shlex.quote(one)}" for one in namespaces]
     lines += [words + shlex.quote(path) for path, (words, _) in files.items()]
     say(each_line(f"  nomadpy {line}" for line in lines))
+
+
+def apply(call: Call, stack: Stack) -> int:
+    """Apply a stack and monitor its jobs. Returns the exit code of `job run`."""
+    applied = apply_stack(call.client, stack, prune=call.options.on("prune"), report=say)
+    for _, response in applied.registered:
+        if response.get("Warnings"):
+            warn(response["Warnings"])
+    for job_id in applied.obsolete:
+        warn(
+            f'Job "{one_line(job_id)}" is no longer defined in the files. Use -prune to remove it.'
+        )
+    followed = [] if call.options.on("detach") else applied.registered
+    statuses = {
+        _follow(call, job, response) for job, response in followed if response.get("EvalID")
+    }
+    for namespace in sorted({job.namespace for job in stack.jobs}):
+        hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
+        say(f"To list the stack's allocations, run: {hint}")
+    return 1 if 1 in statuses else max(statuses, default=0)
+
+
+def _follow(call: Call, job: JobText, response: Row) -> int:
+    if deployment := deployment_after(call.client, job, response):
+        return Follower.of(call).deployment(deployment)
+    return Follower.of(call).evaluation(response["EvalID"])

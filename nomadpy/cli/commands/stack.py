@@ -6,12 +6,12 @@ import os
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.importing import APPLYING, converted
-from nomadpy.cli.commands.stack_apply import Row, apply, listed_jobs, remove, stack_name
+from nomadpy.cli.commands.importing import APPLYING, apply, converted
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
 from nomadpy.cli.core.output import age, say, short, table
 from nomadpy.importers.model import slug
+from nomadpy.stacks.apply import Row, listed_jobs, remove, stack_name
 
 _USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 
@@ -100,7 +100,9 @@ def ps(call: Call) -> int:
 def rm(call: Call) -> int:
     """Remove stacks, looking them all up before removing any."""
     remove(
-        call.client, [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)]
+        call.client,
+        [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)],
+        say,
     )
     return 0
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
@@ -18,8 +19,6 @@ from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 
 _TYPE = text("type", "The volume type. Only host is supported.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"
-_WAITS, _WAIT = 7, "10s"
-"""The first response returns immediately."""
 
 
 @command(
@@ -256,21 +255,6 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
     say(f'  ✓ Host volume "{short(made["ID"])}" ready\n')
     _show(_whole(call.client, made), call.id_length, allocations=False, indent="    ")
     return 0
-
-
-def wait_until_offered(client: Client, volume: Row) -> bool:
-    """Wait up to a minute for the node to report the volume as available."""
-    index = 0
-    for _ in range(_WAITS):
-        node, index = client.get_indexed(
-            f"/v1/node/{volume['NodeID']}",
-            {"index": index or None, "wait": _WAIT},
-            doing="querying node",
-        )
-        there = (node.get("HostVolumes") or {}).get(volume["Name"]) or {}
-        if there.get("ID") == volume["ID"]:
-            return True
-    return False
 
 
 def _read(path: str) -> dict[str, Any]:

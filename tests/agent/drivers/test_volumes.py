@@ -12,7 +12,8 @@ import msgspec
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskPaths, TaskVolume
-from nomadpy.agent.drivers.docker.container_config.request import ConfigRefusedError, container_spec
+from nomadpy.agent.drivers.docker.container_config.permissions import ConfigRefusedError
+from nomadpy.agent.drivers.docker.container_config.request import container_spec
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy

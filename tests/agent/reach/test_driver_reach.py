@@ -13,8 +13,9 @@ from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources
-from nomadpy.agent.drivers.docker.container_config.request import config_errors, container_spec
+from nomadpy.agent.drivers.docker.container_config.request import container_spec
 from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
+from nomadpy.agent.drivers.docker.container_config.validation import config_errors
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig, VolumesPolicy
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig

@@ -10,7 +10,7 @@ import msgspec
 from nomadpy.agent.alloc_dir.safe_directories import OutsideError, pinned_file
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, translated
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.docker.container_config.request import SEEN
+from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.hcl.text_files import read_text
 

@@ -8,13 +8,13 @@ import pytest
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskPaths
 from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.docker.container_config.labels import is_ours
+from nomadpy.agent.drivers.docker.container_config.permissions import ConfigRefusedError
 from nomadpy.agent.drivers.docker.container_config.request import (
-    ConfigRefusedError,
     ContainerSpec,
-    config_errors,
     container_spec,
-    is_ours,
 )
+from nomadpy.agent.drivers.docker.container_config.validation import config_errors
 from nomadpy.agent.drivers.docker.policy import AllowedModes, DockerPolicy, TaskAuth, VolumesPolicy
 from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskDevice, TaskMount, TaskPaths
-from nomadpy.agent.drivers.docker.container_config.request import ConfigRefusedError, container_spec
+from nomadpy.agent.drivers.docker.container_config.permissions import ConfigRefusedError
+from nomadpy.agent.drivers.docker.container_config.request import container_spec
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
 
 

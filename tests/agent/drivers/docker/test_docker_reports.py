@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.agent.drivers.docker.container_config.request import container_name
+from nomadpy.agent.drivers.docker.container_config.labels import container_name
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.join import helper_name
 from nomadpy.models.jobs.resources import PortMapping

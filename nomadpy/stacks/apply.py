@@ -1,23 +1,22 @@
-"""Applies and removes stacks. All possible validation happens before the first write."""
+"""Apply and remove stacks. All possible validation happens before the first write."""
 
 from __future__ import annotations
 
 import shlex
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands.volume import wait_until_offered
-from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.progress.follow import Follower
+from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.importers.jobs.stack import STACK_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
+Report = Callable[[str], None]
+"""Receives a line for each completed step."""
 
 
 def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
@@ -42,42 +41,36 @@ def supply_command(variables: Variables) -> str:
     return f"nomadpy var put {where}{variables.supplied_path} {items}"
 
 
-def apply(call: Call, stack: Stack) -> int:
-    """Create or update a stack. Returns the exit code of `job run`. Raises CliError."""
-    client = call.client
+class Applied(NamedTuple):
+    """Each job with the response to its registration, and the IDs of unpruned jobs that the files no longer define."""
+
+    registered: list[tuple[JobText, Row]]
+    obsolete: list[str]
+
+
+def apply_stack(client: Client, stack: Stack, *, prune: bool, report: Report) -> Applied:
+    """Create or update a stack. Raises CliError."""
     namespaces = sorted({job.namespace for job in stack.jobs})
     new = [one for one in namespaces if _find(client, f"/v1/namespace/{escaped(one)}", one) is None]
     present = [job for one in namespaces if one not in new for job in listed_jobs(client, one)]
     left = _left_over(stack, present)
-    pruned = left if call.options.on("prune") else []
+    pruned = left if prune else []
     _check_secrets(client, stack, new)
     for job in stack.jobs:
         if job.namespace not in new:
             _check_job(client, job, pruned)
     try:
-        _prepare(client, stack, new)
-        remove(client, pruned)
-        answers = [(job, _register(client, job)) for job in stack.jobs]
+        _prepare(client, stack, new, report)
+        remove(client, pruned, report)
+        registered = [(job, _register(client, job, report)) for job in stack.jobs]
     except CliError as error:
         raise CliError(
             f"{error}\nOnly the steps above were completed. Run the same command again to finish."
         ) from error
-    for stub in left:
-        if not pruned and not stub.get("ParentID"):
-            warn(
-                f'Job "{one_line(stub["ID"])}" is no longer defined in the files. Use -prune to remove it.'
-            )
-    followed = [] if call.options.on("detach") else answers
-    statuses = {_follow(call, job, answer) for job, answer in followed if answer.get("EvalID")}
-    for one in namespaces:
-        say(
-            "To list the stack's allocations, run: "
-            f"{proposed(client.settings, 'stack ps', [stack.name], namespace=one)}"
-        )
-    return 1 if 1 in statuses else max(statuses, default=0)
+    return Applied(registered, [job["ID"] for job in left if not prune and not job.get("ParentID")])
 
 
-def remove(client: Client, jobs: list[Row]) -> None:
+def remove(client: Client, jobs: list[Row], report: Report) -> None:
     """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
     for stub in sorted(jobs, key=lambda one: bool(one.get("ParentID"))):
         path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
@@ -87,7 +80,7 @@ def remove(client: Client, jobs: list[Row]) -> None:
             variable = Variables(stub["Namespace"], stub["ID"], group["Name"]).imported_path
             if variable in str(group["Tasks"]):
                 client.delete(f"/v1/var/{variable}", where, doing="removing secrets")
-        say(f'Removed job "{one_line(stub["ID"])}"')
+        report(f'Removed job "{one_line(stub["ID"])}"')
 
 
 def _find(client: Client, path: str, namespace: str) -> Row | None:
@@ -150,12 +143,12 @@ def _check_job(client: Client, job: JobText, pruned: list[Row]) -> None:
             raise CliError(f"{error}\nNo changes were made.") from error
 
 
-def _prepare(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
+def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Report) -> None:
     for name in new_namespaces:
         client.put(f"/v1/namespace/{escaped(name)}", {"Name": name}, doing="creating namespace")
-        say(f'Created namespace "{name}"')
+        report(f'Created namespace "{name}"')
     for together in stack.volumes:
-        _create_volumes(client, together)
+        _create_volumes(client, together, report)
     for one in stack.variables:
         if one.imported:
             client.put(
@@ -164,10 +157,10 @@ def _prepare(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
                 {"namespace": one.namespace},
                 doing="storing secrets",
             )
-            say(f'Stored variable "{one.imported_path}"')
+            report(f'Stored variable "{one.imported_path}"')
 
 
-def _create_volumes(client: Client, together: VolumeSet) -> None:
+def _create_volumes(client: Client, together: VolumeSet, report: Report) -> None:
     where = {"namespace": together.namespace}
     listed = client.get("/v1/volumes", {**where, "type": "host"}, doing="listing volumes") or []
     present = [(one["Name"], one["NodeID"]) for one in listed if one["Name"] in together.names]
@@ -190,7 +183,7 @@ def _create_volumes(client: Client, together: VolumeSet) -> None:
             )
             node = made["Volume"]["NodeID"]
             wait_until_offered(client, made["Volume"])
-            say(f'Created volume "{name}" on node {node[:8]}')
+            report(f'Created volume "{name}" on node {node[:8]}')
 
 
 def _pool_of(client: Client, namespace: str) -> str:
@@ -199,21 +192,19 @@ def _pool_of(client: Client, namespace: str) -> str:
     return str((found.get("NodePoolConfiguration") or {}).get("Default") or "default")
 
 
-def _register(client: Client, job: JobText) -> Row:
+def _register(client: Client, job: JobText, report: Report) -> Row:
     body = {"Job": job.job, "Submission": {"Source": job.text, "Format": "hcl2"}}
     answer = client.put(
         "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
     )
-    say(f'Registered job "{job.id}"')
-    if answer.get("Warnings"):
-        warn(answer["Warnings"])
+    report(f'Registered job "{job.id}"')
     return dict(answer)
 
 
-def _follow(call: Call, job: JobText, answer: Row) -> int:
-    """Monitor a job. One with dependencies may have gained a deployment since its first evaluation, which only waits."""
+def deployment_after(client: Client, job: JobText, response: Row) -> str:
+    """Return the deployment that a job with dependencies gained after its first evaluation, which only waits, or ""."""
     if any(group.get("DependsOn") for group in job.job["TaskGroups"]):
-        latest = _find(call.client, f"/v1/job/{job.id}/deployment", job.namespace)
-        if latest and latest["CreateIndex"] > answer["EvalCreateIndex"]:
-            return Follower.of(call).deployment(latest["ID"])
-    return Follower.of(call).evaluation(answer["EvalID"])
+        latest = _find(client, f"/v1/job/{job.id}/deployment", job.namespace)
+        if latest and latest["CreateIndex"] > response["EvalCreateIndex"]:
+            return str(latest["ID"])
+    return ""

@@ -1,0 +1,194 @@
+"""Build a container's binds and mounts. Pure.
+
+`resolve` resolves symlinks on the host.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy.agent.drivers.base import (
+    TaskConfig,
+    TaskMount,
+    TaskPaths,
+    TaskVolume,
+    translated,
+)
+from nomadpy.agent.drivers.docker.container_config.permissions import (
+    ConfigRefusedError,
+)
+from nomadpy.agent.drivers.docker.policy import (
+    DockerPolicy,
+    DockerTaskConfig,
+    Mount,
+)
+from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
+
+_PROPAGATION = {"private": "rprivate", "host-to-task": "rslave", "bidirectional": "rshared"}
+# A container's directories as seen from inside.
+SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
+# Keys that refer to host files. The container side of a volume or mount is translated here.
+HOST_KEYS = frozenset(("devices", "load", "logging", "mount", "mounts", "volumes"))
+
+
+def container_binds(
+    config: DockerTaskConfig,
+    task: TaskConfig,
+    policy: DockerPolicy,
+    resolve: Callable[[str], str],
+) -> list[str]:
+    label = policy.volumes.selinuxlabel
+    standard = (
+        (task.paths.alloc, SEEN.alloc),
+        (task.paths.local, SEEN.local),
+        (task.paths.secrets, SEEN.secrets),
+    )
+    root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
+    binds = []
+    for source, target in standard:
+        if ":" in source:
+            raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
+        # A container that mounts a parent directory can put a symlink there, which Docker would follow.
+        if resolve(source) != posixpath.join(resolve(root), posixpath.relpath(source, root)):
+            raise ConfigRefusedError(f"{source} was replaced by a symlink; start a new allocation")
+        binds.append(f"{source}:{target}" + (f":{label}" if label else ""))
+    for volume in config.volumes:
+        source, target, *mode = volume.split(":")
+        if config.volume_driver and not source.startswith("/"):
+            if not policy.volumes.enabled:
+                raise ConfigRefusedError("volumes are not enabled; cannot use volume driver")
+        else:
+            source = _host_path(source, task, policy, resolve)
+            if ":" in source:
+                raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
+        options = [option for part in mode for option in part.split(",")]
+        if label and not {"z", "Z"} & set(options):
+            options.append(label)
+        binds.append(
+            f"{source}:{_target(target, task)}" + (f":{','.join(options)}" if options else "")
+        )
+    return binds + [
+        _labelled_bind(v, task, label) for v in task.volumes if v.selinux_label or label
+    ]
+
+
+def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
+    """Express a volume as a bind, the only form that supports an SELinux label."""
+    target = _volume_target(volume, task)
+    for path in (volume.path, target):
+        if ":" in path:
+            raise ConfigRefusedError(f"cannot mount {path!r}: the path contains a colon")
+    options = [
+        "ro" if volume.read_only else "rw",
+        _PROPAGATION[volume.propagation],
+        volume.selinux_label or label,
+    ]
+    return f"{volume.path}:{target}:{','.join(options)}"
+
+
+def _volume_mount(volume: TaskVolume, task: TaskConfig) -> dict[str, Any]:
+    """A volume of the node. The operator offers it by name, so it needs no volumes.enabled."""
+    return {
+        "Type": "bind",
+        "Source": volume.path,
+        "Target": _volume_target(volume, task),
+        "ReadOnly": volume.read_only,
+        "BindOptions": {"Propagation": _PROPAGATION[volume.propagation]},
+    }
+
+
+def _volume_target(volume: TaskVolume, task: TaskConfig) -> str:
+    """Where it is inside the container."""
+    return posixpath.normpath(_target(volume.target, task))
+
+
+def container_mounts(
+    config: DockerTaskConfig,
+    task: TaskConfig,
+    policy: DockerPolicy,
+    resolve: Callable[[str], str],
+) -> list[dict[str, Any]]:
+    labelled = bool(policy.volumes.selinuxlabel)
+    return [
+        *(_mount(m, task, policy, resolve) for m in (*config.mount, *config.mounts)),
+        *(_volume_mount(v, task) for v in task.volumes if not (v.selinux_label or labelled)),
+        *(_given_mount(m, task) for m in task.mounts if m.task_path not in _own_files(config)),
+    ]
+
+
+def _own_files(config: DockerTaskConfig) -> list[str]:
+    """Files that Docker writes for this container because its config says what is in them."""
+    names = config.dns_servers or config.dns_search_domains or config.dns_options
+    return ["/etc/resolv.conf"] * bool(names) + ["/etc/hosts"] * bool(config.extra_hosts)
+
+
+def _given_mount(mount: TaskMount, task: TaskConfig) -> dict[str, Any]:
+    """A mount that a device needs, such as its libraries. It comes from a plugin, so volumes.enabled is not required."""
+    result: dict[str, Any] = {
+        "Type": "bind",
+        "Source": mount.host_path,
+        "Target": _target(mount.task_path, task),
+        "ReadOnly": mount.read_only,
+    }
+    if mount.propagation:
+        result["BindOptions"] = {"Propagation": mount.propagation}
+    return result
+
+
+def _mount(
+    mount: Mount, task: TaskConfig, policy: DockerPolicy, resolve: Callable[[str], str]
+) -> dict[str, Any]:
+    result: dict[str, Any] = {
+        "Type": mount.type,
+        "Target": _target(mount.target, task),
+        "ReadOnly": mount.readonly,
+    }
+    if mount.type == "bind":
+        result["Source"] = _host_path(mount.source, task, policy, resolve)
+        if mount.bind_options.propagation:
+            result["BindOptions"] = {"Propagation": mount.bind_options.propagation}
+    elif mount.type == "tmpfs":
+        options = {"SizeBytes": mount.tmpfs_options.size, "Mode": mount.tmpfs_options.mode}
+        result["TmpfsOptions"] = {name: value for name, value in options.items() if value}
+    else:
+        if not policy.volumes.enabled:
+            raise ConfigRefusedError("volumes are not enabled; cannot mount volume")
+        volume = mount.volume_options
+        result["Source"] = mount.source
+        result["VolumeOptions"] = {"NoCopy": volume.no_copy, "Labels": volume.labels}
+        if volume.driver_config.name:
+            driver = volume.driver_config
+            result["VolumeOptions"]["DriverConfig"] = {
+                "Name": driver.name,
+                "Options": driver.options,
+            }
+    return result
+
+
+def _host_path(
+    source: str, task: TaskConfig, policy: DockerPolicy, resolve: Callable[[str], str]
+) -> str:
+    """An absolute source; outside the allocation's directory only when volumes are enabled."""
+    path = posixpath.normpath(posixpath.join(task.paths.task, source))
+    root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
+    real, real_root = resolve(path), resolve(root)
+    if policy.volumes.enabled:
+        return real
+    first = posixpath.relpath(real, real_root).partition("/")[0]
+    if first == "..":
+        raise ConfigRefusedError(
+            f"volumes are not enabled; cannot mount host path {source!r} outside the allocation"
+        )
+    if first in (".", *AGENT_FOLDERS):
+        raise ConfigRefusedError(
+            f"volumes are not enabled; cannot mount {source!r}, which contains the agent's files. "
+            "Mount ../alloc or a task directory instead"
+        )
+    return real
+
+
+def _target(target: str, task: TaskConfig) -> str:
+    """Return a container path. When paired with a host path, `${NOMAD_TASK_DIR}` was expanded to the host's path here too."""
+    return posixpath.join("/", translated(target, task.paths, SEEN))
