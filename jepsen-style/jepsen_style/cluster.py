@@ -5,17 +5,14 @@ from __future__ import annotations
 import os
 import signal
 import ssl
-import subprocess
-import sys
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
-from jepsen_style import launch
 from jepsen_style.fixtures.base import Fixture
 from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.fixtures.network import Network
+from jepsen_style.host import HostDaemon
 from jepsen_style.mutations import KIT_CA
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, Daemon, LocalCluster
@@ -125,53 +122,6 @@ class GivenCluster:
         return {}
 
 
-class HostDaemon(Daemon):
-    """A node's process, optionally in its own network namespace.
-
-    Equipment may change `address`, `data` and `extra` before the first start.
-    """
-
-    def __init__(self, name: str, role: str, folder: Path, http: int, rpc: int) -> None:
-        super().__init__(name, role, folder, http, rpc)
-        self.address = HOST
-        self.data = folder / "data"
-        self.extra = ""
-        self.paused = False
-        self.lock = threading.RLock()
-
-    @property
-    def http(self) -> str:
-        return f"{self.address}:{self.http_port}"
-
-    @property
-    def rpc(self) -> str:
-        """host:port of its rpc."""
-        return f"{self.address}:{self.rpc_port}"
-
-    @property
-    def alive(self) -> bool:
-        """Whether its process exists, paused or not."""
-        return self.process is not None and self.process.poll() is None
-
-    def run(self, inside: Sequence[str], env: dict[str, str], mutation: str = "") -> None:
-        """Start the process behind a prefix; with a mutation, by the kit's own launcher."""
-        command = [sys.executable, "-m", "nomadpy", "agent", "-config", str(self.config_file)]
-        if mutation:
-            command = launch.command(mutation, self.config_file)
-            env = {**env, **launch.environment(os.environ)}
-        with self.log_file.open("ab") as log:
-            # Every prefix becomes the daemon, so signals reach it.
-            self.process = subprocess.Popen(
-                [*inside, *command],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                cwd=self.folder,
-                env={**os.environ, **env},
-                start_new_session=True,
-            )
-
-
 class OwnCluster(LocalCluster):
     """Servers and client nodes that the kit runs as child processes.
 
@@ -186,7 +136,7 @@ class OwnCluster(LocalCluster):
         *,
         agents: int = 0,
         mutation: str = "",
-        equipment: Sequence[Fixture] = (),
+        fixtures: Sequence[Fixture] = (),
         extra: Mapping[str, str] | None = None,
         spared: Sequence[str] = (),
     ) -> None:
@@ -205,20 +155,20 @@ class OwnCluster(LocalCluster):
             )
         self.servers = [h for h in self.hosts.values() if h.role == "server"]
         self.clients = [h for h in self.hosts.values() if h.role == "client"]
-        self._equipment = list(equipment)
-        self.equipment: dict[str, Fixture] = {
-            need: one for one in equipment for need in (*one.gives, one.need)
+        self._fixtures = list(fixtures)
+        self.fixtures: dict[str, Fixture] = {
+            need: one for one in fixtures for need in (*one.gives, one.need)
         }
 
     # -- files ------------------------------------------------------------------------------------------------
 
     def equip(self) -> None:
-        """Bring the equipment up."""
-        for one in self._equipment:
+        """Bring the fixtures up."""
+        for one in self._fixtures:
             one.up(self)
 
     def _prepare_hosts(self) -> None:
-        docker = self.equipment.get(PrivateDaemon.need)
+        docker = self.fixtures.get(PrivateDaemon.need)
         # Without a daemon of the kit's own, the machine's must not be used either.
         self._docker_host = (
             docker.endpoint
@@ -227,7 +177,7 @@ class OwnCluster(LocalCluster):
         )
         for host in self.hosts.values():
             host.folder.mkdir(parents=True)
-            for one in self._equipment:
+            for one in self._fixtures:
                 one.configure(host)
                 host.data = one.data_dir(host.name, host.data)
 
@@ -295,7 +245,7 @@ class OwnCluster(LocalCluster):
     @property
     def network(self) -> Network:
         """The network between the nodes, where "hosts" or "wire" was asked for."""
-        found = self.equipment["hosts"]
+        found = self.fixtures["hosts"]
         assert isinstance(found, Network)
         return found
 
@@ -310,15 +260,15 @@ class OwnCluster(LocalCluster):
             if host.alive:
                 return False
             host.run(*self._before_start(name), self._mutation)
-            for one in self._equipment:
+            for one in self._fixtures:
                 one.after_start(name, host.pid)
         return True
 
     def _before_start(self, name: str) -> tuple[list[str], dict[str, str]]:
-        """Prepare the equipment for a node's process, and return its command prefix and environment."""
+        """Prepare the fixtures for a node's process, and return its command prefix and environment."""
         env: dict[str, str] = {}
         inside: list[str] = []
-        for one in self._equipment:
+        for one in self._fixtures:
             one.before_start(name)
             env.update(one.environment(name))
             inside += one.inside(name)
@@ -341,7 +291,7 @@ class OwnCluster(LocalCluster):
             how()
             host.paused = False
             if ran:
-                for one in self._equipment:
+                for one in self._fixtures:
                     one.after_stop(name)
 
     def alive(self, name: str) -> bool:
@@ -433,19 +383,19 @@ class OwnCluster(LocalCluster):
 
     def heal(self) -> list[str]:
         """Undo every fault; return the nodes that had to be started."""
-        for one in self._equipment:
+        for one in self._fixtures:
             one.heal()
         for name in self.all_names:
             self.resume(name)
         return [name for name in self.all_names if self.start_node(name)]
 
     def stop(self) -> None:
-        """End every node, agents first, then take the equipment away."""
+        """End every node, agents first, then take the fixtures away."""
         try:
             for name in self.all_names:
                 # A paused process cannot handle SIGTERM.
                 self.resume(name)
             super().stop()
         finally:
-            for one in reversed(self._equipment):
+            for one in reversed(self._fixtures):
                 one.down()

@@ -140,13 +140,13 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
     try:
         workload = WORKLOADS[options.workload]
         needed = needs(options.workload, options.nemeses)
-        equipment = [kind(folder / kind.need, undo) for kind in fixtures_for(needed)]
+        fixtures = [kind(folder / kind.need, undo) for kind in fixtures_for(needed)]
         cluster = (ManagedCluster if ManagedCa.need in needed else OwnCluster)(
             folder / "nodes",
             options.nodes,
             agents=options.agents,
             mutation=options.mutation,
-            equipment=equipment,
+            fixtures=fixtures,
             extra=workload.configuration,
             spared=workload.spared,
         )

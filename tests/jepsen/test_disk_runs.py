@@ -41,7 +41,7 @@ def folder() -> Iterator[Path]:
 
 def started(folder: Path, servers: int) -> OwnCluster:
     notes = UndoList(folder / "undo")
-    cluster = OwnCluster(folder / "nodes", servers, equipment=[Disks(folder / "disk", notes)])
+    cluster = OwnCluster(folder / "nodes", servers, fixtures=[Disks(folder / "disk", notes)])
     cluster.equip()
     cluster.prepare()
     cluster.start()
@@ -59,7 +59,7 @@ def value_of(cluster: OwnCluster, name: str) -> str | None:
 
 
 def mount_of(cluster: OwnCluster, name: str) -> Mount:
-    disks = cluster.equipment["disk"]
+    disks = cluster.fixtures["disk"]
     assert isinstance(disks, Disks)
     return disks.mounts[name]
 

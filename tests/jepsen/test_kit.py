@@ -1,4 +1,4 @@
-"""The kit's own parts: schedules, grudges, strikes, equipment, histories on disk."""
+"""The kit's own parts: schedules, grudges, strikes, fixtures, histories on disk."""
 
 from __future__ import annotations
 
@@ -301,7 +301,7 @@ def test_a_run_whose_requested_faults_did_not_strike_is_unknown(
 
 
 class Stand(Fixture):
-    """Equipment for tests."""
+    """A fixture for tests."""
 
     need = "stand"
     about = "a test"
@@ -328,7 +328,7 @@ def test_equipment_that_gives_more_takes_the_place_of_what_gives_less(
     assert fixtures_for({"stand"}) == [Stand]
     assert fixtures_for({"stand", "better"}) == [Better]
     assert fixtures_for({"agents", "root"}) == []
-    assert all_missing({"nothing-like-it"}) == "unknown equipment 'nothing-like-it'"
+    assert all_missing({"nothing-like-it"}) == "unknown fixture 'nothing-like-it'"
     assert all_missing({"stand", "agents"}) == ""
 
 

@@ -27,7 +27,7 @@ class _ClockFault(Nemesis):
         self._affected: list[FaultyClock] = []
 
     def begin(self, source: Entropy) -> str:
-        clocks = self.cluster.equipment[Clocks.need]
+        clocks = self.cluster.fixtures[Clocks.need]
         assert isinstance(clocks, Clocks)
         words = []
         for name in targets(self.cluster, self._target, source):

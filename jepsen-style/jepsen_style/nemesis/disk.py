@@ -19,7 +19,7 @@ Fault = Callable[[Mount, Entropy], str]
 
 def disks(cluster: OwnCluster) -> Disks:
     """The disks of a cluster that has some."""
-    found = cluster.equipment[Disks.need]
+    found = cluster.fixtures[Disks.need]
     assert isinstance(found, Disks)
     return found
 

@@ -10,7 +10,7 @@ from nomadpy.runtime.entropy import Entropy
 class _DockerFault(Nemesis):
     @property
     def _daemon(self) -> PrivateDaemon:
-        daemon = self.cluster.equipment[PrivateDaemon.need]
+        daemon = self.cluster.fixtures[PrivateDaemon.need]
         assert isinstance(daemon, PrivateDaemon)
         return daemon
 

@@ -10,10 +10,11 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterator
 from typing import Any, Literal
 
-from jepsen_style.cluster import HostDaemon, OwnCluster
+from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures import release
 from jepsen_style.fixtures.managed_cluster import TIMEOUT_S, ManagedCluster
 from jepsen_style.fixtures.network import MovableHosts
+from jepsen_style.host import HostDaemon
 from jepsen_style.nemesis.base import Nemesis, Note, VerificationError, killable, targets
 from jepsen_style.nemesis.voters import Voters
 from nomadpy.demo.client import until
@@ -143,7 +144,7 @@ class UpgradeDowngrade(Operation):
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
-        previous = cluster.equipment[release.PreviousRelease.need]
+        previous = cluster.fixtures[release.PreviousRelease.need]
         assert isinstance(previous, release.PreviousRelease)
         self._upgraded = previous.upgraded
 

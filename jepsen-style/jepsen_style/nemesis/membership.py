@@ -6,7 +6,8 @@ import json
 import threading
 from abc import abstractmethod
 
-from jepsen_style.cluster import HostDaemon, OwnCluster
+from jepsen_style.cluster import OwnCluster
+from jepsen_style.host import HostDaemon
 from jepsen_style.nemesis.base import Nemesis, Note, targets
 from jepsen_style.nemesis.voters import JOIN_S, Voters, raft_folder
 from nomadpy.demo.client import until

@@ -94,7 +94,7 @@ class Packets(Nemesis):
 
     @property
     def _wire(self) -> Wire:
-        wire = self.cluster.equipment[Wire.need]
+        wire = self.cluster.fixtures[Wire.need]
         assert isinstance(wire, Wire)
         return wire
 

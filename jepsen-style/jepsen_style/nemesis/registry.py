@@ -36,7 +36,7 @@ Make = Callable[[OwnCluster, Note], Nemesis]
 class Kind(msgspec.Struct, frozen=True):
     """A nemesis that users can request.
 
-    needs: the required equipment (see equipment_registry.py). excludes: equipment that it cannot share a run with.
+    needs: the required fixtures (see fixtures/registry.py). excludes: fixtures that it cannot share a run with.
     refuted: a run with this nemesis must be invalid.
 
     family: faults of one family never overlap. It defaults to the first word of the name. Faults that stop processes

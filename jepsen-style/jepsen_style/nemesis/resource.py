@@ -57,7 +57,7 @@ class _Starvation(Nemesis):
             until(settled, seconds=SETTLE_S, what=f"{name} to respond")
 
     def _group(self, name: str) -> Group:
-        groups = self.cluster.equipment[Groups.need]
+        groups = self.cluster.fixtures[Groups.need]
         assert isinstance(groups, Groups)
         return groups.of(name)
 

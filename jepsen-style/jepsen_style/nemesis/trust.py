@@ -10,8 +10,9 @@ from typing import Literal
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
-from jepsen_style.cluster import HostDaemon, OwnCluster
+from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures.managed_cluster import ca_file_of
+from jepsen_style.host import HostDaemon
 from jepsen_style.nemesis.base import Note, NothingToStrikeError, killable, targets
 from jepsen_style.nemesis.lifecycle import Operation
 from nomadpy.faults.checkers.monotonic import RESTARTS

@@ -85,7 +85,7 @@ class Leaks(OnAgents):
 
     def _has_networks(self) -> bool:
         """Whether allocations can have networks that do not touch the machine's own interfaces and rules."""
-        return Hosts.need in self.cluster.equipment and Path(PACKAGED, "bridge").exists()
+        return Hosts.need in self.cluster.fixtures and Path(PACKAGED, "bridge").exists()
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "purge" and outcome.type == "ok":

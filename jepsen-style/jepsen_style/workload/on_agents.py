@@ -136,7 +136,7 @@ class OnAgents(Workload):
         """
         program, *arguments = command or SLEEP
         config: dict[str, Any] = {"command": program, "args": arguments}
-        docker = self._cluster.equipment.get(PrivateDaemon.need) if self._cluster else None
+        docker = self._cluster.fixtures.get(PrivateDaemon.need) if self._cluster else None
         if isinstance(docker, PrivateDaemon):
             config.update(image=docker.image, network_mode="none")
             group = {"RestartPolicy": RESTART_SOON, **group}

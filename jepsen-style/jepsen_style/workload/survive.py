@@ -76,7 +76,7 @@ class Survive(OnAgents):
             return Outcome(type="ok", value=msgspec.to_builtins(self._end(client, request.key)))
         ticks, code = request.value["ticks"], request.value["code"]
         # An address change replaces allocations that have ports, by design.
-        has_port = not ticks and MovableHosts.need not in self.cluster.equipment
+        has_port = not ticks and MovableHosts.need not in self.cluster.fixtures
         job = self.job(
             request.key,
             kind="batch" if ticks else "service",
@@ -133,7 +133,7 @@ class Survive(OnAgents):
         state = (row["TaskStates"] or {}).get("task") or {}
         events = state.get("Events") or []
         codes = [e["ExitCode"] for e in events if e["Type"] == "Terminated"]
-        refused = PrivateDaemon.need in self.cluster.equipment and (
+        refused = PrivateDaemon.need in self.cluster.fixtures and (
             not codes and any(e["Type"] == "Driver Failure" for e in events)
         )
         return End(

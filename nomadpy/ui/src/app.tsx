@@ -11,8 +11,8 @@ import { Search } from "./components/search.tsx";
 import { Mark } from "./components/status.tsx";
 import { matchPath } from "./match.ts";
 import { movedTo } from "./old-links.ts";
-import { type Page, type PageProps, pages, SECTIONS } from "./pages.ts";
-import { BASE, currentPath, currentQuery, go } from "./router.ts";
+import { type Page, pages, SECTIONS } from "./pages.ts";
+import { BASE, currentPath, currentQuery, go, type PageProps } from "./router.ts";
 import { chooseNamespace, chooseTheme, EVERY, session, type Theme } from "./session.ts";
 
 const SIGN_IN = "/settings/tokens";

@@ -1,10 +1,7 @@
 /** The page registry. Each page has a directory in pages/ and an entry here; see README.md. */
 import type { ComponentType } from "preact";
 
-export interface PageProps {
-  /** The decoded values of the `:name` parameters. */
-  params: Record<string, string>;
-}
+import type { PageProps } from "./router.ts";
 
 export interface Page {
   /** The path under /ui. `:name` matches one segment, and a final `:name?` is optional. The first matching entry wins. */

@@ -56,3 +56,8 @@ export function startRouter(): void {
     go(link.pathname + link.search + link.hash);
   });
 }
+
+export interface PageProps {
+  /** The decoded values of the `:name` parameters. */
+  params: Record<string, string>;
+}

@@ -94,7 +94,7 @@ async def test_one_call_that_holds_the_interpreter_is_seen() -> None:
 
 
 def test_a_stack_is_described_from_the_inside() -> None:
-    assert watchdog.describe(sys._getframe()).startswith("runtime/event_loop/test_watchdog.py:")
+    assert watchdog.describe(sys._getframe()).startswith("event_loop/test_watchdog.py:")
     assert watchdog.describe(None) == watchdog.UNKNOWN
 
 

@@ -1,4 +1,4 @@
-"""Check that no node is overcommitted and no port is assigned twice, in every observed state.
+"""Check that no node is oversubscribed and no port is assigned twice, in every observed state.
 
 Each index must also have exactly one state, and a later read must never return an older one.
 """

@@ -11,7 +11,7 @@ import { Table } from "../../components/table.tsx";
 import { bytes } from "../../format.ts";
 import { currentQuery, setQuery } from "../../router.ts";
 import { saveFile } from "../../save-file.ts";
-import type { AllocationPartProps } from "./index.tsx";
+import type { AllocationPartProps } from "./props.ts";
 
 const SHOWN_BYTES = 256 * 1024;
 /** A download is held in memory before the browser writes it. */

@@ -12,18 +12,12 @@ import { Head, Tabs } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { shortId } from "../../format.ts";
-import type { PageProps } from "../../pages.ts";
-import { allocationLink, BASE, currentQuery, jobLink, nodeLink, setQuery } from "../../router.ts";
+import { allocationLink, BASE, currentQuery, jobLink, nodeLink, setQuery, type PageProps } from "../../router.ts";
 import { Files } from "./files.tsx";
 import { Logs } from "./logs.tsx";
 import { Overview } from "./overview.tsx";
 import { Terminal } from "./terminal.tsx";
-
-export interface AllocationPartProps {
-  alloc: Allocation;
-  /** The task selected in the URL, or the first one. */
-  task: string;
-}
+import type { AllocationPartProps } from "./props.ts";
 
 const PARTS: [string, string, ComponentType<AllocationPartProps>][] = [
   ["", "Overview", Overview],

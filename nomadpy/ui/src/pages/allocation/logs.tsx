@@ -2,7 +2,7 @@
 import { path, withQuery } from "../../api/client.ts";
 import { LogView } from "../../components/log-view.tsx";
 import { currentQuery, setQuery } from "../../router.ts";
-import type { AllocationPartProps } from "./index.tsx";
+import type { AllocationPartProps } from "./props.ts";
 
 const BEGIN_BYTES = 200_000;
 

@@ -7,7 +7,7 @@ import { Mark, Status } from "../../components/status.tsx";
 import { bytes, mebibytes, megahertz, plural, shortId } from "../../format.ts";
 import { allocationLink } from "../../router.ts";
 import { toneOf } from "../../status.ts";
-import type { AllocationPartProps } from "./index.tsx";
+import type { AllocationPartProps } from "./props.ts";
 import { Usage } from "./usage.tsx";
 
 export function Overview({ alloc }: AllocationPartProps) {

@@ -4,7 +4,7 @@ import { useEffect, useRef } from "preact/hooks";
 import { path, withQuery } from "../../api/client.ts";
 import { Empty } from "../../components/states.tsx";
 import { session } from "../../session.ts";
-import type { AllocationPartProps } from "./index.tsx";
+import type { AllocationPartProps } from "./props.ts";
 
 const SHELLS = ["/bin/sh", "/bin/bash"];
 const ALIVE_MS = 10_000;

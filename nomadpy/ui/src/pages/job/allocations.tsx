@@ -8,7 +8,7 @@ import { Loaded } from "../../components/states.tsx";
 import { usePages } from "../../components/server-pages.tsx";
 import { where } from "../../filter.ts";
 import { currentQuery, setQuery } from "../../router.ts";
-import type { JobPartProps } from "./index.tsx";
+import type { JobPartProps } from "./props.ts";
 
 const STATUSES = ["running", "pending", "failed", "lost", "unknown", "complete"];
 

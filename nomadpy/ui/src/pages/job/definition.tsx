@@ -6,7 +6,7 @@ import { topicOf } from "../../api/topics.ts";
 import { Code } from "../../components/code.tsx";
 import { JobEditor } from "../../components/job-editor.tsx";
 import { fileOf } from "../../job-plan.ts";
-import type { JobPartProps } from "./index.tsx";
+import type { JobPartProps } from "./props.ts";
 
 interface Submission {
   Source: string;

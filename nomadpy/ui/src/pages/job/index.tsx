@@ -1,7 +1,7 @@
 /** The job page. Its URL uses Nomad's NAME@NAMESPACE form. */
 import type { ComponentType } from "preact";
 import { path, withQuery } from "../../api/client.ts";
-import { type Live, useLive } from "../../api/live.ts";
+import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { Job, JobSummary } from "../../api/types.ts";
 import { Time } from "../../components/figures.tsx";
@@ -11,8 +11,7 @@ import { Status } from "../../components/status.tsx";
 import { FRAMEWORK } from "../../filter.ts";
 import { jobState } from "../../job-state.ts";
 import { jobOf } from "../../match.ts";
-import type { PageProps } from "../../pages.ts";
-import { BASE, jobLink, to } from "../../router.ts";
+import { BASE, jobLink, to, type PageProps } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
 import { JobActions } from "./actions.tsx";
 import { Allocations } from "./allocations.tsx";
@@ -20,11 +19,7 @@ import { Definition } from "./definition.tsx";
 import { Overview } from "./overview.tsx";
 import { Placement } from "./placement.tsx";
 import { Versions } from "./versions.tsx";
-
-export interface JobPartProps {
-  job: Job;
-  summary: Live<JobSummary>;
-}
+import type { JobPartProps } from "./props.ts";
 
 const PARTS: [string, string, ComponentType<JobPartProps>][] = [
   ["", "Overview", Overview],

@@ -18,7 +18,7 @@ import { settled } from "../../settled.ts";
 import { isWebAddress } from "../../web-address.ts";
 import { Children } from "./children.tsx";
 import { DeploymentBox } from "./deployment.tsx";
-import type { JobPartProps } from "./index.tsx";
+import type { JobPartProps } from "./props.ts";
 
 const SHOWN = 500;
 const TOGETHER_MS = 600;

@@ -5,7 +5,7 @@ import { topicOf } from "../../api/topics.ts";
 import type { Explanation } from "../../api/types.ts";
 import { Explained } from "../../components/explained.tsx";
 import { Loaded } from "../../components/states.tsx";
-import type { JobPartProps } from "./index.tsx";
+import type { JobPartProps } from "./props.ts";
 
 export function Placement({ job }: JobPartProps) {
   const live = useLive<Explanation>(

@@ -9,7 +9,7 @@ import { Diff } from "../../components/job-diff.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import type { JobDiff } from "../../job-diff.ts";
-import type { JobPartProps } from "./index.tsx";
+import type { JobPartProps } from "./props.ts";
 
 interface Versions {
   Versions: Job[];

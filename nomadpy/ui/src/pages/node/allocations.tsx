@@ -5,7 +5,7 @@ import { type Live, useLive } from "../../api/live.ts";
 import { AllocationTable } from "../../components/allocation-table.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { where } from "../../filter.ts";
-import type { NodePartProps } from "./index.tsx";
+import type { NodePartProps } from "./props.ts";
 
 /** Limited to the namespaces that the token can read. */
 export function useAllocationsOf(node: string): Live<PlacedAllocation[]> {

@@ -2,7 +2,7 @@
 import { Box } from "../../components/page.tsx";
 import { Empty } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
-import type { NodePartProps } from "./index.tsx";
+import type { NodePartProps } from "./props.ts";
 
 export function Attributes({ node }: NodePartProps) {
   return (

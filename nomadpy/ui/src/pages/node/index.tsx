@@ -9,17 +9,13 @@ import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { shortId } from "../../format.ts";
 import { nodeState } from "../../node-state.ts";
-import type { PageProps } from "../../pages.ts";
-import { BASE, nodeLink, to } from "../../router.ts";
+import { BASE, nodeLink, to, type PageProps } from "../../router.ts";
 import { NodeActions } from "./actions.tsx";
 import { Allocations } from "./allocations.tsx";
 import { Attributes } from "./attributes.tsx";
 import { Monitor } from "./monitor.tsx";
 import { Overview } from "./overview.tsx";
-
-export interface NodePartProps {
-  node: Node;
-}
+import type { NodePartProps } from "./props.ts";
 
 const PARTS: [string, string, ComponentType<NodePartProps>][] = [
   ["", "Overview", Overview],

@@ -2,7 +2,7 @@
 import { withQuery } from "../../api/client.ts";
 import { chosenLevel, Levels } from "../../components/levels.tsx";
 import { LogView } from "../../components/log-view.tsx";
-import type { NodePartProps } from "./index.tsx";
+import type { NodePartProps } from "./props.ts";
 
 export function Monitor({ node }: NodePartProps) {
   const url = withQuery("/v1/agent/monitor", { node_id: node.ID, log_level: chosenLevel(), plain: true });

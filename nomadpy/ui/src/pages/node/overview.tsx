@@ -8,7 +8,7 @@ import { mebibytes, megahertz, plural } from "../../format.ts";
 import { holds } from "../../capacity.ts";
 import { useAllocationsOf } from "./allocations.tsx";
 import { DrainState } from "./drain.tsx";
-import type { NodePartProps } from "./index.tsx";
+import type { NodePartProps } from "./props.ts";
 import { NodeUsage } from "./usage.tsx";
 
 export function Overview({ node }: NodePartProps) {

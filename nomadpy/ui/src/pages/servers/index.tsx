@@ -1,8 +1,7 @@
 /** The servers page: health, leader loops, metrics, snapshots and logs. */
 import type { ComponentType } from "preact";
 import { Head, Tabs } from "../../components/page.tsx";
-import type { PageProps } from "../../pages.ts";
-import { BASE } from "../../router.ts";
+import { BASE, type PageProps } from "../../router.ts";
 import { Duties } from "./duties.tsx";
 import { Health } from "./health.tsx";
 import { Metrics } from "./metrics.tsx";

@@ -11,8 +11,7 @@ import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { bytes, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
-import type { PageProps } from "../../pages.ts";
-import { BASE, go, nodeLink } from "../../router.ts";
+import { BASE, go, nodeLink, type PageProps } from "../../router.ts";
 
 interface Volume {
   ID: string;

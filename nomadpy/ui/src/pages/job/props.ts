@@ -1,0 +1,8 @@
+/** What each tab of the job page receives. */
+import type { Live } from "../../api/live.ts";
+import type { Job, JobSummary } from "../../api/types.ts";
+
+export interface JobPartProps {
+  job: Job;
+  summary: Live<JobSummary>;
+}
