@@ -11,9 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from gotpl import ContextFunction
-from gotpl.errors import TemplateSyntaxError
-
+from nomadpy.jobspec.template.engine import ContextFunction, TemplateSyntaxError
 from nomadpy.jobspec.template.inputs import TemplateError
 
 REDACTED = "[redacted]"

@@ -5,12 +5,16 @@ Only the renderer process and tests import this module, because the template eng
 
 from __future__ import annotations
 
-import gotpl
-from gotpl.errors import TemplateExecutionError, TemplateSyntaxError
-
 from nomadpy.agent.template import failures
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.jobspec.template import limits
+from nomadpy.jobspec.template.engine import (
+    ExecutionBudget,
+    SandboxPolicy,
+    Template,
+    TemplateExecutionError,
+    TemplateSyntaxError,
+)
 from nomadpy.jobspec.template.functions.builtins import NoData
 from nomadpy.jobspec.template.functions.library import functions
 from nomadpy.jobspec.template.functions.lookups import Lookups
@@ -51,21 +55,19 @@ def render(request: RenderRequest) -> Rendered:
     )
 
 
-def _template(
-    request: RenderRequest, lookups: Lookups, call: failures.FailedCall
-) -> gotpl.Template:
+def _template(request: RenderRequest, lookups: Lookups, call: failures.FailedCall) -> Template:
     source = request.source
     known = call.watch(
         functions(lookups, request.now_ns, request.seed, request.denied), source.text
     )
-    budget = gotpl.ExecutionBudget(
+    budget = ExecutionBudget(
         max_output_chars=limits.MAX_OUTPUT,
         max_iterations=limits.MAX_ITERATIONS,
         max_template_depth=limits.MAX_DEPTH,
         max_function_calls=limits.MAX_CALLS,
     )
     # Without a policy a template could call the methods of Python's values, and through them anything.
-    policy = gotpl.SandboxPolicy(
+    policy = SandboxPolicy(
         allow_functions=known,
         allow_methods=METHODS,
         allow_context_capabilities=("templates",),
@@ -74,7 +76,7 @@ def _template(
         default_budget=budget,
     )
     left, right = source.left or "{{", source.right or "}}"
-    return gotpl.Template(
+    return Template(
         in_parentheses(source.text, left, right),
         delimiters=(left, right),
         functions=known,

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from gotpl import TemplateError, render
+
+from nomadpy.jobspec.template.engine import TemplateError, render
 
 JOBS = [
     {"ID": "web", "Priority": 50, "Stop": False, "Meta": {"b": "2", "a": "1"}, "Load": 1.5},

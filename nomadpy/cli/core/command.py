@@ -119,11 +119,11 @@ class Call:
 
 def by_template(template: str, value: Any, flag: str) -> str:
     """Render a value with a Go template. `flag` is the flag to cite in errors."""
-    import gotpl
+    from nomadpy.jobspec.template import engine
 
     try:
-        return str(gotpl.render(template, value))
-    except gotpl.TemplateError as problem:
+        return str(engine.render(template, value))
+    except engine.TemplateError as problem:
         raise CliError(f"{flag}: {problem}") from problem
 
 

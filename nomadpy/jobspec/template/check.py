@@ -14,12 +14,14 @@ from collections.abc import Iterable, Iterator
 from typing import Literal
 
 import msgspec
-from gotpl.errors import TemplateSyntaxError
-from gotpl.parse import nodes
-from gotpl.parse.parser import parse_template
-from gotpl.parse.semantic import BUILTIN_FUNCTIONS
 
 from nomadpy.jobspec.template import inputs, limits
+from nomadpy.jobspec.template.engine import (
+    BUILTIN_FUNCTIONS,
+    TemplateSyntaxError,
+    nodes,
+    parse_template,
+)
 from nomadpy.jobspec.template.functions import refused
 from nomadpy.jobspec.template.functions.library import functions, is_denied
 from nomadpy.jobspec.template.functions.lookups import VARIABLE_FUNCTIONS, Lookups

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from gotpl.runtime.gofmt import sprintf
-from gotpl.runtime.sync_vm import format_value
-from gotpl.runtime.values import INVALID, UNTYPED_NIL
-
+from nomadpy.jobspec.template.engine import INVALID, UNTYPED_NIL, format_value, sprintf
 from nomadpy.jobspec.template.functions.values import StringMap, is_nil
 from nomadpy.jobspec.template.inputs import TemplateError
 

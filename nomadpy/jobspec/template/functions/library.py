@@ -15,11 +15,14 @@ from typing import Any
 
 import bcrypt
 from gotime.go import Time
-from gotpl import ContextFunction, RenderContext
-from gotpl.funcs.sprig import hermetic_text_func_map
-from gotpl.parse.semantic import BUILTIN_FUNCTIONS
 
 from nomadpy.jobspec.template import limits
+from nomadpy.jobspec.template.engine import (
+    BUILTIN_FUNCTIONS,
+    ContextFunction,
+    RenderContext,
+    sprig_functions,
+)
 from nomadpy.jobspec.template.functions import builtins, data, numbers, refused, text
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import Scratch
@@ -72,7 +75,7 @@ def functions(
             raise TemplateError("sprig_htpasswd: the username must not contain a colon")
         return f"{user}:{hashed(password)}"
 
-    sprig = hermetic_text_func_map(clock=lambda: now, entropy=chance.bytes, randbelow=chance.below)
+    sprig = sprig_functions(clock=lambda: now, entropy=chance.bytes, randbelow=chance.below)
     found: dict[str, Callable[..., Any]] = {
         **{f"sprig_{name}": function for name, function in sprig.items()},
         "sprig_bcrypt": hashed,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from gotime.go import Time
-from gotpl.errors import TemplateExecutionError
-from gotpl.runtime.values import INVALID, UNTYPED_NIL
+
+from nomadpy.jobspec.template.engine import INVALID, UNTYPED_NIL, TemplateExecutionError
 
 _SECOND = 1_000_000_000
 

@@ -1,0 +1,53 @@
+"""The Go template engine. No other module imports `gotpl`.
+
+It has one author, and some of these names are internal to it. pyproject.toml therefore pins its version, and a test pins its
+hashes in uv.lock. Review a new release before you change either.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from gotpl import (
+    ContextFunction,
+    ExecutionBudget,
+    RenderContext,
+    SandboxPolicy,
+    Template,
+    TemplateError,
+    TemplateExecutionError,
+    TemplateSyntaxError,
+    render,
+)
+from gotpl.parse import nodes
+from gotpl.parse.parser import parse_template
+from gotpl.parse.semantic import BUILTIN_FUNCTIONS
+from gotpl.runtime.gofmt import sprintf
+from gotpl.runtime.sync_vm import format_value
+from gotpl.runtime.values import INVALID, UNTYPED_NIL
+
+__all__ = [
+    "BUILTIN_FUNCTIONS",
+    "INVALID",
+    "UNTYPED_NIL",
+    "ContextFunction",
+    "ExecutionBudget",
+    "RenderContext",
+    "SandboxPolicy",
+    "Template",
+    "TemplateError",
+    "TemplateExecutionError",
+    "TemplateSyntaxError",
+    "format_value",
+    "nodes",
+    "parse_template",
+    "render",
+    "sprig_functions",
+    "sprintf",
+]
+
+
+def sprig_functions(**sources: Any) -> Mapping[str, Any]:
+    """Return the Sprig functions for a clock and entropy source. They are slow to import, and the CLI's `-t` flag does not use them."""
+    from gotpl.funcs.sprig import hermetic_text_func_map
+
+    return hermetic_text_func_map(**sources)
