@@ -19,6 +19,7 @@ from pathlib import Path
 
 from nomadpy.agent.alloc_dir import mounts
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime import libc
 
 _SUFFIX = ".mounts"
 _TMPFS = "mode=0700,size=16m,nr_inodes=65536"
@@ -38,7 +39,7 @@ class MountStage:
             self.release()
             os.makedirs(os.path.dirname(self.path), mode=0o700, exist_ok=True)
             os.mkdir(self.path, 0o700)
-            mounts.mount("tmpfs", self.path, "tmpfs", options=_TMPFS)
+            libc.mount("tmpfs", self.path, "tmpfs", options=_TMPFS)
         self._count += 1
         return os.path.join(self.path, str(self._count))
 
@@ -47,9 +48,9 @@ class MountStage:
         with opened_exactly(source) as descriptor:
             is_directory = stat.S_ISDIR(os.fstat(descriptor).st_mode)
             pinned = self._mount_point(is_directory=is_directory)
-            flags = mounts.BIND | (mounts.RECURSIVE if recursive else 0)
+            flags = libc.MS_BIND | (libc.MS_REC if recursive else 0)
             if not hide:
-                mounts.mount(mounts.path_of(descriptor), pinned, flags=flags)
+                libc.mount(mounts.path_of(descriptor), pinned, flags=flags)
                 return pinned
             with self._draft(descriptor, pinned) as draft:
                 for relative in hide:
@@ -64,7 +65,7 @@ class MountStage:
                 for name in names:
                     with opened_exactly(os.path.join(draft, name), create=True) as below:
                         path = mounts.path_of(below)
-                        mounts.mount(path, path, flags=mounts.BIND | mounts.RECURSIVE)
+                        libc.mount(path, path, flags=libc.MS_BIND | libc.MS_REC)
             return pinned
 
     def release(self) -> None:
@@ -84,14 +85,14 @@ class MountStage:
     def _draft(self, source: int, pinned: str) -> Iterator[str]:
         """Yield a copy of the source whose new mounts do not propagate to the host, then bind it to `pinned`."""
         private = self._mount_point(is_directory=True)
-        mounts.mount("tmpfs", private, "tmpfs", options=_TMPFS)
-        mounts.mount("none", private, flags=mounts.PRIVATE)
+        libc.mount("tmpfs", private, "tmpfs", options=_TMPFS)
+        libc.mount("none", private, flags=libc.MS_PRIVATE)
         draft = os.path.join(os.path.realpath(private), "draft")
         os.mkdir(draft)
-        mounts.mount(mounts.path_of(source), draft, flags=mounts.BIND | mounts.RECURSIVE)
-        mounts.mount("none", draft, flags=mounts.SLAVE | mounts.RECURSIVE)
+        libc.mount(mounts.path_of(source), draft, flags=libc.MS_BIND | libc.MS_REC)
+        libc.mount("none", draft, flags=libc.MS_SLAVE | libc.MS_REC)
         yield draft
-        mounts.mount(draft, pinned, flags=mounts.BIND | mounts.RECURSIVE)
+        libc.mount(draft, pinned, flags=libc.MS_BIND | libc.MS_REC)
         mounts.unmount_binds(private)
 
 
@@ -133,9 +134,9 @@ def _open_to_all(name: str, parent: int) -> None:
 def _cover(path: str) -> None:
     with contextlib.suppress(FileNotFoundError, NotADirectoryError), opened_exactly(path) as found:
         if stat.S_ISDIR(os.fstat(found).st_mode):
-            mounts.mount("tmpfs", mounts.path_of(found), "tmpfs", mounts.READ_ONLY, "mode=0755")
+            libc.mount("tmpfs", mounts.path_of(found), "tmpfs", libc.MS_RDONLY, "mode=0755")
         else:
-            mounts.mount(os.devnull, mounts.path_of(found), flags=mounts.BIND)
+            libc.mount(os.devnull, mounts.path_of(found), flags=libc.MS_BIND)
 
 
 def _release(path: str) -> None:

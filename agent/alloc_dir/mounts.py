@@ -1,40 +1,22 @@
-"""Mount and unmount file systems on the host. All functions block and raise OSError."""
+"""List and detach the host's mounts, and mount overlays. All functions block and raise OSError."""
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
-import platform
 import re
 from concurrent.futures import ThreadPoolExecutor
 
-READ_ONLY = 0x1
-NO_PROGRAMS = 0x2 | 0x4 | 0x8
-"""nosuid, nodev and noexec."""
-BIND = 0x1000
-RECURSIVE = 0x4000
-PRIVATE = 0x40000
-SLAVE = 0x80000
+from nomadpy.runtime import libc
 
-_DETACH_NO_FOLLOW = 0x2 | 0x8
 # No distribution assigns this ID, and it is mapped in the usual user namespaces.
 _STRANGER = 65533
-# The C library's setgroups changes every thread of the process; the system call changes only the caller.
-_SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206}
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str = "") -> None:
-    """Call mount(2)."""
-    paths = os.fsencode(source), os.fsencode(target)
-    _check(_libc.mount(*paths, kind.encode(), ctypes.c_ulong(flags), options.encode()), target)
 
 
 def unmount(path: str) -> None:
     """Detach a mount and the mounts below it. A path that is not a mount point is not an error."""
     try:
-        _check(_libc.umount2(os.fsencode(path), _DETACH_NO_FOLLOW), path)
+        libc.umount(path, libc.MNT_DETACH | libc.UMOUNT_NOFOLLOW)
     except OSError as cause:
         if cause.errno not in (errno.EINVAL, errno.ENOENT):
             raise
@@ -42,7 +24,7 @@ def unmount(path: str) -> None:
 
 def unmount_binds(path: str) -> None:
     """Detach a mount point that has recursive binds in it, without unmounting anything below their sources."""
-    mount("none", path, flags=RECURSIVE | PRIVATE)
+    libc.mount("none", path, flags=libc.MS_REC | libc.MS_PRIVATE)
     unmount(path)
 
 
@@ -81,21 +63,11 @@ def path_of(descriptor: int) -> str:
 
 
 def _mount_as_stranger(layer: str, source: str, target: str) -> None:
-    if platform.machine() not in _SETGROUPS:
-        raise OSError(errno.ENOSYS, f"setgroups is not supported on {platform.machine()}")
-    _check(_libc.syscall(_SETGROUPS[platform.machine()], 0, None), "setgroups")
-    _libc.setfsgid(_STRANGER)
-    _libc.setfsuid(_STRANGER)
-    # These two report no errors, so check the effect: only root can read the target.
+    libc.set_thread_fs_identity(_STRANGER, _STRANGER)
+    # Check the effect: only root can read the target.
     try:
         os.listdir(target)
     except PermissionError:
-        mount("overlay", target, "overlay", READ_ONLY, f"lowerdir={layer}:{source}")
+        libc.mount("overlay", target, "overlay", libc.MS_RDONLY, f"lowerdir={layer}:{source}")
     else:
         raise OSError(errno.EPERM, "the agent cannot drop its file system privileges")
-
-
-def _check(result: int, name: str) -> None:
-    if result != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code), name)

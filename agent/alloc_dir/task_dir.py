@@ -23,7 +23,7 @@ from nomadpy.agent.alloc_dir.mount_stage import release_stages
 from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.runtime import logs
+from nomadpy.runtime import libc, logs
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 
 log = logs.get(__name__)
@@ -421,4 +421,6 @@ def _used_below(root: str) -> int:
 def _mount_tmpfs(path: Path, owner: tuple[int, int] | None) -> None:
     uid, gid = owner or (os.geteuid(), os.getegid())
     options = f"size={SECRETS_MB}m,mode=0700,uid={uid},gid={gid}"
-    mounts.mount("tmpfs", str(path), "tmpfs", mounts.NO_PROGRAMS, options)
+    libc.mount(
+        "tmpfs", str(path), "tmpfs", libc.MS_NOSUID | libc.MS_NODEV | libc.MS_NOEXEC, options
+    )

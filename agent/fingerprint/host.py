@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import platform
 import socket
 import uuid
@@ -10,14 +9,13 @@ import uuid
 from nomadpy import __version__
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, file_text
+from nomadpy.runtime import libc
 
 # The signals that runtimes support as a job's kill_signal.
 SIGNALS = (
     "SIGABRT SIGALRM SIGBUS SIGCONT SIGFPE SIGHUP SIGILL SIGINT SIGIO SIGIOT SIGKILL SIGNULL SIGPIPE SIGPROF SIGQUIT "
     "SIGSEGV SIGSTOP SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGTTOU SIGUSR1 SIGUSR2 SIGWINCH SIGXCPU SIGXFSZ"
 ).split()
-_LANDLOCK_CREATE_RULESET = 444
-_LANDLOCK_VERSION_FLAG = 1
 
 
 def fingerprint(config: FingerprintConfig) -> Part:
@@ -72,6 +70,5 @@ def _host_id() -> str:
 
 def _landlock() -> str:
     """`v7` for version 7 of the kernel's Landlock interface, "" without it."""
-    syscall = ctypes.CDLL(None).syscall
-    version = syscall(_LANDLOCK_CREATE_RULESET, None, ctypes.c_size_t(0), _LANDLOCK_VERSION_FLAG)
-    return f"v{version}" if version > 0 else ""
+    version = libc.landlock_version()
+    return f"v{version}" if version else ""

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import socket
 
-_NEW_NETWORK = 0x40000000
-_libc = ctypes.CDLL(None, use_errno=True)
+from nomadpy.runtime import libc
 
 
 def socket_in(namespace: str, family: int, kind: int) -> socket.socket:
@@ -18,22 +16,16 @@ def socket_in(namespace: str, family: int, kind: int) -> socket.socket:
     try:
         there = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            _enter(there)
+            libc.setns(there, libc.CLONE_NEWNET)
         finally:
             os.close(there)
         try:
             return socket.socket(family, kind)
         finally:
             try:
-                _enter(home)
+                libc.setns(home, libc.CLONE_NEWNET)
             except OSError:
                 # Otherwise, every socket that this thread opens would be in a task's network.
                 os._exit(1)
     finally:
         os.close(home)
-
-
-def _enter(namespace: int) -> None:
-    if _libc.setns(namespace, _NEW_NETWORK) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))

@@ -11,9 +11,9 @@ cluster.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import sys
 
+from nomadpy.runtime import libc
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.incremental_free import release
 from nomadpy.state.engine.snapshot import Snapshot
@@ -77,7 +77,7 @@ class FreeMemory:
             self._restored.clear()
             for pause_s in PAUSES_S:
                 await asyncio.sleep(pause_s)
-                await asyncio.to_thread(trim)
+                await asyncio.to_thread(libc.malloc_trim)
 
     def _changed(self, changes: ChangeSet) -> None:
         self._changes += MANY_ROWS if changes.restored else len(changes.changes)
@@ -88,12 +88,3 @@ class FreeMemory:
             self._aged.set()
         self._recent = [past for past in self._recent if past.in_use]
         self._recent.append(_Version(self._store.snapshot(), self._changes))
-
-
-def trim() -> bool:
-    """Return free memory to the OS. The result is whether any was released."""
-    try:
-        return bool(ctypes.CDLL(None).malloc_trim(0))
-    except (OSError, AttributeError):
-        # Only glibc has it.
-        return False

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import os
 import signal
@@ -10,9 +9,9 @@ import sys
 import time
 from pathlib import Path
 
+from nomadpy.runtime import libc
 from nomadpy.runtime.errors import NomadError
 
-_PR_SET_PDEATHSIG = 1
 _POLL_S = 0.01
 
 
@@ -67,7 +66,7 @@ def _become_node(config: Path, log: Path) -> None:
     """Run the agent in the child process. Never returns."""
     code = 1
     try:
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+        libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGTERM)
         os.setsid()
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import sys
@@ -12,6 +11,7 @@ from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
 from nomadpy.doctor import firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
+from nomadpy.runtime import libc
 from nomadpy.runtime.python_versions import SUPPORTED
 
 _GIB = 1 << 30
@@ -32,7 +32,7 @@ def check_host(host: HostNetwork) -> list[Finding]:
         network.check_address(host),
         network.check_ports(host),
         firewall.check_firewall(host),
-        check_clock(_clock_state()),
+        check_clock(libc.clock_state()),
         *check_disks(config),
     ]
 
@@ -87,8 +87,3 @@ def check_disk(directory: str, *, used: int, free: int, max_percent: float) -> F
     if free < LOW_FREE_BYTES or percent >= 90:
         return Finding("disk", "warn", message, fix)
     return Finding("disk", "ok", message)
-
-
-def _clock_state() -> int:
-    # A zeroed struct timex has no mode bits set, so the call only reads.
-    return int(ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512)))

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import re
 import ssl
 import sys
@@ -15,7 +14,6 @@ from pathlib import Path
 
 _BLOCK = re.compile(rb"(-----BEGIN [\w ]+-----)((?:(?!-----).)*)(-----END [\w ]+-----)", re.DOTALL)
 _LINE_LENGTH = 64
-_MFD_CLOEXEC = 1
 
 
 def plain_pem(data: bytes) -> bytes:
@@ -83,17 +81,9 @@ def _for_openssl(path: str | Path) -> Iterator[str | Path]:
     if plain == data or sys.platform != "linux":
         yield path
         return
-    with open(_memory_file(), "wb") as copy:
+    from nomadpy.runtime import libc  # ctypes would slow down every CLI command
+
+    with open(libc.memfd_create("pem"), "wb") as copy:
         copy.write(plain)
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"
-
-
-def _memory_file() -> int:
-    # Portable Python builds, such as conda's, lack os.memfd_create.
-    import ctypes
-
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return descriptor

@@ -5,7 +5,6 @@ Each message is a four-byte length followed by MessagePack. An initial empty res
 
 from __future__ import annotations
 
-import ctypes
 import resource
 import signal
 import sys
@@ -14,7 +13,7 @@ from typing import TypeVar
 
 import msgspec
 
-_PR_SET_PDEATHSIG = 1
+from nomadpy.runtime import libc
 
 Q = TypeVar("Q")
 R = TypeVar("R")
@@ -23,7 +22,7 @@ R = TypeVar("R")
 def serve(request: type[Q], answer: Callable[[Q], R], *, max_memory: int, no_memory: R) -> None:
     """Serve until standard input ends. max_memory: bytes beyond the present ones. no_memory: the last answer beyond those."""
     # Also when the parent is killed while this computes, and nobody reads the answer.
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
     _limit_memory(max_memory)
     read, decode = sys.stdin.buffer.read, msgspec.msgpack.Decoder(request).decode
     last = msgspec.msgpack.encode(no_memory)

@@ -8,7 +8,8 @@ import threading
 import pytest
 
 from nomadpy.daemon import free_memory
-from nomadpy.daemon.free_memory import FreeMemory, trim
+from nomadpy.daemon.free_memory import FreeMemory
+from nomadpy.runtime import libc
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER
 
@@ -19,13 +20,13 @@ def resident_kib() -> int:
 
 
 def test_what_was_freed_leaves_the_process() -> None:
-    trim()
+    libc.malloc_trim()
     # Blocks that the C library does not map one by one, with one in use at the end.
     blocks = [bytearray(100_000) for _ in range(1000)]
     last = bytearray(100_000)
     del blocks
     before = resident_kib()
-    assert trim()
+    assert libc.malloc_trim()
     assert resident_kib() < before - 50_000
     assert len(last) == 100_000
 
@@ -34,7 +35,7 @@ async def test_a_restore_is_followed_by_a_trim(monkeypatch: pytest.MonkeyPatch) 
     trimmed = asyncio.Event()
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(free_memory, "PAUSES_S", (0,))
-    monkeypatch.setattr(free_memory, "trim", lambda: loop.call_soon_threadsafe(trimmed.set))
+    monkeypatch.setattr(libc, "malloc_trim", lambda: loop.call_soon_threadsafe(trimmed.set))
     store = StateStore()
     task = asyncio.create_task(FreeMemory(store).run())
     store.replace(store.snapshot())

@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import ctypes
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-CLONE_NEWNET = 0x40000000
+from nomadpy.runtime import libc
 
 
 @pytest.fixture(scope="module")
 def own_network() -> Iterator[None]:
     """This thread, and all that it starts, is in a new network namespace."""
-    libc = ctypes.CDLL(None)
     with open("/proc/thread-self/ns/net", "rb") as before:
-        assert libc.unshare(CLONE_NEWNET) == 0, "these tests need root"
+        libc.unshare(libc.CLONE_NEWNET)
         try:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
             yield
         finally:
-            assert libc.setns(before.fileno(), CLONE_NEWNET) == 0
+            libc.setns(before.fileno(), libc.CLONE_NEWNET)
 
 
 @pytest.fixture(scope="module")

@@ -3,20 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-_CLONE_NEWNET = 0x40000000
-_LIBC = ctypes.CDLL(None, use_errno=True)
-
-
-def _check(result: int, what: str) -> None:
-    if result:
-        code = ctypes.get_errno()
-        raise OSError(code, f"{what}: {os.strerror(code)}")
+from nomadpy.runtime import libc
 
 
 def ip(*words: str) -> str:
@@ -31,11 +23,11 @@ def own_network() -> Iterator[None]:
     What is inside goes with the last process in it."""
     before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
-        _check(_LIBC.unshare(_CLONE_NEWNET), "unshare")
+        libc.unshare(libc.CLONE_NEWNET)
         ip("link", "set", "lo", "up")
         yield
     finally:
-        _check(_LIBC.setns(before, _CLONE_NEWNET), "setns")
+        libc.setns(before, libc.CLONE_NEWNET)
         os.close(before)
 
 

@@ -5,7 +5,6 @@ Runs in the supervisor, or in the agent if the supervisor has died. Keep imports
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import os
 import signal
@@ -13,12 +12,8 @@ import stat
 import termios
 import time
 
-_PR_SET_CHILD_SUBREAPER = 36
-_CLONE_NEWNS = 0x20000
-_CLONE_NEWUTS = 0x4000000
-_CLONE_NEWNET = 0x40000000
-_MS_BIND = 0x1000
-_MS_RECURSIVE_SLAVE = 0x4000 | 0x80000
+from nomadpy.runtime import libc
+
 _KILL_PASSES = 8
 _REMOVE_PASSES = 10
 MARK = "NOMADPY_TASK"
@@ -90,10 +85,7 @@ def boot_id() -> str:
 
 def adopt_orphans() -> bool:
     """Become the parent of every descendant that loses its own; False when the kernel refuses."""
-    try:
-        return bool(ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0)
-    except (OSError, AttributeError):
-        return False
+    return libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
 
 
 class Network:
@@ -227,26 +219,18 @@ def _become(spec: Spec, stdio: tuple[int, int, int], *, tty: bool) -> None:
 
 def _enter(network: Network) -> None:
     """Enter the network, with files of its own in a view of the file system that still follows the host's mounts."""
-    libc = ctypes.CDLL(None, use_errno=True)
     fd = os.open(network.namespace, os.O_RDONLY | os.O_CLOEXEC)
-    _check(libc.setns(fd, _CLONE_NEWNET), network.namespace)
+    libc.setns(fd, libc.CLONE_NEWNET, network.namespace)
     os.close(fd)
     if network.hostname:
-        name = network.hostname.encode()
-        _check(libc.unshare(_CLONE_NEWUTS), "UTS namespace")
-        _check(libc.sethostname(name, len(name)), network.hostname)
+        libc.unshare(libc.CLONE_NEWUTS, "UTS namespace")
+        libc.sethostname(network.hostname)
     if network.files:
-        _check(libc.unshare(_CLONE_NEWNS), "mount namespace")
-        _check(libc.mount(b"none", b"/", None, _MS_RECURSIVE_SLAVE, None), "/")
+        libc.unshare(libc.CLONE_NEWNS, "mount namespace")
+        libc.mount("none", "/", flags=libc.MS_REC | libc.MS_SLAVE)
     for source, target in network.files.items():
         if os.path.exists(target):
-            _check(libc.mount(source.encode(), target.encode(), None, _MS_BIND, None), target)
-
-
-def _check(result: int, subject: str) -> None:
-    if result != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code), subject)
+            libc.mount(source, target, flags=libc.MS_BIND)
 
 
 def make_cgroups(folders: list[str]) -> None:

@@ -7,7 +7,6 @@ removes the devices.
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import heapq
 import os
@@ -19,6 +18,7 @@ import msgspec
 
 from nomadpy.faults.packets.corruption import is_ipv4
 from nomadpy.faults.packets.links import Counters, Line, Link
+from nomadpy.runtime import libc
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
 
@@ -28,7 +28,6 @@ BURST = 64
 
 _TUNSETIFF = 0x400454CA
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
-_CLONE_NEWNET = 0x40000000
 
 
 class Port(msgspec.Struct, frozen=True):
@@ -174,21 +173,15 @@ def open_tun(port: Port) -> int:
     try:
         if port.namespace:
             there = os.open(port.namespace, os.O_RDONLY)
-            _enter(there)
+            libc.setns(there, libc.CLONE_NEWNET)
             os.close(there)
         device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         request = struct.pack("16sH22x", port.device.encode(), _IFF_TUN | _IFF_NO_PI)
         fcntl.ioctl(device, _TUNSETIFF, request)
     finally:
-        _enter(home)
+        libc.setns(home, libc.CLONE_NEWNET)
         os.close(home)
     return device
-
-
-def _enter(namespace: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
-        number = ctypes.get_errno()
-        raise OSError(number, f"setns: {os.strerror(number)}")
 
 
 def answer(value: msgspec.Struct) -> None:

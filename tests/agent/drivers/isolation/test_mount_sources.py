@@ -13,6 +13,7 @@ from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.base import DriverError, TaskVolume
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
+from nomadpy.runtime import libc
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent import container_tasks, exec_tasks, plain_tasks
 from tests.support.agent.container_tasks import log_text, make_driver, make_task
@@ -113,12 +114,12 @@ async def test_pins_outlive_the_agent_and_the_next_one_removes_them(docker_host,
 async def test_removing_an_allocation_never_deletes_or_unmounts_through_a_pin(tmp_path):
     volume, directories = tmp_path / "volume", HostDirectories(tmp_path / "allocs")
     volume.mkdir()
-    mounts.mount("tmpfs", str(volume), "tmpfs")
+    libc.mount("tmpfs", str(volume), "tmpfs")
     try:
         # Shared, as systemd makes every mount.
-        mounts.mount("none", str(volume), flags=0x100000)
+        libc.mount("none", str(volume), flags=0x100000)
         (volume / "disk").mkdir()
-        mounts.mount("tmpfs", str(volume / "disk"), "tmpfs")
+        libc.mount("tmpfs", str(volume / "disk"), "tmpfs")
         directory(volume / "disk", "data")
         directory(volume / "secret", "secret")
         stage = MountStage((await directories.build("a", "web", "")).task)
