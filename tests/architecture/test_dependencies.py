@@ -78,3 +78,13 @@ def test_every_supported_python_installs_without_a_compiler(version, machine):
         )
     }
     assert without_wheel == PURE_PYTHON_SDISTS
+
+
+def test_the_hashes_of_gotpl_are_pinned():
+    """It has one author, so a lock update must not bring in other files unnoticed."""
+    gotpl = locked_dependencies(SUPPORTED[0], "x86_64")["gotpl"]
+    assert f"gotpl=={gotpl['version']}" in PROJECT["dependencies"]
+    assert [file["hash"] for file in (gotpl["sdist"], *gotpl["wheels"])] == [
+        "sha256:96db2210287ac6fb7748f20eb61e440d91fafc83263f607680493dffd4bc24b3",
+        "sha256:a98f1e8d3af98f74f987b71964b33cf2ad1be22f80d6fee9add9c40ef333523d",
+    ]
