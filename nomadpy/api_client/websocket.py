@@ -1,20 +1,26 @@
-"""A minimal WebSocket client (RFC 6455) that exchanges text frames over a connected socket."""
+"""Exchange text messages with an agent over a WebSocket. The `websockets` library implements the protocol.
+
+Its sans-I/O layer lets callers `select` on the socket next to a terminal, without threads. Import this module only when a
+session starts, because the library is slow to load.
+"""
 
 from __future__ import annotations
 
-import base64
-import hashlib
+import collections
+import contextlib
 import socket
-import struct
 from typing import NamedTuple
+
+from websockets.client import ClientProtocol
+from websockets.exceptions import InvalidStatus
+from websockets.frames import DATA_OPCODES, CloseCode, Frame
+from websockets.protocol import State
+from websockets.uri import WebSocketURI
 
 from nomadpy.acl.missing import HEADER
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.runtime.entropy import SystemEntropy
 
-TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
-MAX_FRAME = 4 * 1024 * 1024
-_MAGIC = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+MAX_MESSAGE_BYTES = 4 * 1024 * 1024
 
 
 class Closed(NamedTuple):
@@ -25,26 +31,30 @@ class Closed(NamedTuple):
 
 
 class WebSocket:
-    """A blocking WebSocket. `pending` reports whether a frame can be read without waiting on the socket."""
+    """A blocking WebSocket on a connected TCP, TLS or Unix socket."""
 
     def __init__(self, connection: socket.socket, host: str, target: str, token: str) -> None:
         """Perform the upgrade handshake. Raises ApiError if the server rejects it."""
-        self._entropy = SystemEntropy()
         self._socket = connection
-        self._buffer = bytearray()
-        key = base64.b64encode(self._entropy.token_bytes(16)).decode()
-        lines = [
-            f"GET {target} HTTP/1.1",
-            f"Host: {host}",
-            "Upgrade: websocket",
-            "Connection: Upgrade",
-            f"Sec-WebSocket-Key: {key}",
-            "Sec-WebSocket-Version: 13",
-            f"{HEADER}: wanted",
-            *([f"X-Nomad-Token: {token}"] if token else []),
-        ]
-        connection.sendall(("\r\n".join(lines) + "\r\n\r\n").encode())
-        self._check_answer(key)
+        self._frames: collections.deque[Frame] = collections.deque()
+        uri = WebSocketURI(secure=False, host="localhost", port=80, path=target, query="")
+        self._protocol = protocol = ClientProtocol(uri, max_size=MAX_MESSAGE_BYTES)
+        request = protocol.connect()
+        del request.headers["Host"]
+        request.headers.update({"Host": host, HEADER: "wanted"})
+        if token:
+            request.headers["X-Nomad-Token"] = token
+        protocol.send_request(request)
+        self._flush()
+        while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
+            self.read()
+        if isinstance(error := protocol.handshake_exc, InvalidStatus):
+            text = error.response.body.decode("utf-8", "replace")
+            raise ApiError(error.response.status_code, text, "executing")
+        if error is not None:
+            raise CliError(
+                f"Error executing: the WebSocket upgrade failed: {error}. Check NOMAD_ADDR."
+            )
         connection.settimeout(None)
 
     def fileno(self) -> int:
@@ -53,117 +63,58 @@ class WebSocket:
 
     @property
     def pending(self) -> bool:
-        """Return whether a frame or decrypted TLS data is already buffered."""
-        tls = getattr(self._socket, "pending", None)
-        return self._whole_frame() is not None or bool(tls is not None and tls())
+        """Whether a message or the close status has been read, so that `receive` returns it."""
+        return bool(self._frames) or self._protocol.state is not State.OPEN
 
     def send(self, text: str) -> None:
-        """Send a text frame."""
-        self._send(TEXT, text.encode())
+        """Send a text message. Raises OSError if the connection is closed."""
+        if self._protocol.state is not State.OPEN:
+            raise BrokenPipeError("the session was closed")
+        self._protocol.send_text(text.encode())
+        self._flush()
 
     def receive(self) -> str | Closed:
-        """Return the next text message or the close status. Pings are answered automatically."""
-        parts: list[bytes] = []
-        while True:
-            frame = self._frame()
-            if frame is None:
-                return Closed(1006, "the connection was lost")
-            final, kind, data = frame
-            if kind == PING:
-                self._send(PONG, data)
-            elif kind == CLOSE:
-                self._send(CLOSE, data[:2])
-                code = struct.unpack("!H", data[:2])[0] if len(data) >= 2 else 1005
-                return Closed(code, data[2:].decode("utf-8", "replace"))
-            elif kind in (0, TEXT, BINARY):
-                parts.append(data)
-                if final:
-                    return b"".join(parts).decode("utf-8", "replace")
+        """Return the next message or the close status."""
+        protocol, message = self._protocol, b""
+        while self._frames or protocol.state is State.OPEN:
+            if not self._frames:
+                self.read()
+                continue
+            frame = self._frames.popleft()
+            message += frame.data
+            if frame.fin:
+                return message.decode("utf-8", "replace")
+        if protocol.close_rcvd is not None:
+            return Closed(protocol.close_rcvd.code, protocol.close_rcvd.reason)
+        if isinstance(protocol.parser_exc, EOFError):
+            return Closed(CloseCode.ABNORMAL_CLOSURE, "the connection was lost")
+        raise CliError(f"Error executing: the agent sent an invalid frame: {protocol.parser_exc}")
 
     def close(self) -> None:
         """Send a close frame if the peer is still connected."""
+        with self._socket, contextlib.suppress(OSError):
+            if self._protocol.state is State.OPEN:
+                self._protocol.send_close(CloseCode.NORMAL_CLOSURE)
+                self._flush()
+
+    def read(self) -> None:
+        """Read from the socket once, and answer pings."""
         try:
-            self._send(CLOSE, struct.pack("!H", 1000))
-        except OSError:
-            return
-        finally:
-            self._socket.close()
-
-    def _check_answer(self, key: str) -> None:
-        while b"\r\n\r\n" not in self._buffer:
+            # This exceeds a TLS record, so no decrypted data is left where select cannot see it.
             data = self._socket.recv(65536)
-            if not data or len(self._buffer) > 65536:
-                raise CliError(
-                    "Error executing: the agent closed the connection during the upgrade."
-                )
-            self._buffer += data
-        head, _, rest = bytes(self._buffer).partition(b"\r\n\r\n")
-        self._buffer = bytearray(rest)
-        status, *headers = head.decode("latin-1").split("\r\n")
-        found = {n.strip().lower(): v.strip() for n, _, v in (h.partition(":") for h in headers)}
-        code = (
-            int(status.split(" ")[1])
-            if len(status.split(" ")) > 1 and status.split(" ")[1].isdecimal()
-            else 0
-        )
-        if code != 101:
-            length = int(found.get("content-length", "0") or 0)
-            while len(self._buffer) < min(length, 65536):
-                data = self._socket.recv(65536)
-                if not data:
-                    break
-                self._buffer += data
-            raise ApiError(code, self._buffer.decode("utf-8", "replace"), "executing")
-        digest = hashlib.sha1(key.encode() + _MAGIC, usedforsecurity=False).digest()
-        if found.get("sec-websocket-accept") != base64.b64encode(digest).decode():
-            raise CliError(
-                "Error executing: the server did not respond with a WebSocket. Check NOMAD_ADDR."
-            )
-
-    def _send(self, kind: int, data: bytes) -> None:
-        length = len(data)
-        if length < 126:
-            head = struct.pack("!BB", 0x80 | kind, 0x80 | length)
-        elif length < 65536:
-            head = struct.pack("!BBH", 0x80 | kind, 0x80 | 126, length)
+        except ConnectionError:
+            data = b""
+        if data:
+            self._protocol.receive_data(data)
         else:
-            head = struct.pack("!BBQ", 0x80 | kind, 0x80 | 127, length)
-        mask = self._entropy.token_bytes(4)
-        repeated = (mask * (length // 4 + 1))[:length]
-        masked = (int.from_bytes(data) ^ int.from_bytes(repeated)).to_bytes(length)
-        self._socket.sendall(head + mask + masked)
+            self._protocol.receive_eof()
+        for event in self._protocol.events_received():
+            if isinstance(event, Frame) and event.opcode in DATA_OPCODES:
+                self._frames.append(event)
+        # If a pong or close frame cannot be sent, the messages before it must still be delivered.
+        with contextlib.suppress(OSError):
+            self._flush()
 
-    def _frame(self) -> tuple[bool, int, bytes] | None:
-        while True:
-            found = self._whole_frame()
-            if found is not None:
-                start, end = found
-                final, kind = bool(self._buffer[0] & 0x80), self._buffer[0] & 0x0F
-                data = bytes(self._buffer[start:end])
-                del self._buffer[:end]
-                return final, kind, data
-            try:
-                data = self._socket.recv(65536)
-            except ConnectionError:
-                return None
-            if not data:
-                return None
-            self._buffer += data
-
-    def _whole_frame(self) -> tuple[int, int] | None:
-        """Return the payload bounds of the first frame once it is fully buffered. Server frames are not masked."""
-        buffer = self._buffer
-        if len(buffer) < 2:
-            return None
-        length, start = buffer[1] & 0x7F, 2
-        if length == 126:
-            if len(buffer) < 4:
-                return None
-            length, start = struct.unpack_from("!H", buffer, 2)[0], 4
-        elif length == 127:
-            if len(buffer) < 10:
-                return None
-            length, start = struct.unpack_from("!Q", buffer, 2)[0], 10
-        if length > MAX_FRAME:
-            raise CliError("Error executing: the agent sent a frame that is too large.")
-        return (start, start + length) if len(buffer) >= start + length else None
+    def _flush(self) -> None:
+        for data in filter(None, self._protocol.data_to_send()):
+            self._socket.sendall(data)

@@ -11,7 +11,6 @@ from typing import IO, Any
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.permission_errors import DENIED, explained
-from nomadpy.api_client.websocket import Closed, WebSocket
 from nomadpy.mapreduce.job import TASK
 from nomadpy.mapreduce.worker.protocol import CHUNK_BYTES, framed
 
@@ -34,6 +33,8 @@ class Session:
         self, settings: Settings, alloc_id: str, command: list[str], cancelled: Callable[[], bool]
     ) -> None:
         """`cancelled` is checked before each message, and therefore at least once per heartbeat."""
+        from nomadpy.api_client.websocket import WebSocket
+
         self._client = client = Client(settings)
         self._cancelled = cancelled
         query = {"task": TASK, "command": json.dumps(command), "tty": False}
@@ -84,7 +85,7 @@ class Session:
     def _receive(self) -> dict[str, Any]:
         with self._connected():
             message = self._socket.receive()
-        if isinstance(message, Closed):
+        if not isinstance(message, str):
             denied, _, reason = message.reason.partition(": ")
             if denied == DENIED:
                 raise ApiError(

@@ -10,17 +10,19 @@ import select
 import signal
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.permission_errors import DENIED, explained
-from nomadpy.api_client.websocket import Closed, WebSocket
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.commands.alloc.files import chosen_alloc
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.id_lookup import find_alloc
+
+if TYPE_CHECKING:
+    from nomadpy.api_client.websocket import WebSocket
 
 HEARTBEAT_S = 10.0
 CHUNK = 32 * 1024
@@ -108,6 +110,8 @@ def action(call: Call) -> int:
 
 def _connect(call: Call, path: str, query: dict[str, Any]) -> int:
     """Attach the terminal until the command exits."""
+    from nomadpy.api_client.websocket import WebSocket
+
     terminal = sys.stdin.isatty() and sys.stdout.isatty()
     tty = bool(call.options.given.get("t", terminal))
     target = call.client.target(path, {**query, "tty": tty})
@@ -155,20 +159,20 @@ class _Session:
             signal.signal(signal.SIGWINCH, lambda *_: setattr(self, "_resized", True))
             self._send_size()
         while True:
-            if self._resized:
-                self._resized = False
-                self._send_size()
-            watched = [self._socket.fileno()] + ([self._stdin] if self._stdin >= 0 else [])
-            if not self._socket.pending:
+            while not self._socket.pending:
+                if self._resized:
+                    self._resized = False
+                    self._send_size()
+                watched = [self._socket.fileno()] + ([self._stdin] if self._stdin >= 0 else [])
                 ready, _, _ = select.select(watched, [], [], HEARTBEAT_S)
                 if not ready:
                     self._socket.send("{}")
                 if self._stdin in ready and self._pass_input():
                     return self._exit
-                if self._socket.fileno() not in ready:
-                    continue
+                if self._socket.fileno() in ready:
+                    self._socket.read()
             message = self._socket.receive()
-            if isinstance(message, Closed):
+            if not isinstance(message, str):
                 denied, _, reason = message.reason.partition(": ")
                 if denied == DENIED:
                     raise _RefusedError(reason)
