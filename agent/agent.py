@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -27,6 +27,7 @@ from nomadpy.agent.node.pressure import Pressure, PressureLimits
 from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
 from nomadpy.agent.proxy.listen_addresses import peer_attribute
 from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.servers.home_cluster import HomeCluster
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.services.addresses import allowed_networks
@@ -188,6 +189,7 @@ class Agent:
         renderer: Renderer | None = None,
         inside: Callable[[str], str] = lambda _: "",
         local_addresses: Callable[[], list[str]] = list,
+        observers: Sequence[TaskObserver] = (),
         before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
     ) -> None:
         """state, directories, credentials, renderer: None uses the real ones; the simulator passes its own.
@@ -313,6 +315,7 @@ class Agent:
             max_kill_timeout_s=config.max_kill_timeout_s,
             hooks=hooks if more_hooks is None else hooks.then(more_hooks),
             unhealthy_check=self.services.unhealthy,
+            observers=observers,
             before_removal=before_removal,
         )
         self._entropy = entropy
@@ -337,6 +340,7 @@ class Agent:
             devices=self.devices,
             identity=self.identity,
             checks=self.services.statuses,
+            tokens=self.tokens,
         )
 
     # -- for those who wire it --------------------------------------------------------------------

@@ -342,6 +342,15 @@ class MakesReady(Protocol):
 
 
 @runtime_checkable
+class UsesCgroups(Protocol):
+    """A driver whose tasks run in cgroups of their own, which are cheaper to read than `stats`."""
+
+    def cgroups_of(self, task_id: str) -> list[str]:
+        """Return the cgroup directories of the task's current start, or [] if there are none."""
+        ...
+
+
+@runtime_checkable
 class GivesNotice(Protocol):
     """A driver that reports when a running task reaches a limit or its health changes."""
 

@@ -33,6 +33,7 @@ from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.agent.usage.counters import page_cache_bytes
 from nomadpy.agent.usage.stats import ProcessSampler
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
@@ -198,6 +199,11 @@ class SupervisedDriver:
         except SupervisorGoneError:
             answer = {}
         return await asyncio.to_thread(_sample, task, answer.get("pids", []))
+
+    def cgroups_of(self, task_id: str) -> list[str]:
+        """See UsesCgroups."""
+        task = self._tasks.get(task_id)
+        return task.cgroups if task else []
 
     async def close(self) -> None:
         """Supervisors keep running, and there is no shared connection to close."""
@@ -397,8 +403,9 @@ def _sample(task: SupervisedTask, pids: list[int]) -> TaskResourceUsage:
     memory = msgspec.structs.replace(
         whole.memory_stats,
         usage=usage,
+        cache=page_cache_bytes(task.cgroups),
         max_usage=task.peak_memory,
-        measured=[*(whole.memory_stats.measured or ()), "Usage", "Max Usage"],
+        measured=[*(whole.memory_stats.measured or ()), "Cache", "Usage", "Max Usage"],
     )
     whole = msgspec.structs.replace(whole, memory_stats=memory)
     return msgspec.structs.replace(sample, resource_usage=whole)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.hooks.order import HookOrder
+from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.allocations.allocation import Allocation
@@ -38,6 +39,7 @@ class RunnerContext:
     hooks: HookOrder = field(default_factory=HookOrder)
     contacted: asyncio.Event = field(default_factory=asyncio.Event)
     unhealthy_check: Callable[[Allocation], str] = lambda _: ""
+    observers: Sequence[TaskObserver] = ()
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
 
     def kill_timeout_ns(self, task: Task) -> int:

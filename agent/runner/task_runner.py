@@ -25,12 +25,14 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskHandle,
     TaskNotFoundError,
+    UsesCgroups,
 )
 from nomadpy.agent.hooks.base import HookedAlloc, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
 from nomadpy.agent.runner.task_setup import TaskSetup
 from nomadpy.agent.servers.server_list import Backoff
@@ -242,7 +244,7 @@ class TaskRunner:
     # -- the loop ---------------------------------------------------------------------------------
 
     async def _step(self, event: messages.Event) -> None:
-        before = self.machine.record
+        before, phase_before = self.machine.record, self.machine.phase
         if isinstance(event, messages.Exited):
             self._cancel("stop")
             self._cancel("watch")
@@ -250,6 +252,7 @@ class TaskRunner:
             self._cancel("before-stop")
         instructions = self.machine.handle(event, self._context.clock.now_ns())
         self._setup.network = self.machine.record.network
+        self._notify_observers(event, phase_before, before)
         if self.machine.record is not before:
             await self._save()
             if self._unsaved:
@@ -259,6 +262,28 @@ class TaskRunner:
             self.restored.set()
         if self.machine.record is not before:
             self._changed()
+
+    def _notify_observers(self, event: messages.Event, phase: Phase, before: TaskRecord) -> None:
+        change = TaskChange(
+            alloc=self._setup.alloc,
+            task=self._setup.task,
+            event=event,
+            phase_before=phase,
+            phase=self.machine.phase,
+            before=before,
+            record=self.machine.record,
+            cgroups=self._cgroups,
+            stats=self.stats,
+        )
+        for observer in self._context.observers:
+            try:
+                observer.task_changed(change)
+            except Exception:  # noqa: BLE001 - a bug in monitoring must not stop the task
+                self._log.exception("task observer failed")
+
+    def _cgroups(self) -> list[str]:
+        driver = self._setup.driver()
+        return driver.cgroups_of(self.task_id) if isinstance(driver, UsesCgroups) else []
 
     async def _save(self) -> None:
         try:

@@ -380,6 +380,11 @@ class DockerDriver:
         _, peak = await asyncio.to_thread(cgroups.memory_use, task.cgroups)
         return task.meter.read(raw, peak)
 
+    def cgroups_of(self, task_id: str) -> list[str]:
+        """See UsesCgroups."""
+        task = self._tasks.get(task_id)
+        return task.cgroups if task else []
+
     def failing_check(self, task_id: str) -> str:
         """See ChecksHealth: HEALTHCHECK of the image."""
         task = self._tasks.get(task_id)

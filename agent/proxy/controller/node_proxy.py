@@ -62,12 +62,13 @@ class NodeProxy:
         settings: Table,
         errors_changed: Callable[[list[ListenerError]], None],
         end_with_agent: bool = False,
+        on_stats: Callable[[list[ServiceFigures]], None] = lambda _: None,
     ) -> None:
         """registered: set once the node is registered. addresses: where unpublished services listen; may block.
 
         settled: whether all earlier allocations have been restored; until then, a missing allocation may still have
         upstreams. settings: the operator's proxy settings. faults_changed: called with the listeners that failed to
-        open. end_with_agent: stop the process when `run` exits.
+        open. end_with_agent: stop the process when `run` exits. on_stats: called with each report of its counters.
         """
         self._client = client
         self._caller = caller
@@ -82,6 +83,7 @@ class NodeProxy:
         self._settings = settings
         self._errors_changed = errors_changed
         self._end_with_agent = end_with_agent
+        self._on_stats = on_stats
         self._traffic = TrafficReports(caller, proof)
         self._known: ProxyTable | None = None
         self._names = Names()
@@ -216,6 +218,7 @@ class NodeProxy:
 
     def _take(self, status: Status) -> None:
         self.figures = status.services
+        self._on_stats(status.services)
         self._names_at = status.names_at
         self._name_feed.take(status)
         if status.problems != self._problems:

@@ -305,6 +305,7 @@ class World:
         credentials: Credentials | None = None,
         devices: Devices | None = None,
         hooks: HookOrder | None = None,
+        observers=(),
         **config: Any,
     ) -> Agent:
         async def fingerprint() -> Node:
@@ -330,6 +331,7 @@ class World:
             credentials=credentials or NoCredentials(),
             devices=devices,
             more_hooks=hooks,
+            observers=observers,
             renderer=DirectRenderer(),
         )
 

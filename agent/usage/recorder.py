@@ -1,0 +1,249 @@
+"""Sample the node's tasks, host and services, store the results, and serve Client.Usage.
+
+Task runners report starts, exits and restarts as they happen, so those counts are exact and short
+tasks are not missed. Everything else is sampled every FINE_STEP_S, and before each query.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import Any, NoReturn
+
+from nomadpy.agent import task_env
+from nomadpy.agent.runner.observers import TaskChange
+from nomadpy.agent.runner.task_machine import LIVE, Phase
+from nomadpy.agent.runner.task_messages import Exited, Launched
+from nomadpy.agent.usage.counters import CgroupCounters, Reading, read_host
+from nomadpy.agent.usage.meters import KIB, NODE, Meter, Source, Totals, TrafficMeter, node_totals
+from nomadpy.agent.usage.store import Sample, UsageStore
+from nomadpy.models.nodes.stats import TaskResourceUsage
+from nomadpy.models.usage import FINE_STEP_S, NodeUsageReply, NodeUsageRequest
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import DefiniteError, NomadError
+
+log = logs.get(__name__)
+
+SAMPLES_PER_WRITE = 4
+"""A killed agent loses the samples that it has not written: up to a minute."""
+FIRST_READING_S = 1.0
+"""When a new task is first measured, so that a short one has memory usage."""
+MIN_SAMPLE_S = 1.0
+DRIVER_CALLS_PER_SAMPLE = 8
+"""Tasks without cgroup counters take turns, because a driver's `stats` can be expensive."""
+DRIVER_TIMEOUT_S = 2.0
+
+
+class _Task:
+    """A task that holds its reservation. `stats` is None between its starts."""
+
+    __slots__ = ("counters", "finished", "meter", "polled_s", "source", "stats")
+
+    def __init__(self, source: Source, meter: Meter) -> None:
+        self.source = source
+        self.meter = meter
+        self.counters: CgroupCounters | None = None
+        self.stats: Callable[[], Awaitable[TaskResourceUsage | None]] | None = None
+        self.polled_s = float("-inf")
+        self.finished = False
+
+
+class UsageRecorder:
+    """A TaskObserver that keeps the node's usage history."""
+
+    def __init__(
+        self,
+        store: UsageStore,
+        clock: Clock,
+        *,
+        core_mhz: float,
+        host: Callable[[], Reading] = read_host,
+        run_blocking: Callable[..., Awaitable[Any]] = asyncio.to_thread,
+    ) -> None:
+        """`core_mhz` is the frequency of one core. The simulator replaces `host` and `run_blocking`."""
+        self._store = store
+        self._clock = clock
+        self._core_mhz = core_mhz
+        self._read_host = host
+        self._run_blocking = run_blocking
+        self._sampled_s = clock.monotonic()
+        self._host = Meter(self._sampled_s, core_mhz)
+        self._host.reset(host().cpu_ns)
+        self.traffic = TrafficMeter()
+        self._tasks: dict[tuple[str, str], _Task] = {}
+        self._finished: list[_Task] = []
+        self._unmeasured: list[_Task] = []
+        self._task_started = asyncio.Event()
+        self._unwritten: list[Sample] = []
+        self._write_failed = False
+        self._sampling = asyncio.Lock()
+        self._querying = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Record until canceled, then write what is left."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._sample_periodically(), name="usage-samples")
+                tasks.create_task(self._measure_new_tasks(), name="usage-new-tasks")
+        finally:
+            for task in self._tasks.values():
+                self._stopped(task)
+            self._close_interval(self._read_host(), self._clock.monotonic())
+            await self._write()
+            await self._run_blocking(self._store.close)
+
+    async def query(self, _context: object, request: NodeUsageRequest) -> NodeUsageReply:
+        """Client.Usage: the matching series, up to the present."""
+        # Queries wait here, where they can be canceled, instead of in a thread.
+        async with self._querying:
+            await self._sample()
+            await self._write()
+            try:
+                series = await self._run_blocking(self._store.query, request)
+            except OSError as error:
+                raise DefiniteError(f"failed to read the usage history: {error}") from error
+        return NodeUsageReply(series=tuple(series))
+
+    def task_changed(self, change: TaskChange) -> None:
+        """See TaskObserver."""
+        key = (change.alloc.id, change.task.name)
+        was_live, is_live = change.phase_before in LIVE, change.phase in LIVE
+        restarts = change.record.state.restarts - change.before.state.restarts
+        task = self._tasks.get(key)
+        if task is None:
+            if not is_live and not restarts:
+                return
+            task = self._tasks[key] = self._new_task(change)
+        task.meter.totals.restarts += restarts
+        if is_live and not was_live:
+            self._started(task, change)
+        elif was_live and isinstance(change.event, Exited):
+            task.meter.totals.oom_kills += change.event.result.oom_killed
+            self._stopped(task)
+        if change.phase is Phase.DEAD:
+            self._stopped(task)
+            task.finished = True
+            self._finished.append(self._tasks.pop(key))
+
+    def _new_task(self, change: TaskChange) -> _Task:
+        alloc, name = change.alloc, change.task.name
+        parent_id = (alloc.job.parent_id if alloc.job else "") or ""
+        source = Source(
+            "task", alloc.namespace, alloc.job_id, parent_id, alloc.task_group, name, alloc.id
+        )
+        given = task_env.task_resources(alloc, name)
+        reserved = (given.cpu.cpu_shares, given.memory.memory_mb) if given else (0, 0)
+        return _Task(source, Meter(self._clock.monotonic(), self._core_mhz, *reserved))
+
+    def _started(self, task: _Task, change: TaskChange) -> None:
+        task.meter.advance(self._clock.monotonic())
+        task.counters, task.stats = CgroupCounters.find(change.cgroups()), change.stats
+        task.polled_s = float("-inf")
+        if isinstance(change.event, Launched):
+            task.meter.reset(0)
+        else:
+            # Its counter includes the time before this agent started.
+            task.meter.reset(task.counters.cpu_ns() if task.counters else None)
+        self._unmeasured.append(task)
+        self._task_started.set()
+
+    def _stopped(self, task: _Task) -> None:
+        task.meter.advance(
+            self._clock.monotonic(), task.counters.cpu_ns() if task.counters else None
+        )
+        task.meter.reset(None)
+        task.counters = task.stats = None
+
+    async def _measure_new_tasks(self) -> NoReturn:
+        while True:
+            await self._task_started.wait()
+            self._task_started.clear()
+            tasks, self._unmeasured = self._unmeasured, []
+            await asyncio.sleep(FIRST_READING_S)
+            async with self._sampling:
+                await self._measure([task for task in tasks if task.stats is not None])
+
+    async def _sample_periodically(self) -> NoReturn:
+        while True:
+            for _ in range(SAMPLES_PER_WRITE):
+                # Aligned to the wall clock, so that each sample covers exactly one interval.
+                await asyncio.sleep(FINE_STEP_S - self._clock.now_ns() / 1e9 % FINE_STEP_S)
+                await self._sample()
+            await self._write()
+
+    async def _sample(self) -> None:
+        async with self._sampling:
+            if self._clock.monotonic() - self._sampled_s >= MIN_SAMPLE_S:
+                self._close_interval(*await self._measure(list(self._tasks.values())))
+
+    async def _measure(self, tasks: list[_Task]) -> tuple[Reading, float]:
+        """Bring the meters of these tasks up to date. Return the host's reading and its time."""
+        polled = [task for task in tasks if task.counters is None and task.stats is not None]
+        if polled:
+            await self._poll_drivers(polled)
+        counters = [task.counters for task in tasks]
+        host, readings = await self._run_blocking(
+            lambda: (self._read_host(), [one and one.read() for one in counters])
+        )
+        now_s = self._clock.monotonic()
+        for task, read_from, reading in zip(tasks, counters, readings, strict=True):
+            if task.counters is not read_from or task.finished:
+                # It exited or restarted during the read, which updated its meter.
+                continue
+            if reading is None:
+                task.meter.advance(now_s)
+            else:
+                task.meter.memory_kib = reading.memory_bytes // KIB
+                task.meter.advance(now_s, reading.cpu_ns)
+        return host, now_s
+
+    async def _poll_drivers(self, tasks: list[_Task]) -> None:
+        due = sorted(tasks, key=lambda task: task.polled_s)[:DRIVER_CALLS_PER_SAMPLE]
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(DRIVER_TIMEOUT_S), asyncio.TaskGroup() as calls:
+                for task in due:
+                    task.polled_s = self._clock.monotonic()
+                    calls.create_task(self._poll(task), name=f"usage {task.source.alloc_id}")
+
+    async def _poll(self, task: _Task) -> None:
+        try:
+            found = await task.stats() if task.stats else None
+        except NomadError as error:
+            log.debug("failed to measure task", alloc_id=task.source.alloc_id, error=error.message)
+            return
+        except Exception:
+            log.exception("failed to measure task", alloc_id=task.source.alloc_id)
+            return
+        if found is not None and (used := found.resource_usage) and task.stats is not None:
+            task.meter.cpu_mhz = used.cpu_stats.total_ticks if used.cpu_stats else 0.0
+            task.meter.memory_kib = used.memory_stats.held // KIB if used.memory_stats else 0
+
+    def _close_interval(self, host: Reading, now_s: float) -> None:
+        """Queue what all meters have accumulated since the last sample."""
+        self._host.memory_kib = host.memory_bytes // KIB
+        self._host.advance(now_s, host.cpu_ns)
+        tasks, self._finished = [*self._finished, *self._tasks.values()], []
+        totals = [task.meter.take() for task in tasks]
+        points: list[tuple[Source, Totals]] = [
+            (NODE, node_totals(self._host.take(), totals)),
+            *((task.source, taken) for task, taken in zip(tasks, totals, strict=True)),
+            *self.traffic.take(),
+        ]
+        middle_s = self._clock.now_ns() / 1e9 - (now_s - self._sampled_s) / 2
+        self._unwritten.append((int(middle_s // FINE_STEP_S) * FINE_STEP_S, points))
+        self._sampled_s = now_s
+
+    async def _write(self) -> None:
+        samples, self._unwritten = self._unwritten, []
+        if not samples:
+            return
+        try:
+            await self._run_blocking(self._store.append, samples, self._clock.now_ns() // 10**9)
+        except OSError as error:
+            if not self._write_failed:
+                log.error("failed to write usage history; dropping samples", error=str(error))
+            self._write_failed = True
+        else:
+            self._write_failed = False
