@@ -11,7 +11,9 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
+from nomadpy.acl.rights import EVERYTHING, NOTHING, Rights
 from nomadpy.agent import exec_session, task_env
+from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir import disk_migration
 from nomadpy.agent.alloc_dir.files import AllocFiles
 from nomadpy.agent.alloc_sync import AllocSync
@@ -41,10 +43,13 @@ from nomadpy.models.nodes.stats import (
     AllocUse,
     HostAndAllocStats,
     HostStats,
+    ResourceUsage,
     StreamFrame,
     TaskResourceUsage,
+    TaskUse,
 )
 from nomadpy.rpc import log_reader
+from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
@@ -126,6 +131,7 @@ class Endpoints:
         devices: Devices | None = None,
         identity: NodeIdentityToken,
         checks: Callable[[str], dict[str, AllocCheckStatus]],
+        tokens: TokenCheck,
     ) -> None:
         """alloc_root: an allocation's directory by its id. remote_exec: False refuses every exec session.
 
@@ -142,6 +148,7 @@ class Endpoints:
         self._devices = devices or Devices()
         self._identity = identity
         self._checks = checks
+        self._tokens = tokens
 
     def register(self, registry: Registry) -> None:
         """Register all handlers. Allocation requests wait until a restarted agent has restored its allocations."""
@@ -191,21 +198,33 @@ class Endpoints:
         if not request.flags.get("allocations"):
             return _json(host)
         fields = {name: getattr(host, name) for name in host.__struct_fields__}
-        return _json(HostAndAllocStats(**fields, allocations=await self._alloc_uses()))
+        uses = await self._alloc_uses(await self._rights(request.token))
+        return _json(HostAndAllocStats(**fields, allocations=uses))
 
-    async def _alloc_uses(self) -> dict[str, AllocUse]:
-        """What each allocation with running tasks uses."""
+    async def _rights(self, token: str) -> Rights:
+        """Resolve a token here, because a server that forwards a call checks only node:read."""
+        if not self._tokens.required:
+            return EVERYTHING
+        principal = (await self._tokens.identify(token, newest=False, live=True)).principal
+        return NOTHING if principal is None else principal.rights
+
+    async def _alloc_uses(self, rights: Rights) -> dict[str, AllocUse]:
+        """Return the usage of the running tasks in the namespaces that the caller can read."""
         found: dict[str, AllocUse] = {}
         for alloc_id, runner in sorted(self._sync.runners.items()):
-            measured = [await task.stats() for task in runner.tasks.values()]
-            used = [one.resource_usage for one in measured if one and one.resource_usage]
-            if not used:
+            if not granted(("namespace:read-job",), rights, runner.alloc.namespace):
                 continue
-            whole = total(used)
-            assert whole.cpu_stats is not None
-            assert whole.memory_stats is not None
-            memory = whole.memory_stats.held
-            found[alloc_id] = AllocUse(cpu_mhz=whole.cpu_stats.total_ticks, memory_bytes=memory)
+            tasks = {
+                name: _task_use(usage.resource_usage)
+                for name, task in runner.tasks.items()
+                if (usage := await task.stats()) and usage.resource_usage
+            }
+            if tasks:
+                found[alloc_id] = AllocUse(
+                    cpu_mhz=sum(task.cpu_mhz for task in tasks.values()),
+                    memory_bytes=sum(task.memory_bytes for task in tasks.values()),
+                    tasks=tasks,
+                )
         return found
 
     async def meta(self, _context: object, _request: NodeRead) -> Answer:
@@ -392,6 +411,13 @@ async def _send_frames(stream: Stream, frames: AsyncIterator[StreamFrame], *, pl
         # A plain heartbeat is an empty chunk, which tells the API that the stream was not refused.
         await stream.send((frame.data or b"") if plain else msgspec.json.encode(frame))
     await stream.finish()
+
+
+def _task_use(usage: ResourceUsage) -> TaskUse:
+    return TaskUse(
+        cpu_mhz=usage.cpu_stats.total_ticks if usage.cpu_stats else 0.0,
+        memory_bytes=usage.memory_stats.held if usage.memory_stats else 0,
+    )
 
 
 def _json(value: Any) -> Answer:

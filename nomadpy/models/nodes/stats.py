@@ -73,11 +73,17 @@ class HostStats(Wire, frozen=True, kw_only=True):
     timestamp: int = 0
 
 
-class AllocUse(Wire, frozen=True, kw_only=True):
-    """The combined usage of an allocation's tasks, in MHz and bytes."""
+class TaskUse(Wire, frozen=True, kw_only=True):
+    """The usage of a task, in MHz and bytes."""
 
     cpu_mhz: float = msgspec.field(default=0.0, name="CPUMHz")
     memory_bytes: int = 0
+
+
+class AllocUse(TaskUse, frozen=True, kw_only=True):
+    """The combined usage of an allocation's running tasks, and that of each one."""
+
+    tasks: dict[str, TaskUse] | None = None
 
 
 class HostAndAllocStats(HostStats, frozen=True, kw_only=True):

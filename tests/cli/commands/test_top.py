@@ -72,8 +72,36 @@ def test_one_table_off_a_terminal(
         assert "no response" in out[2]
         (found,) = json.loads(run(capsys, "top", "-json", "-filter=db", "allocs")[1])
         assert (found["ID"], found["CPUMHz"], found["MemoryBytesGiven"]) == ("b1", 20, 10 * MIB)
-        assert "Use one of: jobs, allocs, nodes" in run(capsys, "top", "x")[2]
+        assert "Use one of: jobs, allocs, tasks, nodes" in run(capsys, "top", "x")[2]
         assert "-sort must be one of" in run(capsys, "top", "-sort=x")[2]
+
+
+def test_the_task_view_lists_running_tasks_and_those_of_nodes_that_do_not_report_them(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mixed = alloc("a1", "web", "n1")
+    reserved = mixed["AllocatedResources"]["Tasks"]
+    reserved["sidecar"] = reserved["finished"] = reserved["t"]
+    tasks = {
+        "t": {"CPUMHz": 20, "MemoryBytes": MIB},
+        "sidecar": {"CPUMHz": 100, "MemoryBytes": 5 * MIB},
+    }
+    allocations = {
+        "a1": {"CPUMHz": 120, "MemoryBytes": 6 * MIB, "Tasks": tasks},
+        "b1": {"CPUMHz": 7, "MemoryBytes": MIB},
+    }
+    routes = {
+        "GET /v1/nodes": [node("n1")],
+        "GET /v1/allocations": [mixed, alloc("b1", "old", "n1")],
+        "GET /v1/client/stats": {"Allocations": allocations},
+    }
+    with answering(routes, monkeypatch):
+        rows = [line.split() for line in run(capsys, "top", "tasks")[1].splitlines()[1:]]
+    assert rows == [
+        "a1 web g sidecar n1 100 MHz 50% 5.0 MiB 50%".split(),
+        "a1 web g t n1 20 MHz 10% 1.0 MiB 10%".split(),
+        "b1 old g t n1 - - - -".split(),
+    ]
 
 
 def test_a_large_cluster_is_asked_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,6 +130,8 @@ def test_keys_change_what_a_terminal_shows(monkeypatch: pytest.MonkeyPatch) -> N
     with answering(ROUTES, monkeypatch):
         terminal = OnTerminal(sys.executable, "-m", "nomadpy", "top", columns=90)
         assert "3 nodes; 1 not responding, 4 running allocations" in terminal.until("jobs by cpu")
+        terminal.type("t")
+        terminal.until("tasks by cpu")
         terminal.type("nm")
         terminal.until("nodes by memory")
         terminal.type("a/db\r")
@@ -117,7 +147,8 @@ def test_keys_change_what_a_terminal_shows(monkeypatch: pytest.MonkeyPatch) -> N
 def test_who_may_see_no_nodes_sees_the_use_of_jobs(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    use = {"CpuStats": {"TotalTicks": 100}, "MemoryStats": {"RSS": 5 * MIB, "Usage": 0}}
+    memory = {"RSS": 4 * MIB, "Usage": 9 * MIB, "Cache": 4 * MIB}
+    use = {"CpuStats": {"TotalTicks": 100}, "MemoryStats": memory}
     routes = {
         "GET /v1/nodes": (403, "Permission denied"),
         "GET /v1/allocations": [alloc("a1", "web", "n1")],

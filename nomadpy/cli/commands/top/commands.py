@@ -1,4 +1,4 @@
-"""The `top` command, which shows live resource usage by job, allocation, or node."""
+"""The `top` command, which shows live resource usage by job, allocation, task, or node."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ from nomadpy.cli.core.output import say, table
 from nomadpy.cli.core.terminal import Line, Span, is_terminal, painted, size_of, wants_color
 
 INTERVAL_S = 2
-_KEYS = "j jobs  a allocations  n nodes  |  c CPU  m memory  i name  |  / filter  q quit"
-_VIEW_KEYS = {"j": "jobs", "a": "allocs", "n": "nodes"}
+_KEYS = "j jobs  a allocs  t tasks  n nodes | c CPU  m memory  i name | / filter  q quit"
+_VIEW_KEYS = {"j": "jobs", "a": "allocs", "t": "tasks", "n": "nodes"}
 _ORDER_KEYS = {"c": "cpu", "m": "memory", "i": "name"}
 _BETWEEN_S = 1.0
 """Agents measure CPU usage between requests, so a single table needs two samples."""
 
 
 @command(
-    "top [options] [jobs|allocs|nodes]",
-    "Show CPU and memory usage by job (the default), allocation, or node, highest first.\n\n"
+    "top [options] [jobs|allocs|tasks|nodes]",
+    "Show CPU and memory usage by job (the default), allocation, task, or node, highest first.\n\n"
     "On a terminal, the display refreshes until you press q. "
     "With -once, or when output is redirected, the command prints one table and exits.",
     flags=(
@@ -51,7 +51,7 @@ _BETWEEN_S = 1.0
         text("sort", "The sort order: cpu (the default), memory, or name.", "order"),
     ),
     operands=(0, 1),
-    examples=("nomadpy top", "nomadpy top -once nodes"),
+    examples=("nomadpy top", "nomadpy top -sort memory tasks", "nomadpy top -once nodes"),
 )
 def top(call: Call) -> int:
     """Show live CPU and memory usage."""

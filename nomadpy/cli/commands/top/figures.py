@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any, NamedTuple
+
+import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime.clock import Clock, SystemClock
 
 Row = dict[str, Any]
@@ -28,12 +33,16 @@ class Use(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The latest metrics. `used` is keyed by node or allocation ID, and `silent` lists unresponsive nodes."""
+    """The latest metrics. `used` is keyed by node or allocation ID, and `silent` lists unresponsive nodes.
+
+    `tasks` is keyed by allocation ID and task name.
+    """
 
     nodes: list[Row]
     allocs: list[Row]
     used: dict[str, Use]
     silent: dict[str, str]
+    tasks: Mapping[str, Mapping[str, Use]] = MappingProxyType({})
 
 
 class Gatherer:
@@ -45,6 +54,7 @@ class Gatherer:
         self._nodes: list[Row] = []
         self._allocs: list[Row] = []
         self._used: dict[str, Use] = {}
+        self._tasks: dict[str, dict[str, Use]] = {}
         self._silent: dict[str, str] = {}
         self._asked_s: dict[str, float] = {}
         self._lists_due_s = 0.0
@@ -64,7 +74,9 @@ class Gatherer:
                 break
             self._asked_s[row["ID"]] = self._clock.monotonic()
             ask(row)
-        return Sample(self._nodes, self._allocs, dict(self._used), dict(self._silent))
+        return Sample(
+            self._nodes, self._allocs, dict(self._used), dict(self._silent), dict(self._tasks)
+        )
 
     def _read_lists(self) -> None:
         shared = {"resources": True, "stale": ""}
@@ -82,6 +94,7 @@ class Gatherer:
         )
         there = {row["ID"] for rows in (self._nodes, self._allocs) for row in rows}
         self._used = {identity: use for identity, use in self._used.items() if identity in there}
+        self._tasks = {alloc: uses for alloc, uses in self._tasks.items() if alloc in there}
 
     def _ask(self, node: Row) -> None:
         query = {"node_id": node["ID"], "allocations": True}
@@ -96,26 +109,45 @@ class Gatherer:
         self._used[node["ID"]] = Use(found.get("CPUTicksConsumed", -1), memory.get("Used", -1))
         for identity, use in (found.get("Allocations") or {}).items():
             self._used[identity] = Use(use["CPUMHz"], use["MemoryBytes"])
+            # Earlier releases do not report tasks.
+            self._tasks[identity] = {
+                name: Use(task["CPUMHz"], task["MemoryBytes"])
+                for name, task in (use.get("Tasks") or {}).items()
+            }
 
     def _ask_alloc(self, alloc: Row) -> None:
         try:
             found = self._client.get(f"/v1/client/allocation/{alloc['ID']}/stats")
         except CliError:
             self._used.pop(alloc["ID"], None)
+            self._tasks.pop(alloc["ID"], None)
             return
-        usage = found.get("ResourceUsage") or {}
-        memory = usage.get("MemoryStats") or {}
-        cpu = (usage.get("CpuStats") or {}).get("TotalTicks", -1)
-        self._used[alloc["ID"]] = Use(cpu, memory.get("Usage") or memory.get("RSS", -1))
+        self._used[alloc["ID"]] = _use(found)
+        tasks = found.get("Tasks") or {}
+        self._tasks[alloc["ID"]] = {name: _use(task) for name, task in tasks.items()}
+
+
+def _use(stats: Row) -> Use:
+    usage = msgspec.convert(stats.get("ResourceUsage") or {}, ResourceUsage)
+    return Use(
+        usage.cpu_stats.total_ticks if usage.cpu_stats else -1,
+        usage.memory_stats.held if usage.memory_stats else -1,
+    )
 
 
 def given_to(alloc: Row) -> tuple[float, float]:
     """Return the MHz and bytes reserved for an allocation."""
-    tasks = ((alloc.get("AllocatedResources") or {}).get("Tasks") or {}).values()
-    return (
-        sum(task["Cpu"]["CpuShares"] for task in tasks),
-        sum(task["Memory"]["MemoryMB"] for task in tasks) * _MIB,
-    )
+    tasks = given_to_tasks(alloc).values()
+    return sum(cpu for cpu, _ in tasks), sum(memory for _, memory in tasks)
+
+
+def given_to_tasks(alloc: Row) -> dict[str, tuple[float, float]]:
+    """Return the MHz and bytes reserved for each of an allocation's tasks."""
+    tasks = (alloc.get("AllocatedResources") or {}).get("Tasks") or {}
+    return {
+        name: (task["Cpu"]["CpuShares"], task["Memory"]["MemoryMB"] * _MIB)
+        for name, task in tasks.items()
+    }
 
 
 def had_by(node: Row) -> tuple[float, float]:

@@ -1,17 +1,18 @@
-"""Pure functions that turn `top` metrics into sorted, filtered rows of jobs, allocations, or nodes."""
+"""Pure functions that turn `top` metrics into sorted, filtered rows of jobs, allocations, tasks, or nodes."""
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from nomadpy.cli.commands.top.figures import Sample, Use, given_to, had_by
+from nomadpy.cli.commands.top.figures import Sample, Use, given_to, given_to_tasks, had_by
 from nomadpy.cli.core.output import short, size
 
-VIEWS = ("jobs", "allocs", "nodes")
+VIEWS = ("jobs", "allocs", "tasks", "nodes")
 ORDERS = ("cpu", "memory", "name")
 _HEADERS = {
     "jobs": "Job|Namespace|Allocs",
     "allocs": "ID|Job|Group|Node",
+    "tasks": "ID|Job|Group|Task|Node",
     "nodes": "ID|Name|Allocs|Status",
 }
 _FIGURES = "CPU|CPU %|Memory|Memory %"
@@ -29,6 +30,8 @@ def rows_of(sample: Sample, view: str) -> list[TopRow]:
     """All rows of a view in no particular order."""
     if view == "nodes":
         return _nodes(sample)
+    if view == "tasks":
+        return [task for row in sample.allocs for task in _tasks(sample, row)]
     allocs = [_alloc(sample, row) for row in sample.allocs]
     if view == "allocs":
         return allocs
@@ -118,6 +121,20 @@ def _alloc(sample: Sample, row: dict[str, Any]) -> TopRow:
     cpu, memory = given_to(row)
     use = sample.used.get(row["ID"], Use())
     return TopRow(row["ID"], words, use._replace(cpu_given=cpu, memory_given=memory))
+
+
+def _tasks(sample: Sample, row: dict[str, Any]) -> list[TopRow]:
+    """Return an allocation's running tasks, or all of them if its client did not report any."""
+    measured = sample.tasks.get(row["ID"])
+    return [
+        TopRow(
+            row["ID"],
+            (short(row["ID"]), row["JobID"], row["TaskGroup"], name, row["NodeName"]),
+            (measured[name] if measured else Use())._replace(cpu_given=cpu, memory_given=memory),
+        )
+        for name, (cpu, memory) in sorted(given_to_tasks(row).items())
+        if not measured or name in measured
+    ]
 
 
 def _sum(uses: list[Use]) -> Use:
