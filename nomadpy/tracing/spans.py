@@ -44,7 +44,7 @@ class JobTrace:
         # The submit time distinguishes a job from a purged one, or one in another cluster.
         self.id = _derive_id(16, job.namespace, job.id, job.version, job.submit_time)
         self.root_id = self.span_id("job")
-        self._attributes = {
+        self._attributes: Attributes = {
             "nomad.namespace": job.namespace,
             "nomad.job.id": job.id,
             "nomad.job.version": job.version,

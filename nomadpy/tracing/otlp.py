@@ -1,0 +1,75 @@
+"""Encode and send spans with the OpenTelemetry SDK. Only exporter.py imports this, and lazily."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from opentelemetry import trace
+from opentelemetry.context import Context
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import SpanExportResult
+from opentelemetry.sdk.trace.id_generator import IdGenerator
+from opentelemetry.sdk.trace.sampling import ALWAYS_ON
+
+from nomadpy.tracing.spans import Attributes, Span
+
+TIMEOUT_S = 10
+_PATH = "/v1/traces"
+
+
+class _GivenIds(IdGenerator):
+    """Returns the IDs of the span that is being created, instead of random ones."""
+
+    trace_id = 0
+    span_id = 0
+
+    def generate_trace_id(self) -> int:
+        return self.trace_id
+
+    def generate_span_id(self) -> int:
+        return self.span_id
+
+
+class OtlpSender:
+    """An OTLP/HTTP client, for use from one thread."""
+
+    def __init__(
+        self, endpoint: str, headers: Mapping[str, str], ca_file: str, resource: Attributes
+    ) -> None:
+        """`endpoint` is the collector's base URL, or the full URL of its traces route."""
+        self._ids = _GivenIds()
+        provider = TracerProvider(
+            sampler=ALWAYS_ON,
+            resource=Resource(resource),
+            id_generator=self._ids,
+            shutdown_on_exit=False,
+        )
+        self._tracer = provider.get_tracer("nomadpy")
+        self._exporter = OTLPSpanExporter(
+            endpoint=endpoint.rstrip("/").removesuffix(_PATH) + _PATH,
+            headers=dict(headers),
+            certificate_file=ca_file or None,
+            timeout=TIMEOUT_S,
+        )
+
+    def send(self, spans: Sequence[Span]) -> bool:
+        """Send spans, with the SDK's retries, and return whether the collector accepted them. Blocking."""
+        recorded = [one for one in map(self._record, spans) if isinstance(one, ReadableSpan)]
+        # OTEL_SDK_DISABLED makes the SDK record nothing.
+        return bool(recorded) and self._exporter.export(recorded) is SpanExportResult.SUCCESS
+
+    def _record(self, span: Span) -> trace.Span:
+        context = Context()
+        if span.parent_id is not None:
+            parent = trace.SpanContext(span.trace_id, span.parent_id, is_remote=True)
+            context = trace.set_span_in_context(trace.NonRecordingSpan(parent), context)
+        self._ids.trace_id, self._ids.span_id = span.trace_id, span.span_id
+        recorded = self._tracer.start_span(
+            span.name, context, attributes=span.attributes, start_time=span.start_ns
+        )
+        if span.error:
+            recorded.set_status(trace.StatusCode.ERROR, span.error)
+        recorded.end(span.end_ns)
+        return recorded
