@@ -67,7 +67,7 @@ def readable_files(source: Source, files: LogFiles) -> list[Found]:
             try:
                 found.append(Found(stream.name, number, files.open(stream.name, number)))
             except OSError as error:
-                if error.errno not in (errno.EINVAL, errno.ENOENT, errno.ELOOP):
+                if error.errno not in (errno.EINVAL, errno.ENOENT, errno.ELOOP, errno.EACCES):
                     raise
     return found
 

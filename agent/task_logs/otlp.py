@@ -98,7 +98,7 @@ def _resource_logs(stream: Stream, pieces: list[Piece], node: NodeLabels) -> byt
         "host.name": node.name,
         "nomad.namespace": source.namespace,
         "nomad.job.id": source.job_id,
-        "nomad.group.name": source.group,
+        "nomad.group": source.group,
         "nomad.task.name": stream.task,
         "nomad.alloc.id": source.alloc_id,
         "nomad.node.id": node.id,

@@ -21,10 +21,13 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.job_logs import KEEPALIVE_S, LAST, MORE, LogBatch, NodeLogsRead
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.frames import WINDOW
+from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 from nomadpy.runtime.metrics import Registry
+
+log = logs.get(__name__)
 
 DIRECTORY = "task-logs"
 """In the client's state directory."""
@@ -108,7 +111,10 @@ class TaskLogService:
     async def retain(self, alloc: Allocation, added_ns: int) -> None:
         """Keep the logs of an allocation whose directory is about to be removed."""
         await self.ready.wait()
-        await self.store.retain(source_of(alloc, added_ns))
+        try:
+            await self.store.retain(source_of(alloc, added_ns))
+        except Exception:
+            log.exception("unexpected error while retaining task logs", alloc_id=alloc.id)
 
     async def search(self, _context: object, request: NodeLogsRead, stream: Stream) -> None:
         """ClientLogs.Search: stream LogBatch messages. The server has authorized the request."""

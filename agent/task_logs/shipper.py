@@ -121,16 +121,26 @@ class Shipper:
         """Ship forever."""
         try:
             while True:
-                self._refresh()
-                batch, messages, lines = await asyncio.to_thread(self._read, self._node())
-                await self._ship(batch, messages, lines)
-                await self._checkpoint()
-                if not self._turns and not self._has_waiting_archives():
-                    await asyncio.sleep(POLL_S)
+                try:
+                    await self._step()
+                except Exception:  # noqa: BLE001 - a bug here must not stop the agent
+                    self.counters.failures += 1
+                    self._log.exception("unexpected error while shipping task logs")
+                    # Start over from the delivered positions.
+                    self._tails, self._turns, self._in_flight = {}, deque(), {}
+                    await asyncio.sleep(WARN_S)
         finally:
             # This is short, and saves a clean shutdown from repeating lines.
             self._write_checkpoint(msgspec.json.encode(self._state))
             await self._receiver.close()
+
+    async def _step(self) -> None:
+        self._refresh()
+        batch, messages, lines = await asyncio.to_thread(self._read, self._node())
+        await self._ship(batch, messages, lines)
+        await self._checkpoint()
+        if not self._turns and not self._has_waiting_archives():
+            await asyncio.sleep(POLL_S)
 
     def _has_waiting_archives(self) -> bool:
         return any(key not in self._tails for key in self._archives)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import socket
 from collections.abc import Iterator
@@ -27,6 +28,7 @@ _SEVERITIES = {"stdout": 6, "stderr": 3}
 """Informational and error, as in Docker's syslog driver."""
 _MAX_LABEL_BYTES = 128
 _MIN_TEXT_BYTES = 256
+HANG_UP_S = 0.5
 _DATAGRAMS_AT_ONCE = 32
 _DATAGRAM_PAUSE_S = 0.001
 
@@ -85,19 +87,27 @@ class SyslogReceiver:
         if self._connection is not None and self._connection[0].at_eof():
             # The first write to a connection that the receiver has closed would succeed, and be lost.
             await self.close()
-        if self._connection is None:
-            secure = self._scheme == "tls"
-            context = await asyncio.to_thread(tls_context, self._settings) if secure else None
-            async with asyncio.timeout(TIMEOUT_S):
-                self._connection = await asyncio.open_connection(*self._address, ssl=context)
-            self._connection[1].transport.set_write_buffer_limits(1, 0)
-            kernel = self._connection[1].get_extra_info("socket")
-            kernel.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        writer = self._connection[1]
+        _, writer = self._connection or await self._connect()
         writer.write(data)
         # No timeout: reconnecting to a receiver that is only slow would lose or repeat messages. The kernel
         # reports a dead one.
         await writer.drain()
+
+    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        secure = self._scheme == "tls"
+        context = await asyncio.to_thread(tls_context, self._settings) if secure else None
+        async with asyncio.timeout(TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(*self._address, ssl=context)
+        self._connection = reader, writer
+        # A proxy without a backend, or a TLS server that rejects our certificate, accepts first and then hangs up.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HANG_UP_S):
+                await reader.read(1)
+        if reader.at_eof():
+            raise ConnectionResetError("the receiver closed the connection")
+        writer.transport.set_write_buffer_limits(1, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        return reader, writer
 
     async def _send_datagrams(self, messages: list[bytes]) -> None:
         loop = asyncio.get_running_loop()
