@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.acl.permission_cache import SharedRights
+from nomadpy.acl.permissions import EVERYTHING
 from nomadpy.acl.principal import OPEN, Principal
-from nomadpy.acl.rights import EVERYTHING
-from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.calls import AccessReply, AccessRequest
 from nomadpy.pki.roles import Identity

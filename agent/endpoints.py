@@ -11,7 +11,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
-from nomadpy.acl.rights import EVERYTHING, NOTHING, Rights
+from nomadpy.acl.permissions import EVERYTHING, NOTHING, Rights
 from nomadpy.agent import exec_session, task_env
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir import disk_migration

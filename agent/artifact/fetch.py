@@ -18,7 +18,16 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 
 from nomadpy.agent.alloc_dir.safe_directories import pinned_file
-from nomadpy.agent.artifact import checksum, git, place, s3, s3_prefix, source, unpack, web
+from nomadpy.agent.artifact import (
+    checksum,
+    destination,
+    git,
+    http_download,
+    s3,
+    s3_prefix,
+    source,
+    unpack,
+)
 from nomadpy.agent.artifact.cache import ArtifactCache, key_of
 from nomadpy.agent.artifact.checksum import Checksum
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
@@ -48,12 +57,12 @@ class Fetcher:
         """Fetch an interpolated artifact. work: a staging directory that is removed afterward. Raises ArtifactError."""
         try:
             found = source.parse(artifact.getter_source or "", artifact.getter_options or {})
-            top, names = place.destination(artifact.relative_dest or "local/", paths)
+            top, names = destination.destination(artifact.relative_dest or "local/", paths)
             try:
                 fetched = await self._fetched(found, artifact, work)
                 if fetched.is_file() and artifact.getter_mode != "file":
                     names = [*names, fetched.name]
-                await asyncio.to_thread(place.put, fetched, top, names, owner)
+                await asyncio.to_thread(destination.put, fetched, top, names, owner)
             except ArtifactError as error:
                 raise ArtifactError(
                     f"{found.shown}: {error.message}", recoverable=error.recoverable
@@ -153,7 +162,7 @@ class Fetcher:
         else:
             # Some servers report a gzip file's own compression as its content encoding.
             is_gzip = file.name.endswith("gz") or found.options.get("archive", "").endswith("gz")
-            await web.download(
+            await http_download.download(
                 found.url,
                 file,
                 self._settings,
@@ -176,7 +185,7 @@ class Fetcher:
     ) -> None:
         url, signature = s3.request(found, self._clock.now_ns(), parameters)
         try:
-            await web.download(
+            await http_download.download(
                 url,
                 file,
                 msgspec.structs.replace(self._settings, most_bytes=max_bytes),
@@ -203,7 +212,7 @@ class Fetcher:
         sums = file.parent.parent / "checksums"
         small = ArtifactSettings(most_bytes=_MAX_SUMS_BYTES, denied=self._settings.denied)
         insecure = bool(artifact.getter_insecure)
-        await web.download(listed.url, sums, small, headers={}, insecure=insecure)
+        await http_download.download(listed.url, sums, small, headers={}, insecure=insecure)
         listing = checksum.list_text(sums.read_bytes())
         return checksum.from_list(listing, file.name, unquote(urlsplit(found.url).path))
 

@@ -18,9 +18,9 @@ import signal
 from pathlib import Path
 from urllib.parse import unquote, urlsplit, urlunsplit
 
+from nomadpy.agent.artifact.http_download import check_host
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
-from nomadpy.agent.artifact.web import check_host
 
 _MAX_STDERR = 500
 _ALL_BRANCHES = "+refs/heads/*:refs/remotes/origin/*"

@@ -31,8 +31,8 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
-from nomadpy.agent.drivers.exec_policy import ExecModes, ExecPolicy
-from nomadpy.agent.drivers.isolation import cgroups, dynamic_users, oci, oci_runtime
+from nomadpy.agent.drivers.exec_plugin_settings import ExecModes, ExecPolicy
+from nomadpy.agent.drivers.isolation import cgroups, container_spec, dynamic_users, oci_runtime
 from nomadpy.agent.drivers.isolation.capabilities import Granted, grant, last_known
 from nomadpy.agent.drivers.isolation.exec_root import ExecRoot
 from nomadpy.agent.drivers.isolation.host_sources import volume_source
@@ -96,7 +96,7 @@ class ExecDriver(SupervisedDriver):
         self._users = users or dynamic_users.DynamicUsers()
         if policy.dynamic_users:
             self._users.check_range()
-        self._chroot = chroot or oci.DEFAULT_CHROOT
+        self._chroot = chroot or container_spec.DEFAULT_CHROOT
         self._runtime = ""
         self._probing = asyncio.Lock()
 
@@ -271,7 +271,9 @@ class ExecDriver(SupervisedDriver):
         kept = [name for name in granted.kept if name not in _SWITCHES_USER]
         return Granted(kept=kept, added=granted.added)
 
-    def _mounts(self, task: TaskConfig, stage: MountStage) -> tuple[list[oci.Bind], list[str]]:
+    def _mounts(
+        self, task: TaskConfig, stage: MountStage
+    ) -> tuple[list[container_spec.Bind], list[str]]:
         """Stage the container's mounts; return them and warnings. Raises DriverError."""
         private = self._private.resolved()
         try:
@@ -297,7 +299,7 @@ class ExecDriver(SupervisedDriver):
         private_ipc = (config.ipc_mode or self._policy.default_ipc_mode) == "private"
         user = self._task_user(task, shares_host=not (private_pids and private_ipc))
         binds, warnings = self._mounts(task, stage)
-        container = oci.Container(
+        container = container_spec.Container(
             args=[_command(config.command, task), *config.args],
             env=self._env(task, []),
             cwd=config.work_dir or "/",
@@ -316,7 +318,7 @@ class ExecDriver(SupervisedDriver):
             limits=_limits(task, self._pids_limit(task)),
         )
         try:
-            described = oci.bundle_config(container)
+            described = container_spec.bundle_config(container)
         except OSError as cause:
             raise DriverError(f"device {cause.filename}: {cause.strerror}") from cause
         pivot = ["--no-pivot"] if self._policy.no_pivot_root else []
@@ -384,15 +386,15 @@ def _mode_errors(name: str, mode: str) -> list[str]:
     return [] if mode in _MODES else [f'{name} must be "private" or "host", not {mode!r}']
 
 
-def _limits(task: TaskConfig, pids: int) -> oci.Limits:
+def _limits(task: TaskConfig, pids: int) -> container_spec.Limits:
     if task.resources is None:
-        return oci.Limits(pids=pids)
+        return container_spec.Limits(pids=pids)
     memory, cpu = task.resources.memory, task.resources.cpu
     hard_mb = max(memory.memory_mb, memory.memory_max_mb)
     if memory.memory_max_mb < 0:
         # Unlimited oversubscription: set only the reservation.
         hard_mb = 0
-    return oci.Limits(
+    return container_spec.Limits(
         memory_mb=hard_mb,
         reserved_mb=memory.memory_mb if hard_mb != memory.memory_mb else 0,
         cpu_shares=cpu.cpu_shares,
@@ -401,10 +403,12 @@ def _limits(task: TaskConfig, pids: int) -> oci.Limits:
     )
 
 
-def _binds(task: TaskConfig, stage: MountStage, private: ResolvedPaths) -> list[oci.Bind]:
+def _binds(
+    task: TaskConfig, stage: MountStage, private: ResolvedPaths
+) -> list[container_spec.Bind]:
     """The task's own mounts: the shared directory, plus those from volumes and plugins."""
     given = [
-        oci.Bind(
+        container_spec.Bind(
             source=mount.host_path,
             target=mount.task_path,
             read_only=mount.read_only,
@@ -419,14 +423,14 @@ def _binds(task: TaskConfig, stage: MountStage, private: ResolvedPaths) -> list[
                 f"volume {volume.name!r} cannot be mounted at the task's root directory"
             )
         given.append(
-            oci.Bind(
+            container_spec.Bind(
                 source=volume_source(volume, stage, private),
                 target=target,
                 read_only=volume.read_only,
                 propagation=volume.propagation,
             )
         )
-    return [oci.Bind(source=task.paths.alloc, target=SEEN.alloc), *given]
+    return [container_spec.Bind(source=task.paths.alloc, target=SEEN.alloc), *given]
 
 
 def _command(command: str, task: TaskConfig) -> str:

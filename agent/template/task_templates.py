@@ -14,14 +14,14 @@ from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.drivers.base import ExecInput
 from nomadpy.agent.hooks.base import HookedTask, HookState, SetupError
 from nomadpy.agent.task_env import group_of
-from nomadpy.agent.template import memory
+from nomadpy.agent.template import saved_state
 from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, definitions
 from nomadpy.agent.template.environment_file import EnvironmentFileError, parse
-from nomadpy.agent.template.memory import Memory
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.agent.template.reads import TaskReads
 from nomadpy.agent.template.renderer import Renderer
+from nomadpy.agent.template.saved_state import Memory
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
 from nomadpy.jobspec.template import limits
@@ -187,7 +187,7 @@ class TaskTemplates:
 
     async def keep(self) -> None:
         """Write what changes, and tell the task. Returns when nothing can change any more, or when it restarts."""
-        kept = memory.decode(self._state.saved)
+        kept = saved_state.decode(self._state.saved)
         if kept is None:
             return
         self._parts.written.setdefault(self._key, kept)
@@ -378,7 +378,7 @@ class TaskTemplates:
         return True
 
     async def _save(self, kept: Memory) -> None:
-        await self._state.save(memory.encode(kept))
+        await self._state.save(saved_state.encode(kept))
 
     def _complain(self, results: Sequence[tuple[Definition, Rendered]]) -> None:
         """Report files that were not updated even though their inputs changed."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from nomadpy.acl.permissions import Rights
 from nomadpy.acl.policy import DENY, LevelRules, Rules
-from nomadpy.acl.rights import Rights
 
 MAX_KNOWN = 10_000
 """The size of the cache of decisions."""

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from nomadpy.acl.rights import EVERYTHING, NOTHING, Rights
+from nomadpy.acl.permissions import EVERYTHING, NOTHING, Rights
 from nomadpy.models.access.acl import ANONYMOUS, Token
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.acl.rights import Rights
+from nomadpy.acl.permissions import Rights
 from nomadpy.models.access.acl import JobACL
 
 OF_JOBS = "nomad/jobs"

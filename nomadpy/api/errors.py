@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
-from nomadpy.acl.missing import HEADER
+from nomadpy.acl.missing_permission import HEADER
 from nomadpy.api.messages import Reply
 from nomadpy.runtime.errors import NomadError
 
@@ -26,7 +26,7 @@ def error_response(error: NomadError) -> Reply:
 
 
 def refusal_reason(error: NomadError) -> str:
-    """Why the caller was refused (acl/missing.py); "" for other errors."""
+    """Why the caller was refused (acl/missing_permission.py); "" for other errors."""
     reason = error.details.get("reason")
     return reason if error.status == 403 and isinstance(reason, str) else ""
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Protocol
 from urllib.parse import unquote
 
-from nomadpy.acl.missing import EXPIRED, HEADER, LACKS, UNKNOWN
+from nomadpy.acl.missing_permission import EXPIRED, HEADER, LACKS, UNKNOWN
 from nomadpy.api_client.errors import CliError
 
 DENIED = "Permission denied"
@@ -56,7 +56,7 @@ def advice_for(client: Client, text: str, headers: Mapping[str, str]) -> str:
 
 
 def explained(client: Client, reason: str) -> str:
-    """Return the cause and next step for a reason from acl/missing.py. "" means the reason is unknown."""
+    """Return the cause and next step for a reason from acl/missing_permission.py. "" means the reason is unknown."""
     lacks = reason.removeprefix(LACKS) if reason.startswith(LACKS) else ""
     if not client.settings.token:
         needed = f", and this operation requires {lacks}" if lacks else ""

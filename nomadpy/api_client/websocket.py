@@ -17,7 +17,7 @@ from websockets.frames import DATA_OPCODES, CloseCode, Frame
 from websockets.protocol import State
 from websockets.uri import WebSocketURI
 
-from nomadpy.acl.missing import HEADER
+from nomadpy.acl.missing_permission import HEADER
 from nomadpy.api_client.errors import ApiError, CliError
 
 MAX_MESSAGE_BYTES = 4 * 1024 * 1024

@@ -18,12 +18,12 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.config.check import check, check_tls
 from nomadpy.config.flags import read_flags
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.config.model import Config
 from nomadpy.config.read import ParsedSettings, read_settings
 from nomadpy.config.unused import unused_settings
+from nomadpy.config.validation import check, check_tls
 from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.lenient import read_either
 from nomadpy.hcl.text_files import read_text

@@ -22,9 +22,9 @@ from nomadpy.api.context import ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
-from nomadpy.config.check import check_tls
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
+from nomadpy.config.validation import check_tls
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.certificates.expiry_report import report_expiry
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
@@ -50,7 +50,7 @@ from nomadpy.faults.control.handlers import SelfFaults
 from nomadpy.faults.control.skewed_clock import SkewedClock
 from nomadpy.faults.injector.socket_marks import bind_source
 from nomadpy.pki.tls import https_server_context, renew_https
-from nomadpy.raft.files import RealFiles
+from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.pool import Pool

@@ -4,8 +4,8 @@ import _socket
 import socket
 
 from nomadpy.raft.config import PeerSpec, RaftConfig, StateMachine
-from nomadpy.raft.files import Files, RealFiles
 from nomadpy.raft.node import RaftNode
+from nomadpy.raft.storage.file_operations import Files, RealFiles
 
 __all__ = ["Files", "PeerSpec", "RaftConfig", "RaftNode", "RealFiles", "StateMachine"]
 

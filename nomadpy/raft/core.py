@@ -19,14 +19,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.raft import configuration as conf
+from nomadpy.raft import membership_history as conf
 from nomadpy.raft import messages as wire
 from nomadpy.raft.config import PeerSpec, RaftConfig, StateMachine
-from nomadpy.raft.journal import Journal, SafetyError
 from nomadpy.raft.pysyncobj_seam import LEADER, MEMBERSHIP, NO_OP, REGULAR
 from nomadpy.raft.replica import Completion, Replica
 from nomadpy.raft.replication import Head, Outbox, Progress, ReadQueue, Waiter
-from nomadpy.raft.snapshots import Receiver, SnapshotHeader, SnapshotStore
+from nomadpy.raft.storage.journal import Journal, SafetyError
+from nomadpy.raft.storage.snapshots import Receiver, SnapshotHeader, SnapshotStore
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy

@@ -15,15 +15,15 @@ import os
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from nomadpy.raft import configuration as conf
+from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec, PreparesRestore, RaftConfig, StateMachine
 from nomadpy.raft.core import RaftCore
-from nomadpy.raft.files import Files
-from nomadpy.raft.journal import Journal
 from nomadpy.raft.messages import Message
 from nomadpy.raft.recovery import recovered
 from nomadpy.raft.replica import LocalFailureError
-from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.raft.storage.file_operations import Files
+from nomadpy.raft.storage.journal import Journal
+from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
 from nomadpy.raft.transport import Link, RaftTransport
 from nomadpy.rpc.network import Network
 from nomadpy.runtime import logs

@@ -9,7 +9,7 @@ import asyncio
 import heapq
 from collections.abc import Callable
 
-from nomadpy.raft import configuration as conf
+from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec
 from nomadpy.raft.main_loop import RoundLoop
 from nomadpy.raft.replication import Waiter

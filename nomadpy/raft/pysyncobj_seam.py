@@ -19,7 +19,7 @@ import pysyncobj.node
 import pysyncobj.transport
 
 from nomadpy.raft.config import PeerSpec, RaftConfig
-from nomadpy.raft.journal import Journal, SafetyError
+from nomadpy.raft.storage.journal import Journal, SafetyError
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 

@@ -16,12 +16,12 @@ import os
 import msgspec
 
 from nomadpy.hcl.text_files import read_text
-from nomadpy.raft import configuration as conf
+from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec, RaftConfig
-from nomadpy.raft.files import Files, write_atomically
-from nomadpy.raft.journal import Journal
 from nomadpy.raft.pysyncobj_seam import MEMBERSHIP
-from nomadpy.raft.snapshots import SnapshotStore
+from nomadpy.raft.storage.file_operations import Files, write_atomically
+from nomadpy.raft.storage.journal import Journal
+from nomadpy.raft.storage.snapshots import SnapshotStore
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 

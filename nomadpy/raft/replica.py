@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from nomadpy.raft import configuration as conf
+from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec, RaftConfig, StateMachine
-from nomadpy.raft.journal import Journal, LogEntry, SafetyError
 from nomadpy.raft.pysyncobj_seam import MEMBERSHIP, REGULAR, Consensus
 from nomadpy.raft.replication import Outbox, Replicator
-from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.raft.storage.journal import Journal, LogEntry, SafetyError
+from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy

@@ -9,9 +9,9 @@ import msgspec
 
 from nomadpy.raft import messages as wire
 from nomadpy.raft.config import PeerSpec, RaftConfig
-from nomadpy.raft.configuration import Configuration
-from nomadpy.raft.journal import Journal
-from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.raft.membership_history import Configuration
+from nomadpy.raft.storage.journal import Journal
+from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
 
 _CHUNKS_UNDER_WAY = 8
 

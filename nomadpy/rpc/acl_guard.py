@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from nomadpy.acl.missing import EXPIRED, UNKNOWN
+from nomadpy.acl.missing_permission import EXPIRED, UNKNOWN
+from nomadpy.acl.permissions import Rights
 from nomadpy.acl.principal import NOBODY, Principal
-from nomadpy.acl.rights import Rights
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.authorization import (
     Capability,

@@ -17,8 +17,8 @@ from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
 
-from nomadpy.acl.missing import refusal, variable_refusal
-from nomadpy.acl.rights import NOTHING, Rights
+from nomadpy.acl.missing_permission import refusal, variable_refusal
+from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation

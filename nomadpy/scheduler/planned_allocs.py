@@ -10,9 +10,9 @@ from nomadpy.models.allocations.allocation import Allocation, RescheduleTracker
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.group_placer import Choice
-from nomadpy.scheduler.placement.quota_room import QuotaRoom
+from nomadpy.scheduler.placement.remaining_quota import QuotaRoom
+from nomadpy.scheduler.placement.resource_request import GroupAsk
 from nomadpy.scheduler.reconcile.new_deployment import active_for
 
 

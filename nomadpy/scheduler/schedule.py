@@ -17,11 +17,11 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.offers.job_share import Contention
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_table import NodeTable
-from nomadpy.scheduler.service import schedule_groups
+from nomadpy.scheduler.service_scheduler import schedule_groups
 from nomadpy.scheduler.snapshot import Snapshot
-from nomadpy.scheduler.system import schedule_nodes
+from nomadpy.scheduler.system_scheduler import schedule_nodes
 
 # Exceptions from a bug or an impossible job, which must not affect other jobs.
 UNDECIDABLE = (

@@ -30,7 +30,6 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.core import Core, Replication
-from nomadpy.server.endpoints.absent import Absent
 from nomadpy.server.endpoints.access import Access
 from nomadpy.server.endpoints.acl_policies import Policies
 from nomadpy.server.endpoints.acl_roles import Roles
@@ -76,6 +75,7 @@ from nomadpy.server.endpoints.service_names import ServiceNames
 from nomadpy.server.endpoints.service_registrations import ServiceRegistrations
 from nomadpy.server.endpoints.snapshots import Snapshots
 from nomadpy.server.endpoints.task_schedules import TaskSchedules
+from nomadpy.server.endpoints.unsupported_csi import Absent
 from nomadpy.server.endpoints.upgrade_checks import UpgradeChecks
 from nomadpy.server.endpoints.variables import Variables
 from nomadpy.server.endpoints.what_if import WhatIf
@@ -91,8 +91,8 @@ from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.leader.snapshot_agent import SnapshotAgent
 from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.long_work import LongWork
-from nomadpy.server.measures.all_sources import all_sources
-from nomadpy.server.measures.proxy_traffic import ProxyTraffic
+from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
+from nomadpy.server.metric_sources.registry import all_sources
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.state_check import StateCheck

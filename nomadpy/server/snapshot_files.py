@@ -50,11 +50,6 @@ class SnapshotFolder:
         )
         self._prefix = prefix
 
-    def newest_ms(self) -> int | None:
-        """Return when the newest snapshot was saved, in milliseconds since 1970. Raises OSError."""
-        found = self.newest()
-        return None if found is None else found[0]
-
     def newest(self) -> tuple[int, Path] | None:
         """Return the time and path of the newest snapshot. Raises OSError."""
         names = self._names()

@@ -26,9 +26,9 @@ from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.pki.keys import create_root_key
 from nomadpy.raft.config import PeerSpec, RaftConfig
-from nomadpy.raft.configuration import Configuration
-from nomadpy.raft.journal import Journal
-from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.raft.membership_history import Configuration
+from nomadpy.raft.storage.journal import Journal
+from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy

@@ -14,7 +14,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from nomadpy.acl.missing import HEADER, refusal
+from nomadpy.acl.missing_permission import HEADER, refusal
 from nomadpy.api.response import PATIENCE_S
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.methods import events, inspection, operator

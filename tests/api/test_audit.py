@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from nomadpy.acl.permissions import EVERYTHING
 from nomadpy.acl.principal import NOBODY, Principal
-from nomadpy.acl.rights import EVERYTHING
 from nomadpy.api.audit import AuditLog, Filter
 from nomadpy.config.load import load
 from nomadpy.daemon.setup.audit import audit_log

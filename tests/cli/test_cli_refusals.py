@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nomadpy.acl.compiled import CompiledRights
-from nomadpy.acl.missing import EXPIRED, HEADER, UNKNOWN
+from nomadpy.acl.missing_permission import EXPIRED, HEADER, UNKNOWN
 from nomadpy.acl.policy import parse_rules
 from tests.support.cli.faking import answering, run
 

@@ -11,9 +11,9 @@ from nomadpy.config.addresses import (
     listen_addresses,
     split_host_port,
 )
-from nomadpy.config.check import reserved_ports
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
+from nomadpy.config.validation import reserved_ports
 from nomadpy.runtime.errors import ConfigError
 
 INTERFACES = {

@@ -20,8 +20,8 @@ from typing import Any
 import pytest
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster.join_requests import find_authority
 from nomadpy.cli.commands.cluster.machine import DEFAULTS
-from nomadpy.cli.commands.cluster.newcomer import find_authority
 from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.pki.certificate_authority import create_ca

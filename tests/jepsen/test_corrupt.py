@@ -8,8 +8,8 @@ import pytest
 from jepsen_style.nemesis.corrupt import DAMAGES, SAYS_WHAT_TO_DO, flip, truncate, zero
 from jepsen_style.nemesis.registry import NEMESES, family_of
 
-from nomadpy.raft.files import RealFiles
-from nomadpy.raft.journal import Journal
+from nomadpy.raft.storage.file_operations import RealFiles
+from nomadpy.raft.storage.journal import Journal
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError
 

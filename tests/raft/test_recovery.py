@@ -8,7 +8,7 @@ import json
 import pytest
 
 from nomadpy.raft import PeerSpec
-from nomadpy.raft.configuration import (
+from nomadpy.raft.membership_history import (
     Add,
     Begin,
     Configuration,
@@ -16,7 +16,7 @@ from nomadpy.raft.configuration import (
     Override,
     Replace,
 )
-from nomadpy.raft.files import write_atomically
+from nomadpy.raft.storage.file_operations import write_atomically
 from nomadpy.runtime.errors import ConfigError, InvalidRequestError, NomadError
 from tests.support.raft_members import Cluster, Member, cluster, until
 

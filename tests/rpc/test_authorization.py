@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from nomadpy.acl.compiled import compile_rights
+from nomadpy.acl.permissions import EVERYTHING
 from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.principal import NOBODY, Principal
-from nomadpy.acl.rights import EVERYTHING
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.envelope import Answer, QueryOptions, WriteOptions

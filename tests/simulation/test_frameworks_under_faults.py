@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from nomadpy.scheduler import service
+from nomadpy.scheduler import service_scheduler
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.simulator.scenario import run_seed
 from tests.support import rotation
@@ -39,6 +39,6 @@ def test_control_a_leader_that_sends_updates_only_once_is_caught(
 def test_control_a_scheduler_that_replaces_the_tasks_of_frameworks_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(service, "launched_by", lambda _: "")
+    monkeypatch.setattr(service_scheduler, "launched_by", lambda _: "")
     violations = (run_seed(seed, frameworks=True).violation for seed in range(1, 30))
     assert any("no task agrees" in one for one in violations)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from nomadpy.scheduler import service, waiting_groups
+from nomadpy.scheduler import service_scheduler, waiting_groups
 from nomadpy.simulator.scenario import Verdict, run_seed
 from tests.support import rotation
 
@@ -43,7 +43,7 @@ def test_control_a_scheduler_that_does_not_wait_is_caught(
         ignored = any(one.condition == condition for one in found.waits)
         return waiting_groups.NOTHING if ignored else found
 
-    monkeypatch.setattr(service, "holds", hasty)
+    monkeypatch.setattr(service_scheduler, "holds", hasty)
     violation = run_seed(1, graphs=True, trouble_s=12.0).violation
     expected = "run at once" if condition == waiting_groups.PLACE else "was placed before"
     assert expected in violation

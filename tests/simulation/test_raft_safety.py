@@ -17,7 +17,7 @@ import pytest
 
 from nomadpy.raft.messages import VoteReply, VoteRequest
 from nomadpy.raft.replication import Waiter
-from nomadpy.raft.snapshots import SnapshotHeader
+from nomadpy.raft.storage.snapshots import SnapshotHeader
 from nomadpy.simulator.loop import run
 from tests.support import rotation
 from tests.support.simulation.raft_world import (

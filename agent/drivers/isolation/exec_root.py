@@ -27,7 +27,7 @@ from nomadpy.agent.alloc_dir import mounts
 from nomadpy.agent.alloc_dir.mount_stage import MountStage, opened_exactly
 from nomadpy.agent.alloc_dir.private_paths import ResolvedPaths, is_within
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.agent.drivers.isolation.oci import Bind, chroot_binds
+from nomadpy.agent.drivers.isolation.container_spec import Bind, chroot_binds
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)

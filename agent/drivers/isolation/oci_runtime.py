@@ -11,7 +11,7 @@ import tempfile
 
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.isolation.capabilities import Granted
-from nomadpy.agent.drivers.isolation.oci import (
+from nomadpy.agent.drivers.isolation.container_spec import (
     DEFAULT_CHROOT,
     Container,
     Limits,

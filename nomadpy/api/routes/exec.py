@@ -13,7 +13,7 @@ import contextlib
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from nomadpy.acl.missing import HEADER
+from nomadpy.acl.missing_permission import HEADER
 from nomadpy.api.context import MEBIBYTE, Api
 from nomadpy.api.cross_site import is_own_origin
 from nomadpy.api.errors import refusal_reason

@@ -14,7 +14,7 @@ import msgspec
 
 from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.raft.files import RealFiles
+from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.runtime import logs
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import NODE_AUTHORITY

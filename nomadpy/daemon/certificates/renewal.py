@@ -20,7 +20,7 @@ from nomadpy.models.cluster.joining import Renewal
 from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.requests import Names, names_of_certificate, signing_request
 from nomadpy.pki.tls import TLSMaterial
-from nomadpy.raft.files import RealFiles
+from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import joining
 from nomadpy.runtime import logs

@@ -12,7 +12,7 @@ from nomadpy.models.cluster.trust import TrustBundle
 from nomadpy.pki.certificate_authority import UNREADABLE
 from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.rotation import issued_by
-from nomadpy.raft.files import RealFiles
+from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError

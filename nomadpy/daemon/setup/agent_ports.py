@@ -5,8 +5,8 @@ from __future__ import annotations
 from nomadpy.agent.dns.settings import PORT, DnsSettings
 from nomadpy.agent.proxy.table import Table
 from nomadpy.config.addresses import split_host_port
-from nomadpy.config.check import listen_addresses_for
 from nomadpy.config.model import Config
+from nomadpy.config.validation import listen_addresses_for
 from nomadpy.models.nodes.host_ports import (
     ANY_ADDRESS,
     BRIDGES,

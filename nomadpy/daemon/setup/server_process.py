@@ -18,9 +18,9 @@ from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import ServerAddress
 from nomadpy.pki.keyring import Keyring
 from nomadpy.raft.config import PeerSpec, RaftConfig
-from nomadpy.raft.files import Files
 from nomadpy.raft.main_loop import RunBlocking, exit_process
 from nomadpy.raft.node import RaftNode
+from nomadpy.raft.storage.file_operations import Files
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.listener import Listener
 from nomadpy.rpc.network import Network

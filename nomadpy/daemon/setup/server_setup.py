@@ -23,7 +23,7 @@ from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.pki.keys import create_root_key
-from nomadpy.raft.files import RealFiles
+from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.rpc.tls_network import TLSNetwork
 from nomadpy.runtime import logs

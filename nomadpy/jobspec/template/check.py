@@ -22,7 +22,7 @@ from nomadpy.jobspec.template.engine import (
     nodes,
     parse_template,
 )
-from nomadpy.jobspec.template.functions import refused
+from nomadpy.jobspec.template.functions import unsupported
 from nomadpy.jobspec.template.functions.library import functions, is_denied
 from nomadpy.jobspec.template.functions.lookups import VARIABLE_FUNCTIONS, Lookups
 from nomadpy.jobspec.template.functions.scratch import in_parentheses
@@ -113,7 +113,7 @@ def supported_functions() -> frozenset[str]:
     """The names of all functions that a template can call."""
     known = functions(Lookups({}, {}, ""), 0, b"", ())
     # The sandbox removes `call`.
-    return (BUILTIN_FUNCTIONS | known.keys()) - refused.REASONS.keys() - {"call"}
+    return (BUILTIN_FUNCTIONS | known.keys()) - unsupported.REASONS.keys() - {"call"}
 
 
 def _syntax_error(line: int, message: str) -> TemplateCheck:
@@ -122,13 +122,13 @@ def _syntax_error(line: int, message: str) -> TemplateCheck:
 
 def _problem(name: str, line: int, denied: tuple[str, ...], *, suggest: bool) -> Problem | None:
     """suggest: whether to search for a similar name, which is slow."""
-    if name in refused.REASONS:
-        message = f"function {name!r} is not supported: {refused.REASONS[name]}"
+    if name in unsupported.REASONS:
+        message = f"function {name!r} is not supported: {unsupported.REASONS[name]}"
         return Problem(
             kind="unsupported",
             line=line,
             function=name,
-            feature=refused.FEATURES[name],
+            feature=unsupported.FEATURES[name],
             message=message,
         )
     if name not in supported_functions():

@@ -11,8 +11,8 @@ from nomadpy.models.allocations.terminal_status import client_terminal, server_t
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.plan import AllocStop, Plan
 from nomadpy.scheduler.capacity.fit import allocs_fit, capacity, usage
-from nomadpy.scheduler.capacity.leaving import taken_by_leaving
 from nomadpy.scheduler.capacity.readiness import not_ready
+from nomadpy.scheduler.capacity.stopping_allocs import taken_by_leaving
 from nomadpy.scheduler.snapshot import Snapshot
 
 

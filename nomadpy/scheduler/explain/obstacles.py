@@ -49,8 +49,8 @@ from nomadpy.scheduler.placement.feasibility import (
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
-from nomadpy.scheduler.placement.quota_room import quota_room
 from nomadpy.scheduler.placement.ranking import combine
+from nomadpy.scheduler.placement.remaining_quota import quota_room
 from nomadpy.scheduler.placement.volumes import per_alloc
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version

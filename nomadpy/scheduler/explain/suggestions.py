@@ -12,9 +12,9 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.explanation import NodeVerdict
 from nomadpy.scheduler.operators import holds
-from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve
 from nomadpy.scheduler.placement.node_table import NodeRow
+from nomadpy.scheduler.placement.resource_request import GroupAsk
 
 HAS_ITS_SHARE = (
     "the job has reached its fair share, so free capacity is offered to frameworks first"

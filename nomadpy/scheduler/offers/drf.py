@@ -15,7 +15,7 @@ import msgspec
 from nomadpy.models.frameworks.framework import ZERO, Size
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node
 from nomadpy.scheduler.capacity.reservations import Owner, role_of, size_of
-from nomadpy.scheduler.placement.ask import NodeUse
+from nomadpy.scheduler.placement.resource_request import NodeUse
 from nomadpy.scheduler.snapshot import Snapshot
 
 SMALLEST_OFFER = Size(1, 10, 1)

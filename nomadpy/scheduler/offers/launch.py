@@ -13,10 +13,10 @@ from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.reservations import size_of
-from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeTable, NodeView
+from nomadpy.scheduler.placement.resource_request import GroupAsk
 from nomadpy.scheduler.planned_allocs import new_allocation
 from nomadpy.scheduler.settings import effective_config
 from nomadpy.scheduler.snapshot import Snapshot

@@ -19,10 +19,10 @@ from nomadpy.scheduler.capacity.cores import count as count_cores
 from nomadpy.scheduler.capacity.devices import DeviceKey, DeviceUse
 from nomadpy.scheduler.capacity.devices import count as count_devices
 from nomadpy.scheduler.capacity.fit import Amount, Capacity, usage
-from nomadpy.scheduler.capacity.leaving import beyond
 from nomadpy.scheduler.capacity.ports import NodePorts
+from nomadpy.scheduler.capacity.stopping_allocs import beyond
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable, NodeView
-from nomadpy.scheduler.placement.quota_room import QuotaRoom
+from nomadpy.scheduler.placement.remaining_quota import QuotaRoom
 from nomadpy.scheduler.snapshot import Snapshot
 
 _NO_CORES: frozenset[int] = frozenset()

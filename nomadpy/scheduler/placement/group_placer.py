@@ -19,13 +19,11 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import Amount
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
-from nomadpy.scheduler.placement.ask import Grant, GroupAsk
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
 from nomadpy.scheduler.placement.feasibility import requirements
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
-from nomadpy.scheduler.placement.order import Order, SpreadOrder
 from nomadpy.scheduler.placement.ranking import (
     ALLOCATION_SPREAD,
     BINPACK,
@@ -37,6 +35,8 @@ from nomadpy.scheduler.placement.ranking import (
     combine,
 )
 from nomadpy.scheduler.placement.rejections import Refusals, summed
+from nomadpy.scheduler.placement.resource_request import Grant, GroupAsk
+from nomadpy.scheduler.placement.score_order import Order, SpreadOrder
 from nomadpy.scheduler.placement.volumes import Aim, GroupClaims, VolumeRules, sticky
 
 _TOP_SCORES = 5

@@ -17,14 +17,14 @@ import msgspec
 from nomadpy.models.jobs.constraint import Affinity
 from nomadpy.scheduler.capacity.devices import WHOLE, devices_full
 from nomadpy.scheduler.placement import gpu_aware
-from nomadpy.scheduler.placement.ask import GroupAsk, NodeUse
 from nomadpy.scheduler.placement.feasibility import Feasibility, Requirements, affinity_score
 from nomadpy.scheduler.placement.gpu_aware import PerDevice
-from nomadpy.scheduler.placement.lane import OUTSIDE, Lane
+from nomadpy.scheduler.placement.node_partition import OUTSIDE, Lane
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeView
-from nomadpy.scheduler.placement.order import Order
 from nomadpy.scheduler.placement.ranking import PACK_SCORES, pack_score, with_devices
 from nomadpy.scheduler.placement.rejections import Refusals
+from nomadpy.scheduler.placement.resource_request import GroupAsk, NodeUse
+from nomadpy.scheduler.placement.score_order import Order
 
 NodeScore = Callable[[NodeUse], float]
 """A node with what is taken of it, to a score from 0 to 1."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.acl.missing import refusal
+from nomadpy.acl.missing_permission import refusal
 from nomadpy.acl.policy import FAILED, check_rules, parse_rules
 from nomadpy.fsm import commands
 from nomadpy.hcl.diagnostics import HclError
@@ -18,8 +18,8 @@ from nomadpy.rpc.methods import acl
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import check_name, digest, own_policies, registration
 from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.snapshot import Snapshot
 
 MAX_PLACE = 1024

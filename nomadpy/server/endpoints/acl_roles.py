@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.acl.missing import refusal
+from nomadpy.acl.missing_permission import refusal
 from nomadpy.fsm import commands
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
@@ -25,9 +25,9 @@ from nomadpy.server.endpoints.acl_access import (
     registration,
 )
 from nomadpy.server.endpoints.base import Services, commit, written
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.snapshot import Snapshot
 
 

@@ -14,7 +14,7 @@ from typing import TypeVar
 
 import msgspec
 
-from nomadpy.acl.missing import refusal
+from nomadpy.acl.missing_permission import refusal
 from nomadpy.fsm import commands
 from nomadpy.hcl.text_files import read_text
 from nomadpy.models import calls
@@ -31,7 +31,7 @@ from nomadpy.rpc.methods import acl
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.endpoints.acl_access import digest, registration
-from nomadpy.server.endpoints.acl_token_forms import (
+from nomadpy.server.endpoints.acl_token_validation import (
     ANONYMOUS_TOKEN,
     shown_one_time_token,
     shown_token,
@@ -41,9 +41,9 @@ from nomadpy.server.endpoints.acl_token_forms import (
 from nomadpy.server.endpoints.base import Services, appears, commit, created_at, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.identity.token_readiness import require_readiness
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot

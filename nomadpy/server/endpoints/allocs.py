@@ -30,9 +30,9 @@ from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.endpoints.stubs import alloc_stub
 from nomadpy.server.endpoints.variables import NO_KEY
 from nomadpy.server.identity.task_authority import signing_authority
-from nomadpy.server.reads.encoded import itself
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.response_cache import itself
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot

@@ -31,8 +31,8 @@ from nomadpy.server.login.method_rules import (
     rule_errors,
     with_defaults,
 )
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.snapshot import Snapshot
 
 _TEXT_DURATIONS = ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway")

@@ -19,8 +19,8 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Validatio
 from nomadpy.scheduler.reconcile.reschedule import policy_of
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.leader.garbage_collector import IN_ONE_ENTRY
+from nomadpy.server.reads.list_pacing import Pace
 from nomadpy.server.reads.listing import Listing
-from nomadpy.server.reads.pace import Pace
 from nomadpy.server.reads.query import check_uuid
 from nomadpy.state.engine.snapshot import Snapshot
 

@@ -21,9 +21,9 @@ from nomadpy.server.deployments.waits import with_waits
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import plain_stubs
-from nomadpy.server.reads.encoded import encode, itself
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.response_cache import encode, itself
 from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.server.regions.rollout import unblocked
 from nomadpy.server.scheduling import new_evaluations

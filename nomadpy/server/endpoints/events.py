@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from nomadpy.acl.permissions import Rights
 from nomadpy.acl.principal import Principal
-from nomadpy.acl.rights import Rights
 from nomadpy.models.calls import EventsRead
 from nomadpy.rpc.authorization import NoObjects, of_topics
 from nomadpy.rpc.caller import Stream

@@ -35,9 +35,9 @@ from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import alloc_stub
 from nomadpy.server.host_volume_rules import check, check_change, place
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import check_quota, in_use, users_of, uses

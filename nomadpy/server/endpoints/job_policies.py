@@ -19,8 +19,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import job_policies
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
 

@@ -24,9 +24,9 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.deployments.waits import with_waits
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.stubs import job_stub, plain_stubs
-from nomadpy.server.reads.encoded import encode, itself
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode, itself
 from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.state.engine.ordered import SortedKeys, Span
 from nomadpy.state.engine.snapshot import Snapshot

@@ -26,7 +26,7 @@ from nomadpy.runtime.errors import (
     ProviderError,
 )
 from nomadpy.server.endpoints.acl_access import digest, registration
-from nomadpy.server.endpoints.acl_token_forms import shown_token
+from nomadpy.server.endpoints.acl_token_validation import shown_token
 from nomadpy.server.endpoints.base import Services, created_at, written
 from nomadpy.server.login.binding import bind, token_name
 from nomadpy.server.login.claims import Raw, map_claims

@@ -20,8 +20,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import namespaces
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import visible_namespaces
 from nomadpy.state.engine.snapshot import Snapshot
 

@@ -20,9 +20,9 @@ from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError, Validat
 from nomadpy.server.endpoints.base import Services, evaluations_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import node_stub
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot

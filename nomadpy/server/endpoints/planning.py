@@ -17,7 +17,7 @@ from nomadpy.models.scheduling.follower_planning import (
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime.errors import UnsupportedError
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.scheduling.planner import Planner, encode
 from nomadpy.server.scheduling.worker import RunBlocking, own_types, shown_worker

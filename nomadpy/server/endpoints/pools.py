@@ -23,9 +23,9 @@ from nomadpy.scheduler.pools.pool_requests import Pool
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.job_reads import jobs_of, truth
 from nomadpy.server.endpoints.stubs import job_stub, node_stub
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import visible_pools, visible_to
 from nomadpy.state.engine.snapshot import Snapshot
 

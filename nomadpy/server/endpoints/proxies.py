@@ -9,7 +9,7 @@ import hashlib
 
 import msgspec
 
-from nomadpy.acl.shared_rights import SharedRights
+from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.models import calls
 from nomadpy.models.jobs.job import proxied_services_of
 from nomadpy.models.nodes.proxy import LookupGrant

@@ -19,9 +19,9 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 

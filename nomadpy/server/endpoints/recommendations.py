@@ -31,9 +31,9 @@ from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError, NomadEr
 from nomadpy.scheduler.scaling.sizing import LEAST, MOST
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.job_admission.admission import admit, check_registration_enabled
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot

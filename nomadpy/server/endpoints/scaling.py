@@ -17,9 +17,9 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import scaling
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.scaling_index import OwnedPolicy, ScalingIndex
 from nomadpy.state.engine.snapshot import Snapshot
 

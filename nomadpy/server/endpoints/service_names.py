@@ -16,7 +16,7 @@ from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.service_names import names_of
+from nomadpy.state.tables.dns_names import names_of
 
 
 class ServiceNames:

@@ -29,8 +29,8 @@ from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.nodes import known_node
-from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import STEP, Listing
+from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot

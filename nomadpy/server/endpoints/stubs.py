@@ -8,7 +8,7 @@ from typing import Any
 from nomadpy.models.allocations.allocation import Allocation, AllocationListStub, DesiredTransition
 from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
 from nomadpy.models.nodes.node import Node, NodeListStub
-from nomadpy.server.reads.encoded import EncodedRows
+from nomadpy.server.reads.response_cache import EncodedRows
 
 
 def job_stub(job: Job, summary: JobSummary | None, *, meta: bool) -> JobListStub:

@@ -17,7 +17,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.server.endpoints.acl_token_forms import shown_token
+from nomadpy.server.endpoints.acl_token_validation import shown_token
 from nomadpy.server.endpoints.auth_methods import shown_method
 from nomadpy.server.endpoints.variables import variable_metadata
 from nomadpy.state import schema

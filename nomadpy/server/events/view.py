@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.acl.rights import Rights
+from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models.calls import EventsRead
 from nomadpy.models.envelope import ALL_NAMESPACES

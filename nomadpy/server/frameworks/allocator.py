@@ -18,9 +18,9 @@ from nomadpy.runtime.errors import ConflictError, ProposalTimeoutError
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.capacity.reservations import Owner, Reservations, owner_of
 from nomadpy.scheduler.offers import drf
-from nomadpy.scheduler.offers.book import Demand, OfferBook, OpenOffer
 from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.offers.launch import Launch, launch_plan
+from nomadpy.scheduler.offers.open_offers import Demand, OfferBook, OpenOffer
 from nomadpy.server.core import Core
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.server.leader.duty import Duty

@@ -8,9 +8,9 @@ from __future__ import annotations
 import operator
 from typing import Any, Protocol
 
+from nomadpy.acl.permission_cache import SharedRights
+from nomadpy.acl.permissions import EVERYTHING, Rights
 from nomadpy.acl.principal import NOBODY, Principal
-from nomadpy.acl.rights import EVERYTHING, Rights
-from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.models.access.acl import ANONYMOUS, MANAGEMENT, Token
 from nomadpy.models.nodes.node import Node
 from nomadpy.pki.keyring import Keyring

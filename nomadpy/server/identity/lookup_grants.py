@@ -4,7 +4,7 @@ proxies.
 
 from __future__ import annotations
 
-from nomadpy.acl.shared_rights import SharedRights
+from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.acl.workload import Workload
 from nomadpy.models.nodes.proxy import LookupGrant
 from nomadpy.server.identity.workloads import bound_policies

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from nomadpy.acl.permission_cache import SharedRights
+from nomadpy.acl.permissions import Rights
 from nomadpy.acl.principal import Principal
-from nomadpy.acl.rights import Rights
-from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models.access.acl import Policy
 from nomadpy.models.allocations.allocation import Allocation

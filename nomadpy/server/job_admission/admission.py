@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.acl.rights import NOTHING, Rights
+from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonical.canonicalize import canonicalize

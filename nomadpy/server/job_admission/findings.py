@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 
-from nomadpy.acl.rights import Rights
-from nomadpy.acl.shared_rights import SharedRights
+from nomadpy.acl.permission_cache import SharedRights
+from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.jobspec.findings.blocks import Block
 from nomadpy.jobspec.findings.cluster import Cluster

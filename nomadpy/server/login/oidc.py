@@ -18,7 +18,7 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.errors import InvalidRequestError, LoginDeniedError, ProviderError
 from nomadpy.server.core import Core
 from nomadpy.server.login.claims import Raw, with_user_info
-from nomadpy.server.login.client_proof import prove_client
+from nomadpy.server.login.client_authentication import prove_client
 from nomadpy.server.login.identity import audiences_of, check_claims
 from nomadpy.server.login.login_state import (
     EXPIRY_NS,

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.raft.files import Files, write_atomically
+from nomadpy.raft.storage.file_operations import Files, write_atomically
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)

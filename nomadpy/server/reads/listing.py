@@ -13,7 +13,7 @@ from nomadpy.models.envelope import QueryOptions
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.reads import filter_expression
 from nomadpy.server.reads.filter_values import SlowMatchError
-from nomadpy.server.reads.pace import Steps, Work
+from nomadpy.server.reads.list_pacing import Steps, Work
 from nomadpy.state.engine.ordered import Span
 
 T = TypeVar("T")

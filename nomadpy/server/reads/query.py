@@ -36,9 +36,9 @@ from nomadpy.runtime.errors import (
 from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.core import Core
 from nomadpy.server.long_work import LongWork
-from nomadpy.server.reads.encoded import Body, EncodedRows, SharedBodies
+from nomadpy.server.reads.list_pacing import Pace, Steps
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
-from nomadpy.server.reads.pace import Pace, Steps
+from nomadpy.server.reads.response_cache import Body, EncodedRows, SharedBodies
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import IndexKey, TableSpec, selected

@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from nomadpy.acl.rights import Rights
+from nomadpy.acl.permissions import Rights
 from nomadpy.models.envelope import ALL_NAMESPACES, QueryOptions
 from nomadpy.rpc.authorization import Needs, granted
 from nomadpy.rpc.dispatch import CallContext

@@ -21,9 +21,9 @@ from nomadpy.server.endpoints.base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.reads.query import Found
-from nomadpy.server.regions.copies import compare, entries, shared_rows
 from nomadpy.server.regions.forwarding import not_authoritative
 from nomadpy.server.regions.peers import Peers
+from nomadpy.server.regions.replication_plan import compare, entries, shared_rows
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.regions import SHARED_TABLES

@@ -12,7 +12,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.offers.job_share import Contention
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.schedule import schedule_batch
 from nomadpy.server.core import Core

@@ -30,7 +30,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DeadlineError, NomadError
 from nomadpy.scheduler.decision import failed
 from nomadpy.scheduler.offers.job_share import Contention
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.schedule import UNDECIDABLE
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty_activity import Rounds

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.agent.artifact import checksum, place, s3, source
+from nomadpy.agent.artifact import checksum, destination, s3, source
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.drivers.base import TaskPaths
@@ -128,7 +128,7 @@ def test_a_list_of_checksums_is_read_in_all_its_forms() -> None:
     ],
 )
 def test_destinations_lie_in_the_directories_of_the_task(text, top, names) -> None:
-    assert place.destination(text, PATHS) == (Path(top), names)
+    assert destination.destination(text, PATHS) == (Path(top), names)
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_destinations_lie_in_the_directories_of_the_task(text, top, names) -> No
 )
 def test_destinations_elsewhere_are_refused(text) -> None:
     with pytest.raises(ArtifactError, match="is outside"):
-        place.destination(text, PATHS)
+        destination.destination(text, PATHS)
 
 
 @pytest.mark.parametrize(

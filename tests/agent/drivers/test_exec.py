@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskMount
-from nomadpy.agent.drivers.isolation import cgroups, oci
+from nomadpy.agent.drivers.isolation import cgroups, container_spec
 from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS, grant
 from nomadpy.agent.drivers.isolation.seccomp import profile
 from nomadpy.models.jobs.resources import (
@@ -208,7 +208,9 @@ def test_every_fault_of_a_config_is_named() -> None:
 
 def test_directories_that_the_host_lacks_are_left_out_of_the_root(tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
-    binds = oci.chroot_binds({f"{tmp_path}/a": "/x/y", f"{tmp_path}/b": "/b", "/etc": "/etc"})
+    binds = container_spec.chroot_binds(
+        {f"{tmp_path}/a": "/x/y", f"{tmp_path}/b": "/b", "/etc": "/etc"}
+    )
     assert [(bind.target, bind.read_only) for bind in binds] == [("/etc", True), ("/x/y", True)]
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from nomadpy.agent.template.messages import Rendered, RenderRequest, Source
 from nomadpy.agent.template.rendering import render
-from nomadpy.jobspec.template.functions import refused
+from nomadpy.jobspec.template.functions import unsupported
 from nomadpy.jobspec.template.inputs import Input
 
 SECOND = 1_000_000_000
@@ -141,9 +141,9 @@ def test_delimiters_can_be_chosen() -> None:
     assert output("{{ x }} [[ add 1 2 ]]", source={"left": "[[", "right": "]]"}) == "{{ x }} 3"
 
 
-@pytest.mark.parametrize("name", sorted(refused.REASONS))
+@pytest.mark.parametrize("name", sorted(unsupported.REASONS))
 def test_functions_that_cannot_be_had_say_why(name: str) -> None:
-    assert refused.REASONS[name] in rendered(f'{{{{ {name} "x" }}}}').error
+    assert unsupported.REASONS[name] in rendered(f'{{{{ {name} "x" }}}}').error
 
 
 def test_an_operator_forbids_functions() -> None:

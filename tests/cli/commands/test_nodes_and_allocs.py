@@ -554,7 +554,7 @@ def test_exec_that_is_refused_is_one_sentence() -> None:
 
 
 def test_exec_that_the_token_does_not_permit_says_what_it_lacks() -> None:
-    from nomadpy.acl.missing import refusal
+    from nomadpy.acl.missing_permission import refusal
 
     refused = refusal(("namespace:alloc-node-exec",), "shop")
     with real_api(exec_caller(ClientAlloc__Exec=refused)) as address:

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from nomadpy.acl.missing import HEADER
+from nomadpy.acl.missing_permission import HEADER
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.commands.quota import EXAMPLE_JSON
 from nomadpy.cli.progress.placement import failure_lines

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from nomadpy.acl.missing import EXPIRED, UNKNOWN
+from nomadpy.acl.missing_permission import EXPIRED, UNKNOWN
 from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.fsm import commands
 from nomadpy.models.access.acl import Policy, Role, RolePolicy, Token

@@ -18,7 +18,7 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.rpc.methods import jobs, namespaces, node_pools
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.deployments.rollback import rollback
-from nomadpy.server.regions.copies import compare
+from nomadpy.server.regions.replication_plan import compare
 from nomadpy.state.tables import port_claims, proxies
 from tests.server.endpoints.test_access_control import ROOT, controlled
 from tests.server.endpoints.test_proxies import proxied

@@ -12,7 +12,7 @@ from nomadpy.models.frameworks.framework_api import Offer, OfferFilters
 from nomadpy.models.nodes.node import NodeCpuResources, NodeMemoryResources
 from nomadpy.rpc.methods import frameworks, jobs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
-from nomadpy.scheduler.offers.book import OFFER_TIMEOUT_S
+from nomadpy.scheduler.offers.open_offers import OFFER_TIMEOUT_S
 from nomadpy.scheduler.schedule import schedule
 from tests.support.server.framework_world import SMALL, Scheduler, greedy, live_of, role, subscribed
 from tests.support.server.server_world import job, running

@@ -21,7 +21,7 @@ from nomadpy.models.access.auth_method import (
 from nomadpy.pki.issuing import write_ca
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.login.client_proof import ASSERTION_TYPE, Proof, prove_client
+from nomadpy.server.login.client_authentication import ASSERTION_TYPE, Proof, prove_client
 from nomadpy.server.login.method_rules import method_errors
 from nomadpy.server.login.oidc import redirect_allowed
 from nomadpy.server.login.providers import Discovery

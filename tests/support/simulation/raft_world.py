@@ -12,7 +12,7 @@ from nomadpy.raft import PeerSpec, RaftConfig, RaftNode
 from nomadpy.raft import messages as wire
 from nomadpy.raft.core import RaftCore
 from nomadpy.raft.pysyncobj_seam import LEADER
-from nomadpy.raft.snapshots import SnapshotHeader
+from nomadpy.raft.storage.snapshots import SnapshotHeader
 from nomadpy.rpc.network import ByteStream
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError, NomadError

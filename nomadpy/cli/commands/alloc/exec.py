@@ -134,7 +134,7 @@ def _connect(call: Call, path: str, query: dict[str, Any]) -> int:
 
 
 class _RefusedError(Exception):
-    """The agent rejected the session. `reason` comes from acl/missing.py and is empty if the agent gave none."""
+    """The agent rejected the session. `reason` comes from acl/missing_permission.py and is empty if the agent gave none."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)

@@ -87,7 +87,7 @@ working cluster is left as it is.""",
 )
 def init(call: Call) -> int:
     """Create or restore a cluster."""
-    from nomadpy.cli.commands.cluster.founding import found
+    from nomadpy.cli.commands.cluster.init_steps import found
     from nomadpy.cli.commands.cluster.restoring import Backup
     from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
 
@@ -144,7 +144,7 @@ node ID and tasks. A working member is left as it is.""",
 )
 def join(call: Call) -> int:
     """Join or rejoin a cluster."""
-    from nomadpy.cli.commands.cluster.admission import enter
+    from nomadpy.cli.commands.cluster.join_steps import enter
     from nomadpy.pki.join_token import decode
 
     with _explained("joining the cluster"):

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.machine import Machine
-from nomadpy.config.check import check_tls
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load
+from nomadpy.config.validation import check_tls
 from nomadpy.pki.requests import Names, new_key
 from nomadpy.runtime.errors import NomadError
 

@@ -23,7 +23,7 @@ from nomadpy.jobspec.template.engine import (
     RenderContext,
     sprig_functions,
 )
-from nomadpy.jobspec.template.functions import builtins, data, numbers, refused, text
+from nomadpy.jobspec.template.functions import builtins, data, numbers, text, unsupported
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import Scratch
 from nomadpy.jobspec.template.inputs import TemplateError
@@ -91,11 +91,11 @@ def functions(
         "executeTemplate": ContextFunction(
             sync=_execute_template, capabilities=frozenset({"templates"})
         ),
-        **{name: _refusal(name, reason) for name, reason in refused.REASONS.items()},
+        **{name: _refusal(name, reason) for name, reason in unsupported.REASONS.items()},
     }
     patterns = tuple(denied)
     for name in found:
-        if name not in refused.REASONS and is_denied(name, patterns):
+        if name not in unsupported.REASONS and is_denied(name, patterns):
             found[name] = _refusal(name, "it is disabled by this node's function_denylist")
     return found
 

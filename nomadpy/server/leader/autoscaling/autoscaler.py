@@ -33,8 +33,8 @@ from nomadpy.server.job_admission.scaling_policies import drivers, evaluated, po
 from nomadpy.server.leader.autoscaling.traffic import ServiceKey
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.measures.proxy_traffic import ProxyTraffic
-from nomadpy.server.measures.source import Group, Source, group_in, services_of
+from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
+from nomadpy.server.metric_sources.source import Group, Source, group_in, services_of
 from nomadpy.server.settings import AutoscalerSettings
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot

@@ -26,8 +26,8 @@ from nomadpy.scheduler.scaling.usage import with_samples
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.measures.allocation_use import NodeCaller
-from nomadpy.server.measures.task_use import oom_kills, task_samples
+from nomadpy.server.metric_sources.allocation_usage import NodeCaller
+from nomadpy.server.metric_sources.task_usage import oom_kills, task_samples
 from nomadpy.server.settings import AutoscalerSettings
 from nomadpy.state.schema import JOBS, TASK_USAGE, JobKey
 

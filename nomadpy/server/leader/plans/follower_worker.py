@@ -17,7 +17,7 @@ from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, UnreachableError
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.server.peers.members import Outgoing
 from nomadpy.server.scheduling.planner import Decisions, decode
 from nomadpy.server.scheduling.worker import Held, Worker, WorkerParts, own_types

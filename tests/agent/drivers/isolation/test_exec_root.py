@@ -11,8 +11,8 @@ import pytest
 
 from nomadpy.agent.alloc_dir import mounts
 from nomadpy.agent.drivers.base import DriverError, TaskVolume
+from nomadpy.agent.drivers.isolation.container_spec import DEFAULT_CHROOT
 from nomadpy.agent.drivers.isolation.dynamic_users import DynamicUsers
-from nomadpy.agent.drivers.isolation.oci import DEFAULT_CHROOT
 from nomadpy.config.load import load
 from nomadpy.daemon.setup.private_paths import private_paths
 from tests.support.agent.exec_tasks import make_driver, make_task, open_to_all, run

@@ -15,7 +15,7 @@ from nomadpy.models.frameworks.framework import Size
 from nomadpy.models.scheduling.plan import Plan, PlanOutcome
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.scheduler.offers.job_share import Contention
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_ranking import NodeRanking
 from nomadpy.server.frameworks.allocator import Allocator
 from nomadpy.server.scheduling.planner import Decisions, Planner

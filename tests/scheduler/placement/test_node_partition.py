@@ -4,7 +4,7 @@ from collections import Counter
 
 from bench.in_process import START_NS, Cluster, one_group
 from nomadpy.runtime.entropy import SeededEntropy
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.simulator.nodes import simulated
 

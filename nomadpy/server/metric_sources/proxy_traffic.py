@@ -13,7 +13,7 @@ from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
 from nomadpy.server.leader.autoscaling.traffic import REPORT_INTERVAL_S, Traffic
-from nomadpy.server.measures.source import Group, services_of
+from nomadpy.server.metric_sources.source import Group, services_of
 
 
 class ProxyTraffic:

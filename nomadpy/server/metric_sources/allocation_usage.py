@@ -16,7 +16,7 @@ from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, over_allocations
 from nomadpy.scheduler.scaling.strategies import Measurement
-from nomadpy.server.measures.source import Group
+from nomadpy.server.metric_sources.source import Group
 
 MAX_ASKED = 100
 """The maximum number of allocations to query per group. Larger groups are sampled evenly."""

@@ -25,14 +25,14 @@ from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import KINDS, over_allocations, per_allocation, read_query
 from nomadpy.scheduler.scaling.strategies import Measurement, PassThrough
 from nomadpy.server.login.providers import WebReply
-from nomadpy.server.measures.allocation_use import value_of
-from nomadpy.server.measures.source import Group
-from nomadpy.server.measures.web_numbers import (
+from nomadpy.server.metric_sources.allocation_usage import value_of
+from nomadpy.server.metric_sources.external import (
     DocumentNumber,
     PrometheusQuery,
     number_at,
     points_of,
 )
+from nomadpy.server.metric_sources.source import Group
 from nomadpy.server.settings import ApmSettings
 from nomadpy.state.engine.store import StateStore
 from tests.server.leader.autoscaling.test_autoscaler import check, count, scaled

@@ -17,6 +17,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster import service
 from nomadpy.cli.commands.cluster.adoption import describe_adoption
 from nomadpy.cli.commands.cluster.files import make_folders, private_key, write
+from nomadpy.cli.commands.cluster.join_requests import ask_admission, find_authority
 from nomadpy.cli.commands.cluster.machine import Machine
 from nomadpy.cli.commands.cluster.membership import (
     Member,
@@ -27,7 +28,6 @@ from nomadpy.cli.commands.cluster.membership import (
     start,
     wait_for_leader,
 )
-from nomadpy.cli.commands.cluster.newcomer import ask_admission, find_authority
 from nomadpy.cli.commands.cluster.plan import Plan, warn_of_ignored_flags
 from nomadpy.cli.commands.cluster.preflight import preflight
 from nomadpy.cli.core.output import say, warn

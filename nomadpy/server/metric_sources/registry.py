@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from nomadpy.runtime.clock import Clock
 from nomadpy.scheduler.scaling.queries import PROMETHEUS
 from nomadpy.server.login.providers import Web
-from nomadpy.server.measures.allocation_use import AllocationUse, NodeCaller
-from nomadpy.server.measures.pending_jobs import pending_jobs
-from nomadpy.server.measures.proxy_traffic import ProxyTraffic
-from nomadpy.server.measures.source import Source
-from nomadpy.server.measures.web_numbers import DocumentNumber, PrometheusQuery
+from nomadpy.server.metric_sources.allocation_usage import AllocationUse, NodeCaller
+from nomadpy.server.metric_sources.external import DocumentNumber, PrometheusQuery
+from nomadpy.server.metric_sources.pending_jobs import pending_jobs
+from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
+from nomadpy.server.metric_sources.source import Source
 from nomadpy.server.settings import AutoscalerSettings
 
 

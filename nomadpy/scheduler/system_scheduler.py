@@ -30,7 +30,7 @@ from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
-from nomadpy.scheduler.placement.quota_room import quota_room
+from nomadpy.scheduler.placement.remaining_quota import quota_room
 from nomadpy.scheduler.planned_allocs import new_allocation, updated_in_place
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.scheduler.reconcile.nodes import NodeWork, reconcile_nodes, stop_surplus

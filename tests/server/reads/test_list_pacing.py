@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from nomadpy.rpc.methods import jobs
-from nomadpy.server.reads.pace import SHARE_S, Pace
+from nomadpy.server.reads.list_pacing import SHARE_S, Pace
 from tests.support.server.server_world import body, job, running
 
 

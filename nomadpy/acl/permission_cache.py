@@ -9,8 +9,8 @@ from collections import OrderedDict
 from collections.abc import Iterable
 
 from nomadpy.acl.compiled import compile_rights
+from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.acl.policy import Rules, parse_rules
-from nomadpy.acl.rights import NOTHING, Rights
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
 

@@ -29,14 +29,14 @@ from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
 from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
 from nomadpy.scheduler.outcome import Outcome, spare_needless
 from nomadpy.scheduler.placement import volumes
-from nomadpy.scheduler.placement.ask import Grant
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility, requirements
 from nomadpy.scheduler.placement.group_placer import Choice, GroupPlacer
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
-from nomadpy.scheduler.placement.quota_room import quota_room
+from nomadpy.scheduler.placement.remaining_quota import quota_room
+from nomadpy.scheduler.placement.resource_request import Grant
 from nomadpy.scheduler.planned_allocs import new_allocation, updated_in_place
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.scheduler.reconcile.groups import GroupReconciler

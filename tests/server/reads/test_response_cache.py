@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.models.calls import JobDeregister
 from nomadpy.rpc.methods import jobs
-from nomadpy.server.reads.encoded import MAX_BODIES, Body, EncodedRows, SharedBodies
+from nomadpy.server.reads.response_cache import MAX_BODIES, Body, EncodedRows, SharedBodies
 from tests.support.server.server_world import job, running
 
 

@@ -20,7 +20,7 @@ from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
 from nomadpy.server.login.providers import Web, host_of
-from nomadpy.server.measures.source import Group
+from nomadpy.server.metric_sources.source import Group
 from nomadpy.server.settings import ApmSettings
 
 MAX_POINTS = 60

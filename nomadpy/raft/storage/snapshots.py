@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterator
 import google_crc32c
 import msgspec
 
-from nomadpy.raft.configuration import Configuration
-from nomadpy.raft.files import AppendFile, Files
+from nomadpy.raft.membership_history import Configuration
+from nomadpy.raft.storage.file_operations import AppendFile, Files
 from nomadpy.runtime.errors import CorruptionError
 
 _PREAMBLE = b"NRSN\x01\x00\x00\x00"

@@ -6,7 +6,7 @@ from nomadpy.runtime.errors import NotFoundError
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
-from nomadpy.server.measures.source import Group
+from nomadpy.server.metric_sources.source import Group
 
 
 async def pending_jobs(group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG001

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.raft.config import PeerSpec
-from nomadpy.raft.configuration import (
+from nomadpy.raft.membership_history import (
     Add,
     Change,
     Configuration,

@@ -32,7 +32,7 @@ import struct
 import google_crc32c
 import msgspec
 
-from nomadpy.raft.files import AppendFile, Files, write_atomically
+from nomadpy.raft.storage.file_operations import AppendFile, Files, write_atomically
 from nomadpy.runtime.errors import CorruptionError
 
 LogEntry = tuple[bytes, int, int]

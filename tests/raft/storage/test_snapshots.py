@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.raft.config import PeerSpec
-from nomadpy.raft.configuration import Configuration
-from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.raft.membership_history import Configuration
+from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.simulator.disk import MemoryFiles

@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.autoscaling.recommendation import CPU, MEMORY, Target
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.measures.allocation_use import NodeCaller, usage_of
+from nomadpy.server.metric_sources.allocation_usage import NodeCaller, usage_of
 
 _MIB = 1 << 20
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.raft.files import RealFiles
-from nomadpy.raft.journal import SENTINEL, Journal, LogEntry, SafetyError
+from nomadpy.raft.storage.file_operations import RealFiles
+from nomadpy.raft.storage.journal import SENTINEL, Journal, LogEntry, SafetyError
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.simulator.disk import MemoryFiles
