@@ -186,8 +186,8 @@ class AllocSync:
             gone = ""
             if since_ns is not None:
                 gone = (
-                    f": it was garbage collected from this node at {gotime.from_ns(since_ns)}, along with "
-                    "its logs and files"
+                    f": it was garbage collected from this node at {gotime.from_ns(since_ns)}; "
+                    "use `nomadpy job logs` to read its retained logs"
                 )
             raise NotFoundError(f'Unknown allocation "{alloc_id}"{gone}')
         return runner

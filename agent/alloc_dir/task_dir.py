@@ -23,6 +23,8 @@ from nomadpy.agent.alloc_dir.mount_stage import release_stages
 from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.drivers.supervisor import time_index
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime import libc, logs
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 
@@ -394,7 +396,11 @@ def _adopt(old: Path, new: Path, tasks: list[str]) -> None:
 
 
 def _used_below(root: str) -> int:
-    """Return disk usage in bytes, counting hard links once. Skips symlink targets and other mounts."""
+    """Return disk usage in bytes, counting hard links once. Skips symlink targets and other mounts.
+
+    The time indexes of logs are skipped too, because jobs size their disks for the log files alone.
+    """
+    indexes = os.path.join(root, STATE_DIR, time_index.DIRECTORY)
     try:
         device = os.lstat(root).st_dev
     except FileNotFoundError:
@@ -405,7 +411,7 @@ def _used_below(root: str) -> int:
             with os.scandir(folders.pop()) as entries:
                 for entry in entries:
                     facts = entry.stat(follow_symlinks=False)
-                    if facts.st_dev != device or facts.st_ino in linked:
+                    if facts.st_dev != device or facts.st_ino in linked or entry.path == indexes:
                         continue
                     if stat.S_ISDIR(facts.st_mode):
                         folders.append(entry.path)

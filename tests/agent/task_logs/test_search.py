@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.task_logs.cursor import MAX_LINE_BYTES
 from tests.support.task_logs import NODE, NOON, SECOND, LogNode
 
@@ -243,3 +244,12 @@ def test_a_task_that_writes_single_bytes_cannot_inflate_its_time_index(node):
     index = node.logs(source).parents[1] / ".nomadpy" / "log-times" / "main.stdout.0"
     assert index.stat().st_size < 70_000
     assert node.search().lines()[-1]["Time"] >= "2026-01-01T12:00:38.9"
+
+
+async def test_time_indexes_do_not_count_toward_the_ephemeral_disk(node):
+    source, directories = node.place(), HostDirectories(node.folder / "alloc")
+    node.write(source, b"line\n")
+    before = await directories.used_bytes(source.alloc_id)
+    index = node.logs(source).parents[1] / ".nomadpy" / "log-times" / "main.stdout.0"
+    index.write_bytes(os.urandom(1 << 20))
+    assert await directories.used_bytes(source.alloc_id) <= before + 16_384

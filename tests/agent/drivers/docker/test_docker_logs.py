@@ -15,6 +15,7 @@ from nomadpy.agent.drivers.docker.engine import LogFrame, _FramedLog, _TerminalL
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.supervisor.rotation import indexes
 from nomadpy.runtime.clock import SystemClock
+from tests.support.task_logs import NOON, SECOND, LogNode
 
 BASE_NS = 1_795_393_293_000_000_000
 
@@ -78,6 +79,35 @@ def test_messages_that_the_daemon_repeats_are_written_once(
     )
     asyncio.run(follower.run())
     assert text(tmp_path, "stdout").split() == list("01234")
+
+
+def test_output_that_is_copied_later_keeps_the_time_docker_recorded(tmp_path: Path) -> None:
+    node = LogNode(tmp_path)
+    logs = node.logs(node.place())
+    frames = [
+        LogFrame("stdout", NOON, b"one\n"),
+        LogFrame("stderr", NOON + SECOND, b"two\n"),
+        LogFrame("stdout", NOON + 2 * SECOND, b"three, in "),
+        LogFrame("stdout", NOON + 2 * SECOND, b"two messages\n"),
+    ]
+    position = str(logs.parents[1] / ".nomadpy" / "main.docker-log")
+    LogFollower.begin(str(logs / "main"), position)
+    follower = LogFollower(
+        Imagined(frames, 9, None),  # type: ignore[arg-type]
+        SystemClock(),
+        container="c",
+        tty=False,
+        prefix=str(logs / "main"),
+        max_files=9,
+        max_bytes=9999,
+        position_path=position,
+    )
+    asyncio.run(follower.run())
+    assert [(line["Time"][11:19], line["Message"]) for line in node.search().lines()] == [
+        ("12:00:00", "one"),
+        ("12:00:01", "two"),
+        ("12:00:02", "three, in two messages"),
+    ]
 
 
 @settings(max_examples=40, deadline=None)
