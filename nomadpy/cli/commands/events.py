@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 import threading
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlencode
 
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, number
@@ -16,6 +18,12 @@ from nomadpy.runtime.printable import one_line
 
 RETRY_S = 1.0
 RETRIES = 30
+_LISTS = {
+    "Allocation": "/v1/allocations",
+    "Deployment": "/v1/deployments",
+    "Evaluation": "/v1/evaluations",
+    "Node": "/v1/nodes",
+}
 
 Row = dict[str, Any]
 
@@ -24,7 +32,7 @@ Row = dict[str, Any]
     "event stream [options] [<topic>[:<key>]...]",
     "Stream cluster events, starting with those still in the server's buffer.\n\n"
     "Topics include Job, Evaluation, Allocation, Deployment, and Node. See the manual for the full list. "
-    "A key is the ID of an object or its job. If you specify no topics, all events are shown, which "
+    "A key is the ID or short ID of an object, or the ID of its job. If you specify no topics, all events are shown, which "
     "requires a management token when ACLs are enabled.",
     flags=(
         Flag("json", "Print each event as one line of JSON."),
@@ -36,9 +44,10 @@ Row = dict[str, Any]
 def stream(call: Call) -> int:
     """Stream events, reconnecting and resuming after the last event if the connection drops."""
     index, left = call.options.number("index") or 0, RETRIES
+    topics = [_with_full_id(call.client, topic) for topic in call.operands]
     while True:
         try:
-            for frame in _frames(call, index):
+            for frame in _frames(call, topics, index):
                 left = RETRIES
                 _show(call, frame)
                 index = frame.get("Index", index - 1) + 1
@@ -57,9 +66,19 @@ def stream(call: Call) -> int:
         threading.Event().wait(RETRY_S)
 
 
-def _frames(call: Call, index: int) -> Iterator[Row]:
+def _with_full_id(client: Client, topic: str) -> str:
+    """Expand a short ID in a topic's key. Any other key, which may be a job ID, is left unchanged."""
+    name, _, key = topic.partition(":")
+    if name not in _LISTS or not re.fullmatch(r"[0-9a-f]{8}", key):
+        return topic
+    query = {"prefix": key, "namespace": client.settings.namespace or "*"}
+    rows = client.get(_LISTS[name], query, doing=f"looking up {topic}")
+    return f"{name}:{rows[0]['ID']}" if len(rows) == 1 else topic
+
+
+def _frames(call: Call, topics: list[str], index: int) -> Iterator[Row]:
     """Yield one connection's lines. Raises CliError on a server error and ConnectionError on a disconnect."""
-    path = "/v1/event/stream?" + urlencode([("topic", topic) for topic in call.operands])
+    path = "/v1/event/stream?" + urlencode([("topic", topic) for topic in topics])
     begun, pending = False, b""
     try:
         with call.client.stream(path, {"index": index}, doing="reading events") as chunks:

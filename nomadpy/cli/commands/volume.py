@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.id_lookup import Row, in_namespace, say_none
+from nomadpy.cli.core.id_lookup import UUID_LENGTH, Row, full_node_id, in_namespace, say_none
 from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table
 from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
@@ -49,7 +49,7 @@ def init(call: Call) -> int:
             "detach",
             "Exit once the volume is created instead of waiting for the node to report it.",
         ),
-        text("id", "The ID of an existing volume to update.", "id"),
+        text("id", "The ID or ID prefix of an existing volume to update.", "id"),
         VERBOSE,
     ),
     operands=(1, 1),
@@ -66,7 +66,7 @@ def create(call: Call) -> int:
     "The specification is an HCL or JSON file, or - for stdin. It must set node_id and host_path.",
     flags=(
         Flag("detach", "Exit immediately instead of waiting for the node to report the volume."),
-        text("id", "The ID of an existing volume to update.", "id"),
+        text("id", "The ID or ID prefix of an existing volume to update.", "id"),
         VERBOSE,
     ),
     operands=(1, 1),
@@ -211,9 +211,11 @@ def claim_delete(call: Call) -> int:
 # -- helpers ----------------------------------------------------------------------------------------------
 
 
-def find_volume(client: Client, wanted: str) -> Row:
+def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
     """Return the volume with this ID, name, or unique ID prefix. Raises CliError."""
-    rows: list[Row] = client.get("/v1/volumes", {"type": "host"}, doing="querying volumes")
+    rows: list[Row] = client.get(
+        "/v1/volumes", {"type": "host", **(query or {})}, doing="querying volumes"
+    )
     for found in (
         [row for row in rows if row["ID"] == wanted],
         [row for row in rows if row["Name"] == wanted],
@@ -234,9 +236,12 @@ def find_volume(client: Client, wanted: str) -> Row:
 
 def _write(call: Call, verb: str, done: str, doing: str) -> int:
     volume = _read(call.operand())
-    if call.options.text("id"):
-        volume["ID"] = call.options.text("id")
     query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
+    if wanted := call.options.text("id") or volume.get("ID"):
+        whole = len(wanted) == UUID_LENGTH
+        volume["ID"] = wanted if whole else find_volume(call.client, wanted, query)["ID"]
+    if volume.get("NodeID"):
+        volume["NodeID"] = full_node_id(call.client, volume["NodeID"])
     answer = call.client.put(f"/v1/volume/host/{verb}", {"Volume": volume}, query, doing=doing)
     made: Row = answer["Volume"]
     for warning in (answer.get("Warnings") or "").splitlines():
@@ -265,7 +270,7 @@ def _list(call: Call) -> list[Row]:
     options = call.options
     query = {
         "type": "host",
-        "node_id": options.text("node") or None,
+        "node_id": full_node_id(call.client, options.text("node")) or None,
         "node_pool": options.text("node-pool") or None,
         "per_page": options.number("per-page"),
         "next_token": options.text("page-token") or None,

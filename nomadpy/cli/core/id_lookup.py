@@ -11,6 +11,7 @@ from nomadpy.cli.core.id_suggestions import known_ids
 from nomadpy.cli.core.output import say, short, table
 
 Row = dict[str, Any]
+UUID_LENGTH = 36
 
 
 def find_by_prefix(
@@ -84,6 +85,11 @@ def find_node(client: Client, prefix: str) -> Row:
         "ID|DC|Name|Class|Eligibility|Status",
         ("ID", "Datacenter", "Name", "NodeClass", "SchedulingEligibility", "Status"),
     )
+
+
+def full_node_id(client: Client, prefix: str) -> str:
+    """Expand a node's ID prefix or name. A full ID is not looked up, so it needs no permission to read nodes."""
+    return prefix if len(prefix) in (0, UUID_LENGTH) else str(find_node(client, prefix)["ID"])
 
 
 def find_eval(client: Client, prefix: str) -> Row:

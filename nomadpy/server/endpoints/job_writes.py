@@ -15,7 +15,7 @@ from nomadpy.jobspec.validation.limits import is_large
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import Job, JobSubmission
 from nomadpy.models.replies import (
     JobDeregisterResponse,
     JobRegisterResponse,
@@ -128,7 +128,7 @@ class JobWrites:
         job: Job,
         options: WriteOptions,
         *,
-        submission: object = None,
+        submission: JobSubmission | None = None,
         enforce_index: int | None = None,
         eval_priority: int = 0,
         warnings: str = "",
@@ -146,7 +146,7 @@ class JobWrites:
         applied = await core.propose(
             commands.JobRegister(
                 job=job,
-                submission=submission,  # type: ignore[arg-type]
+                submission=submission,
                 evaluation=evaluation,
                 enforce_index=enforce_index,
             ),
@@ -329,6 +329,7 @@ class JobWrites:
         return await self._put(
             revived,
             request.options,
+            submission=snapshot.job_submission(job.namespace, job.id, version),
             warnings=format_warnings(unmet),
             enforce_index=job.job_modify_index if prior is not None else None,
         )

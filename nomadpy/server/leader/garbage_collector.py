@@ -28,6 +28,7 @@ from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERMINAL
 from nomadpy.runtime import logs
@@ -139,6 +140,7 @@ def collect(
         if d.status in ("successful", "failed", "cancelled")
         and old(d.modify_time, settings.deployment_gc_s)
         and all(_is_over(a) for a in snapshot.allocs_by_deployment(d.id))
+        and (force or (d.namespace, d.job_id) in gone or not _explains_history(snapshot, d))
     ]
     nodes = [
         n.id
@@ -166,6 +168,14 @@ def collect(
             if t.expires_ns <= now_ns
         ),
     )
+
+
+def _explains_history(snapshot: Snapshot, deployment: Deployment) -> bool:
+    """Whether `job history` needs the deployment to show that a version it lists failed."""
+    if deployment.status != "failed":
+        return False
+    version = snapshot.job_version(deployment.namespace, deployment.job_id, deployment.job_version)
+    return version is not None and version.create_index == deployment.job_create_index
 
 
 def _needed(snapshot: Snapshot) -> set[JobKey]:

@@ -186,6 +186,21 @@ async def test_a_deployment_that_ended_goes_after_its_allocations() -> None:
         assert len(collected(world, hours=10).deployments) == 1
 
 
+async def test_a_failed_deployment_is_kept_for_the_job_history() -> None:
+    async with running() as world:
+        node = await ran(world, job(Update={"MaxParallel": 1, "ProgressDeadline": 0}))
+        await node.report(*node.wanted(), status="failed", healthy=False)
+        await world.until(
+            lambda: world.state.latest_deployment("default", "web").status == "failed"
+        )
+        failed = world.state.latest_deployment("default", "web").id
+        await world.register(job(count=0))
+        await world.settled()
+        await node.obey()
+        assert failed not in collected(world, hours=10).deployments
+        assert failed in collected(world, force=True).deployments
+
+
 async def test_a_job_that_was_registered_again_meanwhile_is_not_collected() -> None:
     async with running() as world:
         node = await ran(world, job())

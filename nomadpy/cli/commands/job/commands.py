@@ -201,19 +201,35 @@ def scale(call: Call) -> int:
 
 
 @command(
-    "job revert [options] <job> <version>",
-    "Revert a job by resubmitting an earlier version as a new version. "
+    "job revert [options] <job> [<version>]",
+    "Revert a job by resubmitting an earlier version, given by number or tag, as a new version. "
+    "The default is the last stable version before the current one. "
     "To list versions, run `nomadpy job history`.",
     flags=(DETACH, VERBOSE),
-    operands=(2, 2),
-    examples=("nomadpy job revert web 3",),
+    operands=(1, 2),
+    examples=("nomadpy job revert web", "nomadpy job revert web 3"),
 )
 def revert(call: Call) -> int:
     """Revert a job to an earlier version."""
     stub = find_job(call.client, call.operand())
     version = call.operand(1)
     body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
-    if version.isdecimal():
+    see = proposed(call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"])
+    if len(call.operands) == 1:
+        current, *earlier = call.client.get(
+            f"/v1/job/{escaped(stub['ID'])}/versions",
+            in_namespace(stub),
+            doing="querying job versions",
+        )["Versions"]
+        stable = next((one for one in earlier if one["Stable"] and not one["Stop"]), None)
+        if stable is None:
+            raise CliError(
+                f'Job "{stub["ID"]}" has no earlier stable version. A version is stable once its '
+                f"deployment succeeds. Specify a version instead. To list them, run: {see}"
+            )
+        body |= {"JobVersion": stable["Version"], "EnforcePriorVersion": current["Version"]}
+        warn(f"Reverting to version {stable['Version']}, the last stable version")
+    elif version.isdecimal():
         body["JobVersion"] = int(version)
     else:
         body["TaggedVersion"] = version
@@ -223,9 +239,6 @@ def revert(call: Call) -> int:
     except ApiError as error:
         if "not found" not in error.body:
             raise
-        see = proposed(
-            call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
-        )
         raise CliError(f"{error}\nTo list the job's versions, run: {see}") from error
     _show_warnings(answer)
     return _follow(call, answer.get("EvalID", ""), "Job reverted")

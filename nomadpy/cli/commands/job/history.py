@@ -1,13 +1,14 @@
-"""The `job history` command, which lists job versions and their differences."""
+"""The `job history` command, which lists job versions, their deployments, and their differences."""
 
 from __future__ import annotations
 
 import json
+from operator import itemgetter
 from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.job.plan import diff_lines
+from nomadpy.cli.commands.job.diff import diff_lines
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
@@ -18,7 +19,7 @@ Row = dict[str, Any]
 
 @command(
     "job history [options] <job>",
-    "List a job's versions, newest first.",
+    "List a job's versions, newest first, with the result of each one's deployment.",
     flags=(
         Flag("p", "Show the diff between each version and the previous one."),
         number("diff-version", "Show the diff between each version and this version.", "version"),
@@ -46,8 +47,8 @@ def history(call: Call) -> int:
         "diff_version": base,
         "diff_tag": tag or None,
     }
-    path = f"/v1/job/{escaped(stub['ID'])}/versions"
-    found = call.client.get(path, query, doing="querying job versions")
+    path = f"/v1/job/{escaped(stub['ID'])}"
+    found = call.client.get(f"{path}/versions", query, doing="querying job versions")
     versions = found["Versions"] or []
     # The oldest version has no predecessor, so there may be one fewer diff than versions.
     diffs = [*(found.get("Diffs") or []), *[None] * len(versions)]
@@ -58,11 +59,22 @@ def history(call: Call) -> int:
             raise CliError(f'Job "{stub["ID"]}" has no version {wanted}')
     if call.formatted([version for version, _ in shown]):
         return 0
-    say("\n\n".join(_block(version, diff, full=options.on("full")) for version, diff in shown))
+    listed = call.client.get(
+        f"{path}/deployments", in_namespace(stub), doing="querying deployments"
+    )
+    deployments = {
+        one["JobVersion"]: one for one in sorted(listed or [], key=itemgetter("CreateIndex"))
+    }
+    say(
+        "\n\n".join(
+            _block(version, diff, deployments.get(version["Version"]), full=options.on("full"))
+            for version, diff in shown
+        )
+    )
     return 0
 
 
-def _block(version: Row, diff: Row | None, *, full: bool) -> str:
+def _block(version: Row, diff: Row | None, deployment: Row | None, *, full: bool) -> str:
     """Format one version."""
     rows: list[tuple[str, object]] = [
         ("Version", version["Version"]),
@@ -71,6 +83,9 @@ def _block(version: Row, diff: Row | None, *, full: bool) -> str:
     ]
     if tag := version.get("VersionTag"):
         rows.append(("Tag Name", tag["Name"]))
+    if deployment is not None:
+        reason = f" ({deployment['StatusDescription']})" if deployment["Status"] == "failed" else ""
+        rows.append(("Deployment", deployment["Status"] + reason))
     parts = [pairs(rows)]
     if diff is not None:
         same = diff["Type"] == "None"

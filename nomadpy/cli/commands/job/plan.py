@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job.diff import diff_lines
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import regions_of
 from nomadpy.cli.core.command import TEMPLATE, VERBOSE, Call, by_template, command
@@ -18,7 +19,6 @@ from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
 from nomadpy.cli.progress.placement import advice, failures, waits
 from nomadpy.runtime.printable import one_line
 
-_MARKS = {"Added": "+", "Deleted": "-", "Edited": "+/-", "None": ""}
 CHANGES = 1
 
 
@@ -166,64 +166,6 @@ def _validate_locally(job: dict[str, Any], namespace: str) -> dict[str, str]:
 
     errors, notes = check_job(job, namespace)
     return {"Error": format_errors(errors) if errors else "", "Warnings": format_warnings(notes)}
-
-
-def diff_lines(diff: dict[str, Any], *, whole: bool = False) -> list[str]:
-    """Format a job diff with +, -, and +/- markers, omitting unchanged parts.
-
-    Added and removed blocks are listed by name only, unless `whole` is set.
-    """
-    lines = [f'{_mark(diff)}Job: "{diff["ID"]}"']
-    if whole or diff["Type"] in ("Edited", "None"):
-        lines += _parts(diff, "")
-    for group in diff.get("TaskGroups") or []:
-        counts = ", ".join(
-            f"{n} {what}" for what, n in sorted((group.get("Updates") or {}).items())
-        )
-        if group["Type"] == "None" and not counts:
-            continue
-        lines.append(
-            f'{_mark(group)}Task Group: "{group["Name"]}"' + (f" ({counts})" if counts else "")
-        )
-        if whole or group["Type"] in ("Edited", "None"):
-            lines += _parts(group, "  ")
-        for task in group.get("Tasks") or []:
-            notes = ", ".join(task.get("Annotations") or [])
-            if task["Type"] == "None" and not notes:
-                continue
-            lines.append(
-                f'  {_mark(task)}Task: "{task["Name"]}"' + (f" ({notes})" if notes else "")
-            )
-            if whole or task["Type"] in ("Edited", "None"):
-                lines += _parts(task, "    ")
-    return lines
-
-
-def _parts(diff: dict[str, Any], indent: str) -> list[str]:
-    lines = [_field(f, indent) for f in diff.get("Fields") or []]
-    for part in diff.get("Objects") or []:
-        lines.append(f"{indent}{_mark(part)}{part['Name']} {{")
-        lines += _parts(part, indent + "  ")
-        lines.append(f"{indent}}}")
-    return lines
-
-
-def _field(field: dict[str, Any], indent: str) -> str:
-    notes = field.get("Annotations") or []
-    note = f" ({', '.join(notes)})" if notes else ""
-    kind, name, old, new = field["Type"], field["Name"], field["Old"], field["New"]
-    values = {
-        "Added": f'"{new}"',
-        "Deleted": f'"{old}"',
-        "Edited": f'"{old}" => "{new}"',
-        "None": f'"{new}"',
-    }
-    return f"{indent}{_mark(field)}{name}: {values.get(kind, new)}{note}"
-
-
-def _mark(diff: dict[str, Any]) -> str:
-    mark = _MARKS.get(diff["Type"], "")
-    return f"{mark} " if mark else "  "
 
 
 def _status(plan: dict[str, Any]) -> int:

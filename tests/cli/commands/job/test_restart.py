@@ -158,7 +158,11 @@ def test_history_shows_how_versions_differ(
     diff = {"Type": "Edited", "ID": "web", "Fields": [field], "Objects": None, "TaskGroups": None}
     versions = [{**JOB, "Version": number} for number in (1, 0)]
     path = "GET /v1/job/web/versions"
-    answers = {"GET /v1/jobs": [STUB], path: {"Versions": versions, "Diffs": [diff]}}
+    answers = {
+        "GET /v1/jobs": [STUB],
+        "GET /v1/job/web/deployments": [],
+        path: {"Versions": versions, "Diffs": [diff]},
+    }
     with answering(answers, monkeypatch) as agent:
         newer, older = run(capsys, "job", "history", "-p", "web")[1].split("\n\n")
         assert newer.endswith('Diff:\n+/- Job: "web"\n+/- Count: "1" => "2"')
