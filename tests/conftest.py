@@ -19,7 +19,7 @@ from nomadpy.demo.dockerd import DockerUnavailableError, find_or_start
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.runtime.event_loop.fair_selector import new_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
-from tests.support import rotation
+from tests.support import selection
 
 repair_timeouts()
 # With Python's own 700, a fifth of the time of collecting tests goes to looking for garbage.
@@ -27,7 +27,7 @@ gc.set_threshold(20_000)
 
 # A test run repeats its examples; `./run test-long` tries new ones. No example fails because the machine is busy.
 hypothesis.settings.register_profile(
-    "nomadpy", deadline=None, derandomize=not rotation.LONG, print_blob=True
+    "nomadpy", deadline=None, derandomize=not selection.LONG, print_blob=True
 )
 hypothesis.settings.load_profile("nomadpy")
 
@@ -127,7 +127,8 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
         terminalreporter.write_sep("=", "left out of this run; ./run test-long has all")
         for reason, count in _left_out.items():
             terminalreporter.write_line(f"{count} tests {reason}")
-    terminalreporter.write_line(f"NOMADPY_TURN={rotation.turn()} repeats the choice of this run")
+    if selection.TURN is not None:
+        terminalreporter.write_line(f"NOMADPY_TURN={selection.TURN} repeats this selection")
 
 
 # After -m has chosen, so that only tests of this run are counted as left out.
@@ -138,15 +139,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     Some 700 tests start daemons, containers and clusters on a machine that may be busy; a real fault fails twice.
     What its input alone decides (state machine, scheduler, simulator) has one run everywhere, and so has the fault kit's verdict.
     """
-    _left_out.update(rotation.leave_out(config, items))
+    _left_out.update(selection.leave_out(config, items))
     # Files with the longest tests begin first, so that all processes end at about the same time.
-    long = {item.path for item in items if item.get_closest_marker("rotating")}
-    long.update(rotation.TESTS / name for shift in rotation.SHIFTS for name in shift)
+    long = {
+        item.path
+        for item in items
+        if item.get_closest_marker("rotating") or item.path.parent.name in ("e2e", "ui")
+    }
+    long.update(selection.TESTS / name for name in selection.EXTENDED)
     items.sort(key=lambda item: item.path not in long)
     if not os.environ.get("CI"):
         return
     for item in items:
-        folder = item.path.relative_to(rotation.TESTS).parts[0]
+        folder = item.path.relative_to(selection.TESTS).parts[0]
         if folder in _REAL or item.get_closest_marker("real_time"):
             item.add_marker(pytest.mark.flaky(reruns=1))
 

@@ -1,11 +1,52 @@
-"""The import graph; which package may import which is in the contracts of pyproject.toml."""
+"""The shape of the source tree. The contracts in pyproject.toml say which package may import which."""
+
+import graphlib
+import re
+from collections import Counter
+from pathlib import Path
+
+import grimp
+
+ROOT = Path(__file__).parents[2]
+MAX_MODULES = 22
+LISTS_OF_PEERS = {
+    "nomadpy.api.routes",
+    "nomadpy.cli.commands",
+    "nomadpy.rpc.methods",
+    "nomadpy.server.endpoints",
+    "nomadpy.state.tables",
+}
 
 
-def test_no_module_imports_itself_through_others(import_graph):
-    cycles = [
-        (module, *chain)
-        for module in sorted(import_graph.modules)
-        for imported in sorted(import_graph.find_modules_directly_imported_by(module))
-        if (chain := import_graph.find_shortest_chain(importer=imported, imported=module))
-    ]
-    assert cycles == []
+def assert_acyclic(imports):
+    """CycleError lists the modules of a cycle."""
+    assert len(list(graphlib.TopologicalSorter(imports).static_order())) > 50
+
+
+def imports_of(graph):
+    return {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+
+
+def test_the_product_has_no_import_cycles(import_graph):
+    assert_acyclic(imports_of(import_graph))
+
+
+def test_the_fault_harness_has_no_import_cycles():
+    assert_acyclic(imports_of(grimp.build_graph("jepsen_style", cache_dir=None)))
+
+
+def test_the_web_ui_has_no_import_cycles():
+    pattern = re.compile(r'(?:from |import\()"(\.[^"]*)"')
+    assert_acyclic(
+        {
+            path: {(path.parent / name).resolve() for name in pattern.findall(path.read_text())}
+            for path in (ROOT / "nomadpy/ui/src").resolve().rglob("*.ts*")
+        }
+    )
+
+
+def test_large_packages_are_grouped_by_subject(import_graph):
+    modules = [name for name in import_graph.modules if name.startswith("nomadpy.")]
+    packages = {name.rpartition(".")[0] for name in modules}
+    sizes = Counter(name.rpartition(".")[0] for name in modules if name not in packages)
+    assert {name for name, size in sizes.items() if size > MAX_MODULES} == LISTS_OF_PEERS

@@ -72,7 +72,7 @@ def well_said(capsys: pytest.CaptureFixture[str], *line: str) -> str:
     return ""
 
 
-def faults_of(capsys: pytest.CaptureFixture[str], lines: list[tuple[str, ...]]) -> str:
+def errors_of(capsys: pytest.CaptureFixture[str], lines: list[tuple[str, ...]]) -> str:
     """One line for each fault."""
     faults = [fault for line in lines if (fault := well_said(capsys, *line))]
     return "\n".join(fault.replace("x" * 5000, "xxx...") for fault in faults)
@@ -89,7 +89,7 @@ def test_unknown_flags_and_values_of_the_wrong_kind(capsys: pytest.CaptureFixtur
                 lines.append((*words, f"-{flag.name}={wrong}"))
             if flag.kind != "switch":
                 lines.append((*words, f"-{flag.name}"))
-    assert faults_of(capsys, lines) == ""
+    assert errors_of(capsys, lines) == ""
 
 
 def lines_with_words(*, all_of_them: bool) -> list[tuple[str, ...]]:
@@ -132,4 +132,4 @@ def test_words_and_files_that_name_nothing(
     routes = empty_cluster() if reply[0] == 404 else {}
     with answering(routes, monkeypatch) as agent:
         agent.default = reply
-        assert faults_of(capsys, lines_with_words(all_of_them=bool(routes))) == ""
+        assert errors_of(capsys, lines_with_words(all_of_them=bool(routes))) == ""

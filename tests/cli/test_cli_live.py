@@ -93,7 +93,7 @@ def test_clocks() -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "variables", "colour"),
+    ("flags", "variables", "color"),
     [
         ({}, {}, False),
         ({"force-color": True}, {}, True),

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from nomadpy.demo.client import until
-from tests.support import rotation
+from tests.support import selection
 from tests.support.real_cluster import (
     TERMINAL,
     contained,
@@ -18,7 +18,7 @@ from tests.support.real_cluster import (
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-COUNTS = (120, 60, 20) if rotation.LONG else (20, 8, 2)
+COUNTS = (120, 60, 20) if selection.LONG else (20, 8, 2)
 NO_RETRIES = {
     "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
     "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from jepsen_style.nemesis.corrupt import DAMAGES, SAYS_WHAT_TO_DO, flip, truncate, zero
+from jepsen_style.nemesis.corrupt import DAMAGES, RECOVERY_ADVICE, flip, truncate, zero
 from jepsen_style.nemesis.registry import NEMESES, family_of
 
 from nomadpy.raft.storage.file_operations import RealFiles
@@ -66,7 +66,7 @@ def test_a_damaged_log_is_read_in_full_or_refused_with_what_to_do(
         again.close()
     if refusal:
         assert str(directory) in refusal
-        assert any(advice in refusal for advice in SAYS_WHAT_TO_DO)
+        assert any(advice in refusal for advice in RECOVERY_ADVICE)
 
 
 def test_whatever_ends_processes_waits_for_others_that_do() -> None:

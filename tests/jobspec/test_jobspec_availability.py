@@ -8,7 +8,7 @@ import pytest
 from nomadpy.hcl.diagnostics import NamedText
 from nomadpy.hcl.functions.library import library
 from nomadpy.jobspec.availability import (
-    availability_faults,
+    availability_errors,
     availability_warnings,
     least_up,
 )
@@ -46,12 +46,12 @@ def test_percentages_are_rounded_up_and_the_block_is_absent_when_unset() -> None
 
 @pytest.mark.parametrize("text", ["", "%", "101%", "-1", "3.5", "many", "²", "5 %", "9" * 10])
 def test_what_is_no_number_or_percentage_is_refused(text: str) -> None:
-    assert "min_up" in availability_faults(Availability(min_up=text), "service")[0]
+    assert "min_up" in availability_errors(Availability(min_up=text), "service")[0]
 
 
 def test_only_services_have_the_block_and_no_window_is_negative() -> None:
-    assert availability_faults(Availability(min_up="1"), "service") == []
-    assert len(availability_faults(Availability(min_up="1", window=-1), "batch")) == 2
+    assert availability_errors(Availability(min_up="1"), "service") == []
+    assert len(availability_errors(Availability(min_up="1", window=-1), "batch")) == 2
 
 
 def test_a_group_that_no_drain_may_touch_is_warned_of() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from nomadpy.mapreduce.schedule import MAX_LOSSES, REDUCE, Attempt, Schedule, Worker
 from nomadpy.runtime.errors import DefiniteError
-from tests.support.rotation import seeds
+from tests.support.selection import seeds
 
 
 def schedule_of(maps: int, reducers: int, nodes: str, *, speculative: bool = True) -> Schedule:

@@ -9,7 +9,7 @@ import pytest
 
 from nomadpy.models.jobs.job import Dependency, Job, ReschedulePolicy
 from nomadpy.models.jobs.service import Service, ServiceRegistration
-from nomadpy.scheduler.dependencies import Dependencies, Standing
+from nomadpy.scheduler.dependencies import Dependencies, DependencyStatus
 from nomadpy.state.tables import deployments, services
 from tests.support.scheduler.scheduling_world import (
     NAMESPACE,
@@ -41,7 +41,7 @@ def finish(world: World, job: Job, status: str = "complete") -> None:
     world.run(job, "alloc-failure")
 
 
-def state(world: World, dependent: Job, **fields: Any) -> Standing:
+def state(world: World, dependent: Job, **fields: Any) -> DependencyStatus:
     stored = world.snapshot.job(NAMESPACE, dependent.id)
     assert stored is not None
     return Dependencies(world.snapshot).standing(stored, Dependency(**fields))
@@ -384,6 +384,6 @@ def test_a_service_that_is_scaled_to_zero_is_waited_for() -> None:
     world.deploy(api)
     world.register(web)
     assert world.snapshot.job(NAMESPACE, "api").status == "dead"
-    assert state(world, web, job="api") == Standing(
+    assert state(world, web, job="api") == DependencyStatus(
         "waits", 'job "api", which is scaled to zero, to be scaled up'
     )

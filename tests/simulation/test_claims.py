@@ -6,16 +6,17 @@ import pytest
 
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import port_claims, proxies
-from tests.support import rotation
+from tests.support import selection
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", rotation.seeds(60 if rotation.LONG else 1, failed=()))
+@pytest.mark.seeded
+@pytest.mark.parametrize("seed", selection.seeds(60 if selection.LONG else 1, failed=()))
 def test_no_two_jobs_ever_hold_one_port_or_host_name(seed):
     verdict = run_seed(seed, claims=True, trouble_s=20.0)
     assert not verdict.violation, verdict.faults
 
 
 def test_control_a_check_at_admission_alone_is_caught(monkeypatch):
-    monkeypatch.setattr(port_claims, "enforced_conflicts", proxies.faults)
+    monkeypatch.setattr(port_claims, "enforced_conflicts", proxies.problems)
     assert "both hold" in run_seed(1, claims=True, trouble_s=12.0).violation

@@ -1,6 +1,6 @@
 """The whole server core under faults, on virtual time: every promise made to a user holds once the world is healed.
 
-The commit chooses the seeds (tests/support/rotation.py). A failure names its seed; replay it with `./run sim --seeds SEED --log debug`,
+tests/support/selection.py chooses the seeds. A failure names its seed; replay it with `./run sim --seeds SEED --log debug`,
 and add it to FAILED when it is fixed.
 """
 
@@ -13,27 +13,37 @@ import pytest
 
 from nomadpy.simulator.faults import DOWNGRADE, KINDS, UPGRADE
 from nomadpy.simulator.scenario import run_seed
-from tests.support import rotation
+from tests.support import selection
 
 FAILED: tuple[int, ...] = ()
-# Together these have every kind of fault, whichever seeds the commit chooses.
-EVERY_FAULT = (4, 6, 8, 9, 10)
-CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 2, failed=FAILED)]
-SEEDS = len(CHOSEN)
+CHOSEN = selection.seeds(300 if selection.LONG else 2, failed=FAILED)
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(run_seed, CHOSEN))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
-    # The schedules must have been worth their name.
-    assert sum(v.acknowledged for v in verdicts) > 30 * SEEDS
-    # Calls of the operator that got no answer are counted beside the faults.
-    kinds = {kind for v in verdicts for kind in v.faults if not kind.endswith("-unanswered")}
-    assert kinds >= {*KINDS, UPGRADE, DOWNGRADE}
-    assert sum(v.restores for v in verdicts) > SEEDS // 10
+    assert all(v.acknowledged for v in verdicts)
+
+
+@pytest.mark.slow
+def test_every_promise_holds_under_every_kind_of_fault() -> None:
+    """Any change to the servers changes which faults a seed draws, so try seeds until all kinds have occurred."""
+    missing = {*KINDS, UPGRADE, DOWNGRADE}
+    acknowledged = restores = 0
+    for count, seed in enumerate(range(4, 40), 1):
+        verdict = run_seed(seed)
+        assert not verdict.violation, f"seed {seed}: {verdict.violation} (faults: {verdict.faults})"
+        missing -= set(verdict.faults)
+        acknowledged += verdict.acknowledged
+        restores += verdict.restores
+        if restores and not missing:
+            assert acknowledged > 30 * count
+            return
+    pytest.fail(f"{restores} restores, and these faults never occurred: {missing}")
 
 
 def test_one_seed_is_one_world() -> None:

@@ -1,7 +1,7 @@
 """Frameworks beside jobs, under faults.
 
 A failure names its seed; replay it with `./run sim --frameworks --seconds 20 --seeds SEED --log debug`, and add it to FAILED
-when it is mended.
+when it is fixed.
 """
 
 from __future__ import annotations
@@ -11,15 +11,16 @@ import pytest
 from nomadpy.scheduler import service_scheduler
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.simulator.scenario import run_seed
-from tests.support import rotation
+from tests.support import selection
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = rotation.seeds(20 if rotation.LONG else 1, failed=FAILED)
+CHOSEN = selection.seeds(20 if selection.LONG else 1, failed=FAILED)
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", CHOSEN)
+@pytest.mark.seeded
 def test_no_node_is_overcommitted_and_every_framework_learns_the_end_of_every_task(
     seed: int,
 ) -> None:

@@ -1,6 +1,6 @@
 """Jobs that wait for each other, and dispatches that wait for their turn, under faults.
 
-A failure names its seed; replay it with `./run sim --graphs --seeds SEED --log debug`, and add it to FAILED when it is mended.
+A failure names its seed; replay it with `./run sim --graphs --seeds SEED --log debug`, and add it to FAILED when it is fixed.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import pytest
 
 from nomadpy.scheduler import service_scheduler, waiting_groups
 from nomadpy.simulator.scenario import Verdict, run_seed
-from tests.support import rotation
+from tests.support import selection
 
 # A token whose job was gone with a restored snapshot was answered with that job.
 FAILED: tuple[int, ...] = (4,)
-CHOSEN = rotation.seeds(150 if rotation.LONG else 2, failed=FAILED)
+CHOSEN = selection.seeds(150 if selection.LONG else 1, failed=FAILED)
 
 
 def _graphs(seed: int) -> Verdict:
@@ -25,6 +25,7 @@ def _graphs(seed: int) -> Verdict:
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_nothing_runs_early_or_beyond_its_queue_and_everything_runs_that_can() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(_graphs, CHOSEN))

@@ -1,7 +1,7 @@
 """Too little room: jobs of every type and priority evict each other while nodes fail, drain and come back.
 
-The commit chooses the seeds (tests/support/rotation.py). Replay one with `./run sim --seeds SEED --crowded --log debug`, and add it to
-FAILED when it is mended.
+tests/support/selection.py chooses the seeds. Replay one with `./run sim --seeds SEED --crowded --log debug`, and add it to
+FAILED when it is fixed.
 """
 
 from __future__ import annotations
@@ -16,15 +16,16 @@ from nomadpy.scheduler.capacity import plan_fit
 from nomadpy.scheduler.placement.cluster import NodeState
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import quotas
-from tests.support import rotation
+from tests.support import selection
 
 FAILED: tuple[int, ...] = (862913,)
-# This one has enough evictions, whichever seeds the commit chooses.
+# This one has enough evictions, whichever other seeds are chosen.
 MANY_EVICTIONS = 5
-CHOSEN = [MANY_EVICTIONS, *rotation.seeds(60 if rotation.LONG else 1, failed=FAILED)]
+CHOSEN = [MANY_EVICTIONS, *selection.seeds(60 if selection.LONG else 1, failed=FAILED)]
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_nobody_waits_who_could_be_placed_and_no_node_is_overfilled() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(functools.partial(run_seed, crowded=True), CHOSEN))

@@ -1,7 +1,7 @@
 """Raft's promises under crashes, power cuts, partitions and bad disks; and that each rule broken on purpose is caught.
 
-The commit chooses the seeds (tests/support/rotation.py). A failure names its seed; replay it with
-`NOMADPY_FIRST_SEED=<seed> NOMADPY_SEEDS=1 pytest tests/simulation/test_raft_safety.py`, and add it to FAILED when it is mended.
+tests/support/selection.py chooses the seeds. A failure names its seed; replay it with
+`NOMADPY_FIRST_SEED=<seed> NOMADPY_SEEDS=1 pytest tests/simulation/test_raft_safety.py`, and add it to FAILED when it is fixed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from nomadpy.raft.messages import VoteReply, VoteRequest
 from nomadpy.raft.replication import Waiter
 from nomadpy.raft.storage.snapshots import SnapshotHeader
 from nomadpy.simulator.loop import run
-from tests.support import rotation
+from tests.support import selection
 from tests.support.simulation.raft_world import (
     BrokenPromiseError,
     WatchedCore,
@@ -29,7 +29,7 @@ from tests.support.simulation.raft_world import (
 )
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = rotation.seeds(40 if rotation.LONG else 16, failed=FAILED)
+CHOSEN = selection.seeds(40 if selection.LONG else 16, failed=FAILED)
 SEEDS = len(CHOSEN)
 
 
@@ -40,6 +40,7 @@ def play_many(**options: object) -> Counter[str]:
     return total
 
 
+@pytest.mark.seeded
 def test_three_servers_keep_every_promise_under_faults() -> None:
     total = play_many()
     if SEEDS >= 16:
@@ -53,6 +54,7 @@ def test_three_servers_keep_every_promise_under_faults() -> None:
         assert total["snapshots installed"] > 0
 
 
+@pytest.mark.seeded
 def test_five_servers_keep_every_promise_while_members_come_and_go() -> None:
     total = play_many(spare=2)
     if SEEDS >= 16:
@@ -61,6 +63,7 @@ def test_five_servers_keep_every_promise_while_members_come_and_go() -> None:
         assert total["removed"] > 0
 
 
+@pytest.mark.seeded
 def test_one_server_keeps_every_promise() -> None:
     for seed in CHOSEN[: max(1, SEEDS // 4)]:
         play(seed, servers=1, seconds=15)

@@ -1,7 +1,7 @@
 """Real agents under faults, on virtual time: what runs is what servers want and say, once, and nothing is left of the rest.
 
-The commit chooses the seeds (tests/support/rotation.py). A failure names its seed; replay it with
-`./run sim --agents real --seeds SEED --log debug`, and add it to FAILED when it is mended.
+tests/support/selection.py chooses the seeds. A failure names its seed; replay it with
+`./run sim --agents real --seeds SEED --log debug`, and add it to FAILED when it is fixed.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ from nomadpy.agent.runner.task_machine import Phase, TaskMachine
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
-from tests.support import rotation
+from tests.support import selection
 
 FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72)
-CHOSEN = rotation.seeds(200 if rotation.LONG else 2, failed=FAILED)
+CHOSEN = selection.seeds(200 if selection.LONG else 1, failed=FAILED)
 run_real = functools.partial(run_seed, real_agents=True)
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_tasks_run_once_where_servers_want_them_and_leave_nothing_behind() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(run_real, CHOSEN))

@@ -1,7 +1,7 @@
 """Deployments under faults: canaries, versions that fail, rollbacks, health set by hand; each one ends, and nothing loops.
 
-The commit chooses the seeds (tests/support/rotation.py). Replay one with `./run sim --seeds SEED --updates --log debug`, and add it to
-FAILED when it is mended.
+tests/support/selection.py chooses the seeds. Replay one with `./run sim --seeds SEED --updates --log debug`, and add it to
+FAILED when it is fixed.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ import pytest
 
 from nomadpy.server.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
-from tests.support import rotation
+from tests.support import selection
 
 FAILED: tuple[int, ...] = (12, 32, 162685, 674652)
-CHOSEN = rotation.seeds(60 if rotation.LONG else 1, failed=FAILED)
+CHOSEN = selection.seeds(60 if selection.LONG else 1, failed=FAILED)
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_every_deployment_ends_and_a_rollback_lands_on_the_last_stable_version() -> None:
     with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
         verdicts = list(pool.map(functools.partial(run_seed, updates=True), CHOSEN))

@@ -115,7 +115,7 @@ async def disturb(world: World, seed: int) -> None:
             world.cluster.network.heal()
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(6)
 @pytest.mark.parametrize("seed", range(1, 7))
 async def test_no_two_clients_believe_in_the_lock_at_once(seed: int) -> None:
     async with running(3) as world:

@@ -22,14 +22,14 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from nomadpy.demo.cluster import free_ports
-from tests.support import rotation
+from tests.support import selection
 from tests.support.wire.dev_agent import is_well, running
 from tests.support.wire.openapi import documented, openapi, strict
 from tests.support.wire.route_table import RouteFacts
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-EXAMPLES = 100 if rotation.LONG else 10
+EXAMPLES = 100 if selection.LONG else 10
 ANSWER_S = 20.0
 CHECKS = [response_schema_conformance, content_type_conformance, status_code_conformance]
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.support import rotation
+from tests.support import selection
 from tests.support.faults.random_histories import Break, Subject, recorded
 from tests.support.faults.random_locks import LOCKS
 from tests.support.faults.random_objects import OBJECTS
@@ -22,7 +22,7 @@ def judge(name: str, count: int) -> None:
     subject = SUBJECTS[name]
     broken = 0
     used: set[Break] = set()
-    number = rotation.turn() * 1_000_003
+    number = (selection.TURN or 0) * 1_000_003
     while broken < count:
         number += 1
         source = random.Random(f"{name}/{number}")
@@ -46,6 +46,7 @@ def judge(name: str, count: int) -> None:
 
 
 @pytest.mark.parametrize("name", SUBJECTS)
+@pytest.mark.seeded
 def test_right_histories_are_accepted_and_broken_ones_refused(name: str) -> None:
     judge(name, 200)
 

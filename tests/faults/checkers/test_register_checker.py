@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from nomadpy.faults.checkers.monotonic import check_monotonic
 from nomadpy.faults.checkers.register import check_register
 from nomadpy.faults.history import Op
-from tests.support import rotation
+from tests.support import selection
 from tests.support.faults.histories import call, event, history, read, refused, write
 
 
@@ -199,7 +199,7 @@ def _recorded(number: int, op: Small) -> list[Op]:
     return write(number, start, end, demanded, version if kind == "ok" else None, value, outcome=kind)  # fmt: skip
 
 
-@settings(max_examples=5000 if rotation.LONG else 500, deadline=None)
+@settings(max_examples=5000 if selection.LONG else 500, deadline=None)
 @given(small=small_histories())
 def test_the_verdict_agrees_with_trying_every_order(small: list[Small]) -> None:
     happened = history(*(_recorded(number, op) for number, op in enumerate(small)))

@@ -21,7 +21,7 @@ def job(*devices: dict[str, Any], **resources: Any) -> Job:
     return complete(small_job(task={"Resources": {"Devices": list(devices), **resources}}))
 
 
-def faults_of(*devices: dict[str, Any], **resources: Any) -> str:
+def errors_of(*devices: dict[str, Any], **resources: Any) -> str:
     return format_errors(validate(job(*devices, **resources)))
 
 
@@ -42,13 +42,13 @@ def test_a_share_is_thousandths_of_one_device(share: int) -> None:
 @pytest.mark.parametrize("share", [0, -1, -500, 1001, 2**40])
 def test_a_share_that_is_none_or_more_than_the_device_is_refused(share: int) -> None:
     fault = "device share must be between 1 and 1000 (thousandths of a device)"
-    assert fault in faults_of({"Name": "gpu", "Share": share})
+    assert fault in errors_of({"Name": "gpu", "Share": share})
 
 
 @pytest.mark.parametrize("count", [0, 2, 5])
 def test_a_share_is_of_one_device(count: int) -> None:
     fault = "device count must be 1 when share is set"
-    assert fault in faults_of({"Name": "gpu", "Share": 1000, "Count": count})
+    assert fault in errors_of({"Name": "gpu", "Share": 1000, "Count": count})
 
 
 @pytest.mark.parametrize("share", ["half", 0.5, True, [500]])
@@ -124,4 +124,4 @@ def test_devices_may_be_wanted_beside_the_cores(affinity: str) -> None:
 def test_what_cannot_be_meant_about_numa_devices_is_refused(
     numa: dict[str, Any], fault: str
 ) -> None:
-    assert fault in faults_of({"Name": "gpu"}, Cores=1, NUMA=numa)
+    assert fault in errors_of({"Name": "gpu"}, Cores=1, NUMA=numa)

@@ -49,7 +49,7 @@ def proxied(**proxy: Any) -> dict[str, Any]:
     return {"group": {"Services": [{"Name": "web", "PortLabel": "80", "Proxy": proxy}]}}
 
 
-def faults_of(**over: Any) -> str:
+def errors_of(**over: Any) -> str:
     return format_errors(validate(complete(small_job(**over))))
 
 
@@ -121,7 +121,7 @@ def faults_of(**over: Any) -> str:
     ],
 )  # fmt: skip
 def test_each_broken_rule_is_named(over: dict[str, Any], fault: str) -> None:
-    assert fault in faults_of(**over)
+    assert fault in errors_of(**over)
 
 
 def test_all_faults_are_reported_at_once() -> None:
@@ -143,7 +143,7 @@ def test_a_job_with_many_reschedule_attempts_is_judged_in_constant_time() -> Non
         "Delay": "5s",
         "MaxDelay": "1h",
     }
-    assert "Nomad can only make" in faults_of(group={"ReschedulePolicy": policy})
+    assert "Nomad can only make" in errors_of(group={"ReschedulePolicy": policy})
 
 
 def test_warnings_read_as_recorded() -> None:

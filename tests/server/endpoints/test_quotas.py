@@ -27,7 +27,7 @@ from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, Q
 from nomadpy.rpc.methods import host_volumes, jobs, namespaces, quotas, variables
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, PermissionDeniedError
 from nomadpy.scheduler.schedule import schedule
-from nomadpy.server.endpoints.quotas import faults_of
+from nomadpy.server.endpoints.quotas import errors_of
 from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
 from tests.support.server.acl_world import Operator, managed
 from tests.support.server.server_world import FakeNode, World, body, job, running
@@ -177,8 +177,8 @@ async def test_a_volume_that_is_too_large_for_the_quota_is_made_nowhere() -> Non
     ],
 )
 def test_a_faulty_quota_is_refused_with_its_fault(changes: dict[str, Any], fault: str) -> None:
-    assert faults_of(spec(), "global") == []
-    (found,) = faults_of(msgspec.structs.replace(spec(), **changes), "global")
+    assert errors_of(spec(), "global") == []
+    (found,) = errors_of(msgspec.structs.replace(spec(), **changes), "global")
     assert fault in found
 
 

@@ -1,0 +1,100 @@
+"""The fixed set is the same on every commit, and every other test has its turn."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.support import selection
+
+SETTINGS = """[pytest]
+addopts = -q -rp -p xdist -p no:cacheprovider --import-mode=importlib
+markers =
+    real_time
+    long
+    rotating
+    seeded
+pythonpath = ..
+"""
+OTHERS = """import pytest
+def test_always(): ...
+@pytest.mark.long
+def test_long(): ...
+@pytest.mark.seeded
+def test_seeded(): ...
+@pytest.mark.rotating(3)
+@pytest.mark.parametrize("part", range(3))
+def test_part(part): ...
+"""
+FILES = list(selection.EXTENDED)[: selection.SHARES]
+
+
+@pytest.fixture
+def suite(tmp_path):
+    """The selection rules with empty tests: one in each share, and one of each other kind."""
+    suite = tmp_path / "tests"
+    (suite / "support").mkdir(parents=True)
+    for name in ("conftest.py", "support/__init__.py", "support/selection.py"):
+        shutil.copy(selection.TESTS / name, suite / name)
+    (suite / "pytest.ini").write_text(SETTINGS)
+    (suite / "test_others.py").write_text(OTHERS)
+    for number, name in enumerate(FILES):
+        (suite / name).parent.mkdir(parents=True, exist_ok=True)
+        (suite / name).write_text(
+            f"import pytest\n@pytest.mark.real_time\ndef test_share_{number}(): ...\n"
+        )
+    return suite
+
+
+def run(suite, turn, *arguments):
+    """Return the tests that passed, and the output."""
+    kept = {k: v for k, v in os.environ.items() if not k.startswith(("NOMADPY_", "PYTEST_"))}
+    printed = subprocess.run(
+        [sys.executable, "-m", "pytest", *arguments],
+        cwd=suite,
+        env={**kept, "NOMADPY_TURN": str(turn), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
+    return set(re.findall(r"^PASSED \S+::test_(\S+)", printed, re.MULTILINE)), printed
+
+
+def test_the_fixed_set_has_the_first_part_and_no_extended_file(suite):
+    assert run(suite, "")[0] == {"always", "seeded", "part[0]"}
+
+
+@pytest.mark.parametrize("turn", [0, selection.SHARES - 2])
+def test_a_turn_takes_the_seeded_tests_one_share_and_one_other_part(suite, turn):
+    assert run(suite, turn)[0] == {"seeded", f"part[{1 + turn % 2}]", f"share_{turn}"}
+
+
+def test_an_extended_file_runs_when_it_is_named(suite):
+    assert run(suite, "", FILES[1])[0] == {"share_1"}
+
+
+def test_a_parallel_run_reports_what_it_left_out_and_how_to_repeat_it(suite):
+    _, printed = run(suite, 40, "-n", "1")
+    assert "1 tests take over a minute" in printed
+    assert "2 tests are in ./run test" in printed
+    assert "NOMADPY_TURN=40 repeats" in printed
+
+
+def test_every_seed_that_once_failed_runs_in_the_fixed_set_or_in_some_turn(monkeypatch):
+    monkeypatch.setattr(selection, "LONG", False)
+    monkeypatch.delenv("NOMADPY_SEEDS", raising=False)
+    taken = []
+    for turn in (None, *range(selection.SHARES)):
+        monkeypatch.setattr(selection, "TURN", turn)
+        taken += selection.seeds(0, failed=tuple(range(9)))
+    assert sorted(taken) == list(range(9))
+
+
+def test_the_feature_of_each_extended_file_is_also_covered_by_the_fixed_set():
+    for name, covering in selection.EXTENDED.items():
+        assert "mark.real_time" in (selection.TESTS / name).read_text(), name
+        assert covering not in selection.EXTENDED
+        assert "def test_" in (selection.TESTS / covering).read_text(), covering

@@ -1,0 +1,102 @@
+"""Choose the tests and simulator seeds of a run.
+
+By default, every run takes the same fixed set (`./run test`). With NOMADPY_TURN=N, a run instead takes random seeds and a share of
+the remaining tests, both chosen by N (`./run test-rotating`). NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
+"""
+
+import hashlib
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+LONG = os.environ.get("NOMADPY_LONG") == "1"
+TURN = int(os.environ["NOMADPY_TURN"]) if os.environ.get("NOMADPY_TURN") else None
+TESTS = Path(__file__).parents[1]
+SHARES = 5
+_SEEDS = 1_000_000
+
+EXTENDED = {
+    "agent/test_agent_survival.py": "e2e/test_agent_restart.py",
+    "e2e/test_dependencies.py": "server/leader/evaluations/test_dependencies.py",
+    "bench/test_against.py": "bench/test_holds.py",
+    "agent/drivers/docker/test_docker_images.py": "agent/drivers/docker/test_docker_pulls.py",
+    "e2e/test_installed_driver.py": "agent/drivers/test_third_party.py",
+    "e2e/test_frameworks.py": "server/frameworks/test_framework_tasks.py",
+    "faults/test_faults_of_a_cluster.py": "faults/chaos/test_chaos_command.py",
+    "e2e/test_host_volumes.py": "agent/volumes/test_agent_volumes.py",
+    "clients/test_nomad_tools.py": "clients/test_python_nomad.py",
+    "e2e/test_logins.py": "server/login/test_oidc_logins.py",
+    "e2e/test_offsite_backups.py": "backups/test_s3_backups.py",
+    "e2e/test_proxy_rules.py": "agent/proxy/test_tenants.py",
+    "e2e/test_certificates_renewed.py": "daemon/certificates/test_renewal.py",
+    "e2e/test_named_instances.py": "agent/dns/test_names.py",
+    "e2e/test_registry_login.py": "agent/drivers/docker/test_docker_auth.py",
+    "e2e/test_rotate_and_revoke.py": "simulation/test_ca_rotation.py",
+    "e2e/test_devices.py": "agent/devices/test_external.py",
+    "e2e/test_names.py": "agent/dns/test_name_server.py",
+    "e2e/test_restore_into_new_servers.py": "simulation/test_restores.py",
+    "e2e/test_storage.py": "agent/alloc_dir/test_ephemeral_disk.py",
+    "e2e/test_imports.py": "importers/test_compose.py",
+    "e2e/test_operations_drill.py": "server/peers/test_quorum.py",
+    "e2e/test_two_regions.py": "simulation/test_regions.py",
+    "e2e/test_task_certificates.py": "agent/hooks/test_certificates.py",
+    "jepsen/test_disk_runs.py": "faults/test_faultfs.py",
+    "e2e/test_proxy.py": "agent/proxy/test_proxy_process.py",
+    "ui/test_cluster_pages.py": "ui/test_interface.py",
+    "e2e/test_variables.py": "server/endpoints/test_variables.py",
+    "e2e/test_scaling.py": "server/leader/autoscaling/test_autoscaler.py",
+}
+"""Files whose real-process tests are too slow for the fixed set, each with a file in that set that covers the same feature.
+
+Every SHARES-th file runs in the same turn. A file runs whole, because its tests share a cluster.
+"""
+
+
+def seeds(count, *, failed=()):
+    """Return `count` seeds, after some of those that once `failed`, or after all of them with NOMADPY_LONG.
+
+    NOMADPY_FIRST_SEED sets the first seed, and NOMADPY_SEEDS the count.
+    """
+    if not LONG:
+        failed = failed[:1] if TURN is None else failed[1:][TURN % SHARES :: SHARES]
+    first = 1
+    if TURN is not None:
+        first += int.from_bytes(hashlib.sha256(str(TURN).encode()).digest()[:4]) % _SEEDS
+    first = int(os.environ.get("NOMADPY_FIRST_SEED", first))
+    count = int(os.environ.get("NOMADPY_SEEDS", count))
+    return list(dict.fromkeys([*failed, *range(first, first + count)]))
+
+
+def leave_out(config, items):
+    """Remove the tests that this run skips, and return how many were removed for each reason.
+
+    Of a module's `rotating(parts)` tests, the first part is in the fixed set and the others take turns. `seeded` tests are in
+    both kinds of run. Selecting tests by name keeps all of them, and naming an EXTENDED file keeps that file.
+    """
+    if LONG or config.option.keyword or any("::" in argument for argument in config.args):
+        return {}
+    named = config.args_source is pytest.Config.ArgsSource.ARGS and TURN is None
+    shares = {} if named else {TESTS / name: at % SHARES for at, name in enumerate(EXTENDED)}
+    seen = Counter()
+    reasons = {}
+    for item in items:
+        if item.get_closest_marker("long"):
+            reasons[item] = "take over a minute"
+            continue
+        if item.path in shares and item.get_closest_marker("real_time"):
+            fixed, due = False, shares[item.path] == (TURN or 0) % SHARES
+        elif rotating := item.get_closest_marker("rotating"):
+            (parts,) = rotating.args
+            part = seen[item.path] % parts
+            seen[item.path] += 1
+            fixed, due = part == 0, part == 1 + (TURN or 0) % (parts - 1)
+        else:
+            fixed, due = True, bool(item.get_closest_marker("seeded"))
+        if not (fixed if TURN is None else due):
+            reasons[item] = "are in ./run test" if fixed else "take turns in ./run test-rotating"
+    if reasons:
+        config.hook.pytest_deselected(items=list(reasons))
+        items[:] = [item for item in items if item not in reasons]
+    return dict(Counter(reasons.values()))
