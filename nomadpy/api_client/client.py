@@ -162,6 +162,12 @@ class Client:
         finally:
             connection.close()
 
+    def close(self) -> None:
+        """Close the idle connection. The next request opens a new one."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
     def open_socket(self) -> socket.socket:
         """Return a connected socket for a WebSocket, with the TLS handshake complete."""
         connection = self._connect(timeout_s=CONNECT_S)

@@ -12,6 +12,7 @@ import msgspec
 
 from nomadpy.config.autoscaler import AutoscalerBlock
 from nomadpy.config.devices import Device, DevicePlugin
+from nomadpy.config.health_webhook import HealthWebhookBlock
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 
@@ -197,6 +198,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     eviction_pace: EvictionPaceBlock = EvictionPaceBlock()
     fair_share: FairShare = FairShare()
     autoscaler: AutoscalerBlock = AutoscalerBlock()
+    health_webhook: HealthWebhookBlock = HealthWebhookBlock()
     plan_apply_pipeline: int = 1
     enable_event_broker: bool = True
     event_buffer_size: int = 10_000

@@ -11,6 +11,7 @@ from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_p
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
 from nomadpy.config.devices import device_errors, plugin_errors
+from nomadpy.config.health_webhook import health_webhook_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
@@ -256,6 +257,9 @@ def _server(config: Config) -> list[str]:
             refuse(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
     for name, problem in autoscaler_errors(server.autoscaler):
         refuse(f"autoscaler.{name}", problem)
+    if "server.health_webhook" in config.origins:
+        for name, error in health_webhook_errors(server.health_webhook):
+            refuse(f"health_webhook.{name}", error)
     tracker = server.plan_rejection_tracker
     if tracker.enabled and (tracker.node_threshold <= 0 or tracker.node_window <= 0):
         refuse(

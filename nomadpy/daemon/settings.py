@@ -44,6 +44,7 @@ from nomadpy.server.settings import (
     AutoscalerSettings,
     ServerSettings,
     SnapshotSettings,
+    WebhookSettings,
 )
 
 
@@ -113,6 +114,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         inherited_settings=inherited_settings(config),
         snapshots=_snapshots(config),
         autoscaler=_autoscaler(config),
+        health_webhook=_health_webhook(config),
         scheduler_algorithm=server.default_scheduler_config.scheduler_algorithm or "binpack",
         preemption=PreemptionConfig(
             system_scheduler_enabled=preemption.system_scheduler_enabled,
@@ -143,6 +145,15 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         token_max_ttl_s=config.acl.token_max_expiration_ttl / 1e9,
         acl_token_gc_s=server.acl_token_gc_threshold / 1e9,
         data_dir=server.data_dir,
+    )
+
+
+def _health_webhook(config: Config) -> WebhookSettings | None:
+    block = config.server.health_webhook
+    if not block.url:
+        return None
+    return WebhookSettings(
+        url=block.url, headers=block.headers, ca_file=block.ca_file, max_backlog=block.max_backlog
     )
 
 

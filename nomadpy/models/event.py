@@ -22,6 +22,7 @@ TOPICS = (
     "Evaluation",
     "HostVolume",
     "Job",
+    "JobHealth",
     "Node",
     "NodePool",
     "Operator",

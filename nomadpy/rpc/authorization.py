@@ -410,6 +410,7 @@ EVENT_NEEDS: dict[str, Capability] = {
     "Evaluation": "namespace:read-job",
     "HostVolume": "namespace:host-volume-read",
     "Job": "namespace:read-job",
+    "JobHealth": "namespace:read-job",
     "Node": "node:read",
     "Operator": "operator:read",
     "Service": "namespace:read-job",

@@ -81,6 +81,8 @@ from nomadpy.server.endpoints.variables import Variables
 from nomadpy.server.endpoints.what_if import WhatIf
 from nomadpy.server.events.stream import EventStream
 from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
+from nomadpy.server.health.reads import HealthReads
+from nomadpy.server.health.webhook import HealthWebhook
 from nomadpy.server.identity.authenticate import Authenticator
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.autopilot import Autopilot
@@ -120,6 +122,7 @@ class RaftServer(Replication, Protocol):
 
 _ENDPOINTS = (
     JobReads,
+    HealthReads,
     JobGraphs,
     JobChildren,
     JobLogs,
@@ -222,6 +225,8 @@ class Server:
         if self.snapshots is not None:
             self.duties.add(self.snapshots)
             self.members.backups = self.snapshots.reports
+        if settings.health_webhook is not None:
+            self.duties.add(HealthWebhook(self.core, settings.health_webhook, web))
         if settings.autoscaler is not None:
             self._add_autoscaling(settings.autoscaler, web, clock)
         self.enforcement = Enforcement()

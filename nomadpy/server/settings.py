@@ -25,6 +25,20 @@ class SnapshotSettings(msgspec.Struct, frozen=True, kw_only=True):
     s3: AwsStorage | None = None
 
 
+class WebhookSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The health webhook. `ca_file` is the path of the trusted CAs, and `ca_pem` is its content."""
+
+    url: str
+    headers: dict[str, str] = {}
+    ca_file: str = ""
+    ca_pem: str = ""
+    max_backlog: int = 10_000
+
+    def __repr__(self) -> str:
+        """Omit the URL and headers, which may hold secrets."""
+        return "WebhookSettings()"
+
+
 class ApmSettings(msgspec.Struct, frozen=True, kw_only=True):
     """An external metrics source. `driver` is prometheus or url, and `headers` are sent with every
     request.
@@ -142,6 +156,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     state_check_interval_s: float = 300.0
     snapshots: SnapshotSettings | None = None
     autoscaler: AutoscalerSettings | None = AutoscalerSettings()
+    health_webhook: WebhookSettings | None = None
     introduction_enforcement: str = "none"
     introduction_ttl_s: float = 300.0
     introduction_max_ttl_s: float = 1800.0

@@ -36,6 +36,7 @@ from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError, LogFormatError, UnreachableError
 from nomadpy.runtime.event_loop.task_owner import Tasks
 from nomadpy.scheduler.schedule import schedule_batch
+from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator.agents import SimAgent
 from nomadpy.simulator.disk import MemoryFiles
@@ -181,6 +182,7 @@ class SimServer:
             run_scheduler=run_scheduler,
             run_disk=run_disk,
             fatal=self._die,
+            web=self._cluster.web,
         )
 
     def _die(self, reason: str) -> None:
@@ -306,6 +308,7 @@ class SimCluster:
         self.settings: dict[
             str, Any
         ] = {}  # fields of ServerSettings, for servers that start from now on
+        self.web: Web = no_web  # the HTTP client of servers that start from now on
         self.seed = seed
         self.entropy = SeededEntropy(f"{seed}-world")
         self.server_count = servers

@@ -27,6 +27,7 @@ from nomadpy.simulator.real_agents.jobs import TaskUser
 from nomadpy.simulator.real_agents.watch import AgentWatch
 from nomadpy.simulator.workloads.frameworks import FrameworkWorkload
 from nomadpy.simulator.workloads.job_dependencies import GraphUser, GraphWatch
+from nomadpy.simulator.workloads.job_health import HealthReceiver
 from nomadpy.simulator.workloads.jobs import Promise, User
 from nomadpy.simulator.workloads.port_claims import ClaimUsers
 from nomadpy.simulator.workloads.preemption import (
@@ -131,6 +132,7 @@ async def _run(
 
     def attach(server: SimServer) -> None:
         watches[0].attach(server)
+        health.attach(server)
         if wire is not None:
             wire(server)
 
@@ -144,6 +146,7 @@ async def _run(
         wire=attach,
         make_client=RealClient if real_agents else None,
     )
+    health = HealthReceiver(cluster, SeededEntropy(f"{seed}-health"))
     watch = Watch(cluster, updates=updates)
     watches.append(watch)
     agents = AgentWatch(cluster) if real_agents else None
@@ -188,6 +191,7 @@ async def _run(
             await asyncio.sleep(trouble_s)
             stop.set()
         await faults.heal()
+        health.reliable = True
         healed_s = asyncio.get_running_loop().time()
         await until(
             lambda: "" if cluster.leader() else "no leader", FORM_S, "a leader after healing"
@@ -220,6 +224,11 @@ async def _run(
             await until(dependents.unsettled, SETTLE_S, "every job to run that can")
         await until(lambda: unsettled(cluster, promises), SETTLE_S, "the cluster to settle")
         verdict.settled_s = asyncio.get_running_loop().time() - healed_s
+        await until(
+            lambda: health.unsettled() or unsettled(cluster, promises),
+            SETTLE_S,
+            "job health to be recorded and delivered",
+        )
         watch.raise_any()
         check_final(cluster, promises, watch.restores)
         if agents is not None:

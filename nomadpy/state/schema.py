@@ -33,6 +33,7 @@ from nomadpy.models.frameworks.framework import (
     FrameworkRole,
     FrameworkTask,
 )
+from nomadpy.models.jobs.health import HealthNotification, HealthRecord, WebhookCounters
 from nomadpy.models.jobs.job import (
     Job,
     JobSubmission,
@@ -177,6 +178,18 @@ def _job_of(place: tuple[int, str]) -> JobKey:
 _CHANGED = OrderSpec(place=lambda job: (job.modify_index, f"{job.namespace}.{job.id}"), key=_job_of)
 """The change longest ago first."""
 
+_RUNS = OrderSpec(
+    place=lambda job: (
+        job.namespace,
+        job.parent_id,
+        job.status == "dead",
+        job.create_index,
+        job.id,
+    ),
+    key=itemgetter(0, 4),
+)
+"""By parent: its unfinished children and then its finished ones, each oldest first."""
+
 JOBS: TableSpec[JobKey, Job] = TableSpec(
     "jobs",
     key_type=JobKey,
@@ -201,7 +214,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
         ),
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
     },
-    orders={"changed": _CHANGED},
+    orders={"changed": _CHANGED, "runs": _RUNS},
 )
 JOB_VERSIONS: TableSpec[VersionKey, Job] = TableSpec(
     "job_versions",
@@ -214,6 +227,16 @@ JOB_SUBMISSIONS: TableSpec[VersionKey, JobSubmission] = TableSpec(
 )
 JOB_SUMMARIES: TableSpec[JobKey, JobSummary] = TableSpec(
     "job_summaries", key_type=JobKey, row_type=JobSummary
+)
+JOB_HEALTH: TableSpec[JobKey, HealthRecord] = TableSpec(
+    "job_health", key_type=JobKey, row_type=HealthRecord
+)
+HEALTH_NOTIFICATIONS: TableSpec[int, HealthNotification] = TableSpec(
+    "health_notifications", key_type=int, row_type=HealthNotification
+)
+"""The events that the health webhook has not accepted yet, by sequence number."""
+HEALTH_WEBHOOK: TableSpec[str, WebhookCounters] = TableSpec(
+    "health_webhook", key_type=str, row_type=WebhookCounters
 )
 SCALING_EVENTS: TableSpec[JobKey, ScalingEvents] = TableSpec(
     "scaling_events", key_type=JobKey, row_type=ScalingEvents
@@ -500,6 +523,9 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         AGENT_CERTIFICATES,
         REVOCATIONS,
         TRUST,
+        JOB_HEALTH,
+        HEALTH_NOTIFICATIONS,
+        HEALTH_WEBHOOK,
     )
 }
 

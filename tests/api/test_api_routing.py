@@ -69,6 +69,7 @@ async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) 
     async with serving(caller) as api:
         for method, end, body, called in (
             ("GET", "", None, "Job.Get"),
+            ("GET", "/health", None, "Job.Health"),
             ("GET", "/summary", None, "Job.Summary"),
             ("PUT", "/plan", {"Job": {"ID": job_id}}, "Job.Plan"),
             ("DELETE", "", None, "Job.Deregister"),

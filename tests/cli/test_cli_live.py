@@ -6,12 +6,15 @@ import io
 import signal
 import sys
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.terminal import LiveBlock, Span, painted, wants_color
+from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.rollout import Rollout, clock_text, fetch_text
+from nomadpy.cli.progress.task_failure import health_notes, task_failures
 from tests.cli.commands.job.test_jobs import follow_routes, job_file  # noqa: F401
 from tests.support.cli.faking import answering, recorded, run, sequence
 from tests.support.cli.screen import OnTerminal, Screen
@@ -79,6 +82,64 @@ def test_what_does_not_fit_stays_marked() -> None:
     rollout.allocations([], 0.0)
     assert "✗ placed    no node available for 3 allocations" in shown(rollout, 1.0)
     assert "x placed" in "".join(s.text for s in rollout.lines(1.0, 80, symbols=False)[1])
+
+
+def test_a_task_that_failed_during_setup_has_neither_fetched_nor_started() -> None:
+    pull = {"Type": "Driver", "DriverMessage": "Downloading image redis:8"}
+    broken = alloc("failed", pull, {"Type": "Driver Failure", "DisplayMessage": "no such image"})
+    broken["TaskStates"]["t"] |= {"State": "dead", "Failed": True}
+    rollout = Rollout(0.0, "Job")
+    rollout.allocations([alloc("pending", pull)] * 2, 0.0)
+    rollout.allocations([broken] * 2, 1.0)
+    assert "✗ started   0 of 2, 2 failed to start" in shown(rollout, 2.0)
+    assert "✓ fetched" not in shown(rollout, 2.0)
+
+
+def test_a_running_prestart_task_does_not_count_as_started() -> None:
+    row = {**alloc("running"), "TaskGroup": "web"}
+    row["TaskStates"]["main"] = {"State": "pending", "StartedAt": "0001-01-01T00:00:00Z"}
+    rollout = Rollout(0.0, "Job")
+    rollout.main_tasks = {"web": ["main"]}
+    rollout.allocations([row], 0.0)
+    assert "• started   0 of 1" in shown(rollout, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("status", "health_check", "line"),
+    [
+        ("failed", "checks", "• checks    0 of 1 passing"),
+        ("running", "task_states", "• checks    0 of 1 passing"),
+        ("running", "checks", "✓ checks    all passing"),
+    ],
+)
+def test_checks_are_marked_as_passing_only_with_evidence(
+    status: str, health_check: str, line: str
+) -> None:
+    group = {
+        "Name": "web",
+        "Tasks": [],
+        "Services": [{"Checks": [{"Name": "alive"}]}],
+        "Update": {"HealthCheck": health_check},
+    }
+    answers = {
+        "/v1/job/c": {"TaskGroups": [group]},
+        "/v1/client/allocation/a/checks": {"1": {"Status": "failure"}},
+    }
+    view = LiveView(Mock(get=lambda path, *_: answers[path]), color=False)
+    view._begin = lambda: None
+    found = deployment(0, DesiredTotal=1) | {"JobID": "c", "JobVersion": 0, "Namespace": "default"}
+    row = {**alloc("running"), "ID": "a", "TaskGroup": "web"}
+    view.deployment(found, [row])
+    verdict = {"Healthy": status == "running"}
+    view.deployment(found, [row | {"ClientStatus": status, "DeploymentStatus": verdict}])
+    assert line in shown(view._rollout, 1.0)
+
+
+def test_a_check_that_fails_during_startup_is_not_a_task_failure() -> None:
+    text = 'Check "alive" (connection refused) is failing'
+    row = {**alloc("running", {"Type": "Task hook message", "DisplayMessage": text}), "ID": "a"}
+    assert list(task_failures([row])) == []
+    assert list(health_notes([row])) == [f'Allocation "a" is not healthy yet: {text}']
 
 
 def test_only_a_pending_task_fetches() -> None:

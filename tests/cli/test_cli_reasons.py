@@ -44,7 +44,7 @@ FAILED = {
                 "Failed": True,
                 "Events": [event("Started", 1), event("Terminated", 2, "Exit Code: 3", ExitCode=3)],
             },
-            "Exit Code: 3",
+            "exited with code 3",
         ),
         (
             {
@@ -55,7 +55,7 @@ FAILED = {
                     event("Terminated", 3, "Exit Code: 137, Signal: 9", ExitCode=137, Signal=9),
                 ],
             },
-            "its disk is full",
+            "was killed: its disk is full",
         ),
         (
             {

@@ -148,6 +148,8 @@ def line_of(event: Row, when: str) -> str:
     if event["Topic"] in ("Allocation", "Evaluation", "Deployment", "Node"):
         key = short(key, 8)
     (shown,) = (event.get("Payload") or {"": {}}).values()
+    if event["Topic"] == "JobHealth":
+        shown = shown["Health"]
     about = _ABOUT.get(event["Topic"], ())
     words = [f"{name}={shown[field]}" for name, field in about if shown.get(field)]
     return one_line(
@@ -157,6 +159,7 @@ def line_of(event: Row, when: str) -> str:
 
 _ABOUT = {
     "Job": (("type", "Type"), ("status", "Status"), ("version", "Version")),
+    "JobHealth": (("health", "State"), ("reason", "Reason")),
     "Evaluation": (("job", "JobID"), ("by", "TriggeredBy"), ("status", "Status")),
     "Allocation": (
         ("name", "Name"),

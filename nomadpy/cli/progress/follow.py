@@ -17,7 +17,8 @@ from nomadpy.cli.progress.deployment_rows import deployed_table
 from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.placement import advice, failures, waits
 from nomadpy.cli.progress.retrying_reads import SteadyReader
-from nomadpy.cli.progress.task_failure import troubles
+from nomadpy.cli.progress.stderr_tail import stderr_tail
+from nomadpy.cli.progress.task_failure import health_notes, task_failures
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.printable import one_line
 
@@ -50,6 +51,12 @@ class Follower:
         self._job = ""
         self._namespace = ""
         self._printed: set[str] = set()
+        self._tailed: set[tuple[str, str]] = set()
+
+    @property
+    def saw_deployment(self) -> bool:
+        """Whether there was a deployment to follow. Without one, nothing has confirmed that the tasks work."""
+        return bool(self._deployment)
 
     @classmethod
     def of(cls, call: Call) -> Follower:
@@ -232,10 +239,21 @@ class Follower:
             rows = self._client.get(path, doing="reading allocations") or []
         if self._view is not None:
             self._view.deployment(deployment, rows)
-        for line in troubles(row for row in rows if not _is_well(row)):
-            if line not in self._printed:
-                self._printed.add(line)
-                self._event(line, keep=True)
+        unwell = [row for row in rows if not _is_well(row)]
+        for failure in task_failures(unwell):
+            self._once(failure.line)
+            # Replicas that fail the same way usually print the same output.
+            if failure.ran and (failure.task, failure.text) not in self._tailed:
+                self._tailed.add((failure.task, failure.text))
+                for line in stderr_tail(self._client, failure.alloc_id, failure.task):
+                    self._event(line, keep=True)
+        for line in health_notes(unwell):
+            self._once(line)
+
+    def _once(self, line: str) -> None:
+        if line not in self._printed:
+            self._printed.add(line)
+            self._event(line, keep=True)
 
     def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:
         rows = self._reader.get(

@@ -29,7 +29,7 @@ class LiveView:
         self._symbols = (sys.stdout.encoding or "").lower().startswith("utf")
         self._rollout = Rollout(self._now())
         self._block: LiveBlock | None = None
-        self._has_checks: bool | None = None
+        self._groups: list[Row] | None = None
 
     def evaluation(self, found: Row, allocs: list[Row]) -> None:
         """Show an evaluation's state and the allocations it changed."""
@@ -44,11 +44,18 @@ class LiveView:
         """Show the state of a deployment and its allocations."""
         now = self._now()
         self._rollout.title = f'Job "{found["JobID"]}", version {found["JobVersion"]}'
+        groups = self._groups_of(found)
+        self._rollout.main_tasks = {
+            group["Name"]: [
+                task["Name"] for task in group["Tasks"] or [] if not task.get("Lifecycle")
+            ]
+            for group in groups
+        }
         self._rollout.allocations(allocs, now, wanted(found))
         self._rollout.deployment(found, now)
         self._begin()
-        if self._checked(found):
-            self._look_at_checks(allocs)
+        if checked := [group for group in groups if _checks_of(group)]:
+            self._look_at_checks(found, allocs, checked)
 
     def say(self, text: str) -> None:
         """Print a permanent line above the display."""
@@ -76,7 +83,7 @@ class LiveView:
         healthy = sum(group["HealthyAllocs"] for group in (found["TaskGroups"] or {}).values())
         name = f'Job "{found["JobID"]}" version {found["JobVersion"]}'
         took, total = self._took(), wanted(found)
-        self._rollout = Rollout(self._now())
+        self._rollout, self._groups = Rollout(self._now()), None
         if found["Status"] == "successful":
             return one_line(f"{name} deployed: {healthy} of {total} healthy{took}")
         return one_line(f"{name} did not deploy: {healthy} of {total} healthy{took}")
@@ -91,38 +98,61 @@ class LiveView:
                 color=self._color,
             )
 
-    def _checked(self, deployment: Row) -> bool:
-        """Return whether the job's services have health checks that clients run."""
-        if self._has_checks is None:
-            self._has_checks = False
+    def _groups_of(self, deployment: Row) -> list[Row]:
+        """Return the definitions of the groups that are being deployed."""
+        if self._groups is None:
+            self._groups = []
             # Without permission to read the job, show less detail.
             with contextlib.suppress(CliError):
                 path = f"/v1/job/{escaped(deployment['JobID'])}"
                 job = self._client.get(path, {"namespace": deployment["Namespace"]})
-                self._has_checks = any(
-                    service.get("Checks")
-                    for group in job["TaskGroups"] or []
-                    for holder in (group, *(group["Tasks"] or []))
-                    for service in holder.get("Services") or []
-                )
-        return self._has_checks
+                deployed = deployment.get("TaskGroups") or {}
+                self._groups = [one for one in job["TaskGroups"] or [] if one["Name"] in deployed]
+        return self._groups
 
-    def _look_at_checks(self, allocs: list[Row]) -> None:
-        """Query health checks for a sample of the running allocations that are not yet healthy."""
-        asked = [
+    def _look_at_checks(self, deployment: Row, allocs: list[Row], groups: list[Row]) -> None:
+        """Show the checks of these groups, by querying a sample of the allocations that have not proven to pass them."""
+        names = {group["Name"] for group in groups}
+        gated = {group["Name"] for group in groups if _health_requires_checks(group)}
+        running = [
             row
             for row in allocs
-            if row["ClientStatus"] == "running"
+            if row["TaskGroup"] in names
+            and row["ClientStatus"] == "running"
             and row["DesiredStatus"] not in DESIRED_TERMINAL
-            and not (row.get("DeploymentStatus") or {}).get("Healthy")
-        ][:_ASKED]
-        results: list[Row] = []
-        for row in asked:
+        ]
+        unproven = [
+            row
+            for row in running
+            if row["TaskGroup"] not in gated
+            or not (row.get("DeploymentStatus") or {}).get("Healthy")
+        ]
+        states = {name: deployment["TaskGroups"][name] for name in names}
+        all_running = len(running) >= wanted({"TaskGroups": states})
+        if all_running and not unproven:
+            self._rollout.checks_passed(self._now())
+            return
+        answers: list[Row] = []
+        for row in unproven[:_ASKED]:
             with contextlib.suppress(CliError):
-                path = f"/v1/client/allocation/{row['ID']}/checks"
-                results += (self._client.get(path) or {}).values()
+                answers.append(self._client.get(f"/v1/client/allocation/{row['ID']}/checks") or {})
+        results = [result for answer in answers for result in answer.values()]
         passing = sum(result["Status"] == "success" for result in results)
-        self._rollout.checks(passing, len(results), self._now())
-        if not asked and "checks" in self._rollout.phases:
-            self._rollout.checks(1, 1, self._now())
-            self._rollout.phases["checks"].text = "all passing"
+        of_all = all_running and sum(map(bool, answers)) == len(unproven)
+        self._rollout.checks(passing, len(results), self._now(), of_all=of_all)
+
+
+def _checks_of(group: Row) -> list[Row]:
+    return [
+        check
+        for holder in (group, *(group["Tasks"] or []))
+        for service in holder.get("Services") or []
+        for check in service.get("Checks") or []
+    ]
+
+
+def _health_requires_checks(group: Row) -> bool:
+    """Return whether a healthy allocation of this group must have passed all of its checks."""
+    return (group.get("Update") or {}).get("HealthCheck") == "checks" and all(
+        check.get("OnUpdate") != "ignore" for check in _checks_of(group)
+    )

@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from nomadpy.cli.core.terminal import Line, Span
-from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL
+from nomadpy.cli.progress.task_failure import failure_of
+from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
@@ -46,6 +47,8 @@ class Rollout:
         self.began_s = now_s
         self.phases: dict[str, Phase] = {}
         self.waits: list[str] = []
+        self.main_tasks: dict[str, list[str]] = {}
+        """By group. An allocation counts as running as soon as a prestart task does, so it is not enough to check that."""
 
     def evaluation(self, found: Row, now_s: float) -> None:
         """Record the evaluation's state."""
@@ -75,18 +78,27 @@ class Rollout:
         if fetching:
             more = f" (and {len(fetching) - 1} more)" if len(fetching) > 1 else ""
             self._set("fetched", fetching[0] + more, now_s)
-        elif "fetched" in self.phases:
-            self._set("fetched", "", now_s, done=True)
-        running = sum(
-            r["ClientStatus"] == "running" or r["ClientStatus"] in CLIENT_TERMINAL for r in live
-        )
-        if running or "placed" in self.phases:
-            self._count("started", running, total, now_s)
+        started = sum(map(self._has_started, live))
+        failed = sum(map(_failed_to_start, live))
+        if not fetching and "fetched" in self.phases:
+            # A download can also end with an error, so only a task's start shows that it succeeded.
+            self._set("fetched", "", now_s, done=started > 0 and not failed)
+        if failed and started < total:
+            text = f"{started} of {total}, {failed} failed to start"
+            self._set("started", text, now_s, failed=True)
+        elif started or "placed" in self.phases:
+            self._count("started", started, total, now_s)
 
-    def checks(self, passing: int, total: int, now_s: float) -> None:
-        """Record the latest health check results."""
+    def checks(self, passing: int, total: int, now_s: float, *, of_all: bool = True) -> None:
+        """Record the latest health check results. `of_all` is whether they account for every allocation."""
         if total:
-            self._set("checks", f"{passing} of {total} passing", now_s, done=passing >= total)
+            done = of_all and passing >= total
+            self._set("checks", f"{passing} of {total} passing", now_s, done=done)
+
+    def checks_passed(self, now_s: float) -> None:
+        """Record that the clients have reported every check as passing."""
+        if "checks" in self.phases:
+            self._set("checks", "all passing", now_s, done=True)
 
     def deployment(self, found: Row, now_s: float) -> None:
         """Record the deployment's state."""
@@ -138,6 +150,14 @@ class Rollout:
         found += [[Span(f"    {one_line(text)}", "dim")] for text in self.waits]
         return found
 
+    def _has_started(self, alloc: Row) -> bool:
+        states = alloc.get("TaskStates") or {}
+        if _failed_to_start(alloc):
+            return False
+        if main := self.main_tasks.get(alloc.get("TaskGroup", "")):
+            return all(_has_run(states.get(name) or {}) for name in main)
+        return alloc["ClientStatus"] == "running" or any(map(_has_run, states.values()))
+
     def _count(self, name: str, count: int, total: int, now_s: float) -> None:
         self._set(name, f"{min(count, total)} of {total}", now_s, done=count >= total)
 
@@ -152,6 +172,21 @@ class Rollout:
             phase.ended_s = None
         elif phase.ended_s is None:
             phase.ended_s = now_s
+
+
+def _has_run(state: Row) -> bool:
+    # Go's zero time is in the year 1.
+    return state.get("State") == "running" or (state.get("StartedAt") or "0001") > "0002"
+
+
+def _failed_to_start(alloc: Row) -> bool:
+    """Return whether a task's last attempt ended with an error before it ran."""
+    return any(
+        failure is not None and failure.text.startswith("failed to start")
+        for state in (alloc.get("TaskStates") or {}).values()
+        if state.get("State") != "running"
+        for failure in [failure_of(state)]
+    )
 
 
 def wanted(deployment: Row) -> int:

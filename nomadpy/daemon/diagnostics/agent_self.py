@@ -217,6 +217,10 @@ def _server(config: Config) -> dict[str, Any]:
             },
         },
         "DeploymentQueryRateLimit": server.deploy_query_rate_limit,
+        "HealthWebhook": {
+            "Enabled": bool(server.health_webhook.url),
+            "MaxBacklog": server.health_webhook.max_backlog,
+        },
         "PlanRejectionTracker": _pick(tracker, "Enabled NodeThreshold NodeWindow"),
         "Search": _pick(server.search, "FuzzyEnabled LimitQuery LimitResults MinTermLength"),
         "ServerJoin": _join(server.server_join),

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from nomadpy.daemon.gauges.blocked import BlockedGauges
 from nomadpy.daemon.gauges.broker import BrokerGauges
+from nomadpy.daemon.gauges.job_health import JobHealthGauges
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.pki.tls import TLSMaterial
@@ -136,6 +137,7 @@ class ServerGauges:
         self._blocked = blocked
         self._metrics = server.server.core.metrics
         self._broker = BrokerGauges(self._metrics, server.server.duties.broker)
+        self._health = JobHealthGauges(self._metrics)
         server.raft.on_persisted = self._persisted
         self._jobs_index = -1
         self._jobs: dict[str, int] = {}
@@ -153,8 +155,10 @@ class ServerGauges:
             for status, count in self._job_status().items():
                 registry.gauge(f"nomad.nomad.job_status.{status}", count)
             self._summaries.update(self._server.store.snapshot())
+            self._health.update(self._server.store.snapshot())
         else:
             self._summaries.clear()
+            self._health.clear()
 
     def _persisted(self, seconds: float) -> None:
         if self._server.raft.is_leader:

@@ -1,8 +1,8 @@
-"""The servers' HTTP client for identity providers and metrics sources, with time and size limits
+"""The servers' HTTP client for identity providers, metrics sources and the health webhook, with time and size limits
 and the configured CAs.
 
 A GET follows a few same-scheme redirects; a request that carries a secret follows none.
-Identity provider requests use HTTPS_PROXY or HTTP_PROXY, unless the host is in NO_PROXY or is a
+Identity provider and webhook requests use HTTPS_PROXY or HTTP_PROXY, unless the host is in NO_PROXY or is a
 loopback address.
 """
 
@@ -34,6 +34,7 @@ async def provider_web(
     *,
     ca_pem: str = "",
     form: dict[str, str] | None = None,
+    json: bytes | None = None,
     headers: dict[str, str] | None = None,
     peer: str = IDENTITY_PROVIDER,
 ) -> WebReply:
@@ -45,8 +46,10 @@ async def provider_web(
             context = await asyncio.to_thread(_trusting, ca_pem) if _is_tls(url) else None
             timeout = aiohttp.ClientTimeout(total=ANSWER_S)
             async with aiohttp.ClientSession(timeout=timeout) as session:
-                redirects = 0 if form or headers else MAX_REDIRECTS
-                return await _ask(session, url, context, form, headers, redirects, peer)
+                redirects = 0 if form or json or headers else MAX_REDIRECTS
+                if json is not None:
+                    headers = {**(headers or {}), "Content-Type": "application/json"}
+                return await _ask(session, url, context, json or form, headers, redirects, peer)
     except TimeoutError as cause:
         raise ProviderError(f"{host} did not respond within {ANSWER_S:g} seconds") from cause
     except aiohttp.ClientHttpProxyError as cause:
@@ -62,7 +65,7 @@ async def _ask(
     session: aiohttp.ClientSession,
     url: str,
     context: ssl.SSLContext | None,
-    form: dict[str, str] | None,
+    data: dict[str, str] | bytes | None,
     headers: dict[str, str] | None,
     redirects: int,
     peer: str,
@@ -70,13 +73,13 @@ async def _ask(
     host = peer + host_of(url)
     while True:
         async with session.request(
-            "GET" if form is None else "POST",
+            "GET" if data is None else "POST",
             url,
-            data=form,
+            data=data,
             headers={"Accept": "application/json", **(headers or {})},
             ssl=context if context is not None else True,
             allow_redirects=False,
-            proxy=proxy_for(url) if peer == IDENTITY_PROVIDER else None,
+            proxy=proxy_for(url) if peer == IDENTITY_PROVIDER or isinstance(data, bytes) else None,
         ) as response:
             if response.status in _REDIRECTS and redirects:
                 to = urljoin(url, response.headers.get("Location", ""))

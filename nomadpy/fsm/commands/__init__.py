@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.fsm.commands.access import *
 from nomadpy.fsm.commands.cluster import *
 from nomadpy.fsm.commands.frameworks import *
+from nomadpy.fsm.commands.health import *
 from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.nodes import *
 from nomadpy.fsm.commands.scheduling import *
@@ -111,6 +112,8 @@ Command = (
     | CertificatesRevoke
     | CARotationStart
     | CARotationStep
+    | JobHealthUpdate
+    | HealthNotificationsDelivered
 )
 
 

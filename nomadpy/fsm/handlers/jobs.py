@@ -8,7 +8,7 @@ from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
 from nomadpy.models.jobs.job import Job
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import jobs, periodic, recommendations
+from nomadpy.state.tables import job_health, jobs, periodic, recommendations
 
 
 def _written(job: Job) -> dict[str, int]:
@@ -77,6 +77,14 @@ def _usage_record(tx: Transaction, c: commands.UsageRecord) -> None:
     recommendations.record_usage(tx, c.usages)
 
 
+def _job_health_update(tx: Transaction, c: commands.JobHealthUpdate) -> None:
+    job_health.update(tx, c.changes, region=c.region, max_backlog=c.max_backlog)
+
+
+def _health_delivered(tx: Transaction, c: commands.HealthNotificationsDelivered) -> None:
+    job_health.delivered(tx, c.through)
+
+
 HANDLERS: Handlers = {
     commands.JobRegister: _job_register,
     commands.JobDeregister: _job_deregister,
@@ -89,4 +97,6 @@ HANDLERS: Handlers = {
     commands.RecommendationUpsert: _recommendation_upsert,
     commands.RecommendationDelete: _recommendation_delete,
     commands.UsageRecord: _usage_record,
+    commands.JobHealthUpdate: _job_health_update,
+    commands.HealthNotificationsDelivered: _health_delivered,
 }

@@ -7,6 +7,7 @@ import msgspec
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread
+from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
@@ -302,6 +303,7 @@ class JobListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
     meta: dict[str, str] | None = None
     multiregion: Multiregion | None = always(lambda: None)
     node_pool: str = always(lambda: "")
+    health: JobHealth | None = None
 
 
 class JobSubmission(Wire, frozen=True, kw_only=True):

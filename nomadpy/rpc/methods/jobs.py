@@ -15,6 +15,7 @@ from nomadpy.rpc.method import Method, read, write
 LIST = read("Job.List", "namespace:list-jobs", authorize=in_listed_namespaces)
 GET = read("Job.Get", "namespace:read-job")
 STATUSES = read("Job.Statuses", "namespace:read-job", authorize=in_listed_namespaces)
+HEALTH = read("Job.Health", "namespace:read-job")
 SUMMARY = read("Job.Summary", "namespace:read-job")
 ALLOCATIONS = read("Job.Allocations", "namespace:read-job")
 EVALUATIONS = read("Job.Evaluations", "namespace:read-job")

@@ -15,6 +15,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
 from nomadpy.server.forward import ConnectedNodes, Router
+from nomadpy.server.health.cache import HealthCache
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.long_work import LongWork
@@ -41,6 +42,11 @@ class Services(msgspec.Struct, frozen=True):
     long_work: LongWork
     enforcement: Enforcement
     job_checks: Sequence[BlockCheck] = ()
+
+    @property
+    def health(self) -> HealthCache:
+        """Job health, which reads share with the leader's recorder."""
+        return self.duties.health
 
 
 def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: int) -> list[str]:

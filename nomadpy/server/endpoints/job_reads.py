@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -23,7 +22,8 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.deployments.waits import with_waits
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.stubs import job_stub, plain_stubs
+from nomadpy.server.endpoints.stubs import plain_stubs
+from nomadpy.server.health.reads import job_list
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode, itself
@@ -60,6 +60,7 @@ class JobReads:
     """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
+        self._services = services
         self._queries = services.queries
         register = services.router.register
         register(jobs.LIST, self.list)
@@ -79,25 +80,14 @@ class JobReads:
     async def list(self, context: CallContext, request: Read) -> Answer:
         """Rows of jobs in a namespace, or in all."""
         visible = visible_to(context, request.options)
-        meta = truth(request.flags, "meta")
-
-        stub = functools.partial(job_stub, meta=meta)
-        kind, encoded = ("job stub", meta), self._queries.rows.row
-
-        def read(snapshot: Snapshot) -> Listing[Job]:
-            def row(job: Job) -> bytes:
-                summary = snapshot.job_summary(job.namespace, job.id)
-                return encoded(kind, (job.namespace, job.id), (job, summary), stub)
-
-            return Listing(
-                jobs_of(snapshot, visible, request.options.prefix),
-                request.options,
-                token=lambda job: (job.namespace, job.id),
-                row=row,
-            )
-
-        tables = ("jobs", "job_summaries")
-        return await self._queries.page(context, jobs.LIST, request, tables, read)
+        return await job_list(
+            self._services,
+            context,
+            jobs.LIST,
+            request,
+            lambda snapshot: jobs_of(snapshot, visible, request.options.prefix),
+            meta=truth(request.flags, "meta"),
+        )
 
     async def get(self, _: CallContext, request: Read) -> Answer:
         """One job."""

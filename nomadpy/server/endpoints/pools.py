@@ -22,11 +22,13 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.scheduler.pools.pool_requests import Pool
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.job_reads import jobs_of, truth
-from nomadpy.server.endpoints.stubs import job_stub, node_stub
+from nomadpy.server.endpoints.stubs import node_stub
+from nomadpy.server.health.reads import job_list
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.visibility import visible_pools, visible_to
+from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 
 _NAME = re.compile(r"^[a-zA-Z0-9-_]{1,128}$")
@@ -38,6 +40,7 @@ class Pools:
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
+        self._services = services
         self._queries = services.queries
         register = services.router.register
         register(node_pools.LIST, self.list)
@@ -121,19 +124,11 @@ class Pools:
         """Rows of the jobs that run in the pool."""
         visible = visible_to(context, request.options, "namespace:list-jobs")
 
-        def read(snapshot: Snapshot) -> Listing[Job]:
+        def select(snapshot: Snapshot) -> Span[Job]:
             chosen = jobs_of(snapshot, visible, request.options.prefix)
-            return Listing(
-                chosen.where(lambda job: job.node_pool == request.id),
-                request.options,
-                token=lambda job: (job.namespace, job.id),
-                row=lambda job: encode(
-                    job_stub(job, snapshot.job_summary(job.namespace, job.id), meta=False)
-                ),
-            )
+            return chosen.where(lambda job: job.node_pool == request.id)
 
-        tables = ("jobs", "job_summaries")
-        return await self._queries.page(context, node_pools.JOBS, request, tables, read)
+        return await job_list(self._services, context, node_pools.JOBS, request, select)
 
     async def upsert(self, _: CallContext, request: calls.NodePoolWrite) -> Answer:
         """Create or change a pool."""

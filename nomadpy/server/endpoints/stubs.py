@@ -6,12 +6,15 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.models.allocations.allocation import Allocation, AllocationListStub, DesiredTransition
+from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
 from nomadpy.models.nodes.node import Node, NodeListStub
 from nomadpy.server.reads.response_cache import EncodedRows
 
 
-def job_stub(job: Job, summary: JobSummary | None, *, meta: bool) -> JobListStub:
+def job_stub(
+    job: Job, summary: JobSummary | None, *, meta: bool, health: JobHealth | None = None
+) -> JobListStub:
     """A row of /v1/jobs."""
     return JobListStub(
         id=job.id,
@@ -34,6 +37,7 @@ def job_stub(job: Job, summary: JobSummary | None, *, meta: bool) -> JobListStub
         job_modify_index=job.job_modify_index,
         submit_time=job.submit_time,
         meta=job.meta if meta else None,
+        health=health,
     )
 
 

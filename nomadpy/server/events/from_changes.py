@@ -71,6 +71,7 @@ TYPES = {
     "FrameworkKill": "AllocationUpdateDesiredStatus",
     "FrameworkDelete": "AllocationUpdateDesiredStatus",
     "JobStability": "JobStabilityUpdated",
+    "JobHealthUpdate": "JobHealthUpdated",
     "JobTag": "JobVersionTagged",
     "VariableDelete": "VariableDeleted",
     "SchedulerConfigSet": "SchedulerConfigurationUpdated",
@@ -267,6 +268,13 @@ def _name(row: Any) -> str:
 
 _KINDS: dict[str, _Kind] = {
     schema.JOBS.name: _Kind("Job", "Job", _id),
+    schema.JOB_HEALTH.name: _Kind(
+        "JobHealth",
+        "JobHealth",
+        lambda row: str(row.job_id),
+        also=lambda row: [row.parent_id] if row.parent_id else None,
+        deletions=False,
+    ),
     schema.EVALS.name: _Kind(
         "Evaluation",
         "Evaluation",

@@ -14,6 +14,8 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
 from nomadpy.server.frameworks.allocator import Allocator
 from nomadpy.server.frameworks.sessions import Sessions
+from nomadpy.server.health.cache import HealthCache
+from nomadpy.server.health.recorder import HealthRecorder
 from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
 from nomadpy.server.leader.autoscaling.traffic import Traffic
 from nomadpy.server.leader.deployment_watcher import DeploymentWatcher
@@ -59,7 +61,9 @@ class LeaderDuties:
         self.workers = WorkerPool(
             core, queue, self.applier, run_blocking, self.allocator.contention, outgoing
         )
-        self.garbage = Garbage(core, run_blocking)
+        self.health = HealthCache(core)
+        self.health_recorder = HealthRecorder(core, self.health, run_blocking)
+        self.garbage = Garbage(core, run_blocking, before_deleting=self.health_recorder.flush)
         self.keys = KeyRotation(core, keyring, make_root_key)
         self.locks = VariableLocks(core)
         self.traffic = Traffic()
@@ -71,6 +75,7 @@ class LeaderDuties:
             DeploymentWatcher(core),
             TemplateDeployments(core),
             Drainer(core),
+            self.health_recorder,
             self.garbage,
             self.keys,
             self.locks,

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
-from collections.abc import Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import TypeVar
 
 import msgspec
@@ -241,8 +241,14 @@ class Garbage(Duty):
 
     name = "garbage"
 
-    def __init__(self, core: Core, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function off the event loop."""
+    def __init__(
+        self,
+        core: Core,
+        run_blocking: RunBlocking,
+        before_deleting: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """run_blocking: runs a function off the event loop. before_deleting: saves what must outlive a sweep."""
+        self._before_deleting = before_deleting
         self._core = core
         self._run_blocking = run_blocking
         self._purged: dict[tuple[str, str], None] = {}
@@ -339,6 +345,8 @@ class Garbage(Duty):
         del look
         if found == Collected():
             return
+        if self._before_deleting is not None:
+            await self._before_deleting()
         kinds = ("evals", "allocs", "jobs", "deployments", "nodes", "tokens")
         counts = {kind: len(getattr(found, kind)) for kind in kinds}
         await self._delete(found.evals, found.allocs)

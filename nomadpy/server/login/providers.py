@@ -51,10 +51,11 @@ class Web(Protocol):
         *,
         ca_pem: str = "",
         form: dict[str, str] | None = None,
+        json: bytes | None = None,
         headers: dict[str, str] | None = None,
         peer: str = IDENTITY_PROVIDER,
     ) -> WebReply:
-        """Send a GET, or POST a form. `ca_pem` replaces the system CAs, and `peer` names the remote
+        """Send a GET, or POST a form or JSON. `ca_pem` replaces the system CAs, and `peer` names the remote
         side in errors.
 
         Only a GET without headers follows redirects. Raises ProviderError if there is no

@@ -197,11 +197,12 @@ class Queries:
         body_of: Callable[[Listing[Any], int], bytes] | None = None,
         then: Iterable[None] = (),
         watched: list[Key] | None = None,
+        version: Callable[[], int] = lambda: 0,
     ) -> Answer:
         """Answer with one page of a list. tables: all that it depends on. watched: what of them; None is all.
 
         body_of: makes the body of the page and its index; None sends the rows as a JSON array. then: steps that follow
-        those of the list, and prepare the body.
+        those of the list, and prepare the body. version: changes with anything else that the rows depend on.
 
         The page is built in steps so that other requests can run, and identical requests share it.
         """
@@ -228,7 +229,7 @@ class Queries:
         rights = context.principal.rights
         body = await self._bodies.get(
             (method.name, rights, request.id, asked, tuple(sorted(request.flags.items()))),
-            tuple(snapshot.table_index(name) for name in tables),
+            (version(), *(snapshot.table_index(name) for name in tables)),
             make,
         )
         return Answer(

@@ -424,6 +424,7 @@ async def test_a_dry_run_tells_what_would_happen_and_changes_nothing() -> None:
         node = await world.node()
         await world.register(job(count=1, Meta={"v": "0"}))
         await world.settled()
+        await world.health_recorded()
         index = world.state.index
         request = calls.JobWrite(job=job(count=3, Meta={"v": "0"}), diff=True)
         answer = body(await world.call(jobs.PLAN, request, at=world.followers[0]))

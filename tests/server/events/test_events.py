@@ -21,6 +21,7 @@ from nomadpy.models.allocations.allocation import AllocDeploymentStatus, Desired
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.frameworks.framework import FrameworkTask, TaskStatus
+from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.scheduling.deployment import DeploymentState
 from nomadpy.server.events.from_changes import TYPES, PendingEvent, events_of
@@ -266,6 +267,11 @@ EXPECTED: list[tuple[c.Command, str]] = [
         "ServiceDeregistration: ServiceRegistration: Service/svc1 Service/svc2",
     ),
     (c.ServiceDelete(namespace="default", id="svc1"), "ServiceDeregistration: Service/svc1"),
+    (
+        c.JobHealthUpdate(changes=[HealthChange(record=HealthRecord(job_id="web"))]),
+        "JobHealthUpdated: JobHealth/web",
+    ),
+    (of(c.HealthNotificationsDelivered), ""),
 ]
 """A command, and the type and objects of the events that it causes after BEFORE."""
 

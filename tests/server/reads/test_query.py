@@ -85,6 +85,7 @@ async def test_time_up_answers_with_the_present_data_within_a_sixteenth_more() -
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
+        await world.health_recorded()
         first = await world.read(jobs.LIST)
         times = []
         for _ in range(8):
@@ -131,6 +132,7 @@ async def test_deleting_moves_the_index_of_the_list_and_wakes_who_waits_for_the_
     async with running() as world:
         await world.register(job("web"))
         await world.settled()
+        await world.health_recorded()
         listed = await world.read(jobs.LIST)
         shown = await world.read(jobs.GET, "web")
         async with asyncio.TaskGroup() as group:

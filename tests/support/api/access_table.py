@@ -66,6 +66,7 @@ ROWS = [
     Row("GET", "/v1/job/{job}/evaluations", "namespace:read-job", missing=200),
     Row("GET", "/v1/job/{job}/deployments", "namespace:read-job", missing=200),
     Row("GET", "/v1/job/{job}/deployment", "namespace:read-job", missing=200),
+    Row("GET", "/v1/job/{job}/health", "namespace:read-job", missing=404),
     Row("GET", "/v1/job/{job}/summary", "namespace:read-job", missing=404),
     Row("GET", "/v1/job/{job}/versions", "namespace:read-job", missing=404),
     Row("GET", "/v1/job/{job}/services", "namespace:read-job", missing=200),

@@ -39,6 +39,7 @@ from nomadpy.models.frameworks.framework import (
     TaskStatus,
 )
 from nomadpy.models.jobs.constraint import Constraint
+from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import JobSubmission
 from nomadpy.models.jobs.resources import RequestedDevice
 from nomadpy.models.jobs.service import ServiceRegistration
@@ -475,6 +476,24 @@ COMMANDS: list[c.Command] = [
         skip_offline=True,
     ),
     c.CARotationStep(phase="trust", start_time=5),
+    c.JobHealthUpdate(
+        changes=[
+            HealthChange(
+                record=HealthRecord(
+                    namespace="default",
+                    job_id="backup",
+                    job_create_index=3,
+                    health=JobHealth(state="failed", since=5, last_run=LastRun(job_id="backup/1")),
+                    previous_state="succeeded",
+                ),
+                replaces=7,
+                event_id="e1",
+            )
+        ],
+        region="global",
+        max_backlog=10,
+    ),
+    c.HealthNotificationsDelivered(through=4),
 ]
 
 

@@ -246,6 +246,10 @@ class World:
             "evaluations to be done",
         )
 
+    async def health_recorded(self) -> None:
+        """Wait until the leader has written the job health entries that follow earlier changes."""
+        await self.leader.server.duties.health_recorder.flush()
+
     async def evaluated(self, eval_id: str) -> Evaluation:
         """Wait until an evaluation is done and return it."""
 

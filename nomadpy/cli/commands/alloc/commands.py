@@ -25,6 +25,8 @@ from nomadpy.cli.core.output import (
 )
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.placement import failure_lines
+from nomadpy.cli.progress.stderr_tail import stderr_tail
+from nomadpy.cli.progress.task_failure import task_failures
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
@@ -52,6 +54,7 @@ def status(call: Call) -> int:
         return 0
     length = call.id_length
     say(_about(alloc, length))
+    _show_failures(call, alloc)
     ports = ((alloc.get("AllocatedResources") or {}).get("Shared") or {}).get("Ports") or []
     if ports:
         rows = [
@@ -234,6 +237,16 @@ def _about(alloc: Row, length: int) -> str:
         if alloc.get(key):
             rows.append((label, short(alloc[key], length)))
     return pairs(rows)
+
+
+def _show_failures(call: Call, alloc: Row) -> None:
+    """Show why each task last failed, with the end of its stderr unless it is running again."""
+    for failure in task_failures([alloc]):
+        restarted = alloc["TaskStates"][failure.task]["State"] == "running"
+        lines = [f'Task "{failure.task}" {failure.text}']
+        if failure.ran and not restarted and not call.options.on("short"):
+            lines += stderr_tail(call.client, alloc["ID"], failure.task)
+        section("Last Failure (restarted since)" if restarted else "Failure", each_line(lines))
 
 
 def _show_task(alloc: Row, name: str, state: Row, usage: Row | None, *, events: bool) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
 from nomadpy.cli.core.hints import proposed
@@ -74,7 +75,11 @@ def dispatch(call: Call) -> int:
         status = Follower.of(call).evaluation(eval_id)
         if status:
             return status
-    return _wait(call, stub, job_id) if options.on("wait") else 0
+    if not options.on("wait"):
+        return 0
+    if stub.get("Health"):
+        return wait_for(call.client, job_id, stub["Namespace"], batch=True)
+    return _wait(call, stub, job_id)
 
 
 @command(
@@ -119,7 +124,7 @@ def _meta(given: list[str]) -> dict[str, str]:
 
 
 def _wait(call: Call, parent: dict[str, Any], job_id: str) -> int:
-    """Wait for a dispatched job to finish. Raises CliError if the user interrupts."""
+    """Wait for a dispatched job on servers that do not report health. Raises CliError if the user interrupts."""
     try:
         return _until_ended(call, parent, job_id)
     except KeyboardInterrupt as cause:

@@ -8,6 +8,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.job.parent import next_launch
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import is_spread
@@ -21,6 +22,7 @@ from nomadpy.cli.files import job_file
 from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
 from nomadpy.cli.files.text_input import agreed
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
+from nomadpy.runtime.printable import one_line
 
 _PRIORITY = number(
     "eval-priority",
@@ -35,7 +37,7 @@ _YES = Flag("yes", "Skip the confirmation prompt.")
     "Run a new job or update an existing one from an HCL, JSON, or YAML file. "
     "Use - to read from stdin.\n\n"
     "The exit code is 0 if the job was placed and deployed, 1 on error or if the deployment failed, and "
-    "2 if some allocations could not be placed.",
+    "2 if some allocations could not be placed. A batch job has no deployment, so use -wait to get its result.",
     flags=(
         number(
             "check-index",
@@ -52,6 +54,11 @@ _YES = Flag("yes", "Skip the confirmation prompt.")
         UI,
         *VARIABLES,
         VERBOSE,
+        Flag(
+            "wait",
+            "Wait until a batch job has finished or any other job has started, and exit with 1 "
+            "unless it succeeded or is healthy.",
+        ),
     ),
     operands=(1, 1),
     examples=(
@@ -62,6 +69,8 @@ _YES = Flag("yes", "Skip the confirmation prompt.")
 def run(call: Call) -> int:
     """Run a new job or update an existing one."""
     options = call.options
+    if options.on("wait") and options.on("detach"):
+        raise UsageError("-wait and -detach cannot be used together")
     file = job_file.read(call.operand(), variables(options))
     if options.on("output"):
         say(job_file.as_json(file.job))
@@ -104,7 +113,15 @@ def run(call: Call) -> int:
     if options.on("detach"):
         say(f"Job registration successful\nEvaluation ID: {answer['EvalID']}")
         return 0
-    return Follower.of(call).evaluation(answer["EvalID"])
+    follower = Follower.of(call)
+    status = follower.evaluation(answer["EvalID"])
+    if status == 0 and options.on("wait"):
+        batch = file.job.get("Type") in ("batch", "sysbatch")
+        return wait_for(call.client, file.job["ID"], where, batch=batch)
+    if status == 0 and not follower.saw_deployment:
+        see = proposed(mine, "job status", [file.job["ID"]], namespace=where)
+        say(one_line(f"To see whether its tasks succeed, run: {see}"))
+    return status
 
 
 @command(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client
-from nomadpy.cli.commands.job.rows import status_of
+from nomadpy.cli.commands.job.rows import status_of, with_health
 from nomadpy.cli.core.id_lookup import in_namespace
 from nomadpy.cli.core.output import now_ns, pairs, section, stamp, table, until
 
@@ -105,4 +105,4 @@ def show_children(client: Client, job: Row, summary: Row) -> None:
         for row in children
     ]
     none = f"No instances of {'parameterized' if template else 'periodic'} job found"
-    section(title, table("ID|Status|Submit Date", shown) if shown else none)
+    section(title, with_health("ID|Status|Submit Date", shown, children) if shown else none)

@@ -11,29 +11,43 @@ Row = dict[str, Any]
 
 def jobs_table(rows: list[Row], *, namespaces: bool) -> str:
     """Format the job list."""
-    header = (
-        "ID|Namespace|Type|Priority|Status|Submit Date"
-        if namespaces
-        else "ID|Type|Priority|Status|Submit Date"
-    )
-    return table(
-        header,
+    header = f"ID|{'Namespace|' if namespaces else ''}Type|Priority|Status|Submit Date"
+    cells = [
         [
-            [
-                row["ID"],
-                *([row["Namespace"]] if namespaces else []),
-                _type(row),
-                row["Priority"],
-                status_of(row),
-                stamp(row["SubmitTime"]),
-            ]
-            for row in rows
+            row["ID"],
+            *([row["Namespace"]] if namespaces else []),
+            _type(row),
+            row["Priority"],
+            status_of(row),
+            stamp(row["SubmitTime"]),
+        ]
+        for row in rows
+    ]
+    return with_health(header, cells, rows)
+
+
+def with_health(header: str, cells: list[list[Any]], stubs: list[Row]) -> str:
+    """Format a table of jobs, with health columns after Nomad's if the servers report health."""
+    if not all(stub.get("Health") for stub in stubs):
+        return table(header, cells)
+    healths = [stub["Health"] for stub in stubs]
+    return table(
+        f"{header}|Health|Running|Reason",
+        [
+            # A space keeps the table from printing <none> for every healthy job.
+            [*row, health["State"], running_of(health), health["Reason"] or " "]
+            for row, health in zip(cells, healths, strict=True)
         ],
     )
 
 
+def running_of(health: Row) -> str:
+    """Format a job's running and desired counts, such as 2/3."""
+    return f"{health['Running']}/{health['Desired']}"
+
+
 def status_of(stub: Row) -> str:
-    """Return the status to show in a job list.
+    """Return the Status column.
 
     The API reports a service job as running as soon as its deployment starts, even if no node can run it. Show it as
     pending in that case, like a batch job.

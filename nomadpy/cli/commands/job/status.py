@@ -6,6 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job.health import health_pairs, show_last_run, show_stderr
 from nomadpy.cli.commands.job.parent import (
     is_parent,
     is_template,
@@ -42,7 +43,7 @@ _SUMMARY = ("Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unkn
 
 @command(
     "job status [options] [<job>]",
-    "List jobs, or show one job's task groups, latest deployment, and allocations.",
+    "List jobs, or show one job's health, task groups, latest deployment, and allocations.",
     flags=(
         Flag("all-allocs", "Include allocations from earlier jobs with the same ID."),
         Flag("evals", "Include the job's evaluations."),
@@ -78,11 +79,14 @@ def show_job(call: Call, stub: Row) -> None:
     path = f"/v1/job/{escaped(stub['ID'])}"
     job = client.get(path, query, doing="querying job")
     if call.wants_data:
-        call.formatted([_with_parts(call, job)])
+        health = {"Health": stub["Health"]} if "Health" in stub else {}
+        call.formatted([_with_parts(call, job) | health])
         return
-    say(_about(job, status_of(stub)))
+    say(_about(job, stub))
     if call.options.on("short"):
         return
+    show_last_run(stub.get("Health"))
+    show_stderr(client, stub.get("Health"))
     summary = client.get(f"{path}/summary", query, doing="querying job summary")
     if is_parent(job):
         show_children(client, job, summary)
@@ -304,7 +308,7 @@ def evaluations_table(rows: list[Row], length: int) -> str:
     )
 
 
-def _about(job: Row, status: str) -> str:
+def _about(job: Row, stub: Row) -> str:
     return pairs(
         [
             ("ID", job["ID"]),
@@ -315,7 +319,8 @@ def _about(job: Row, status: str) -> str:
             ("Datacenters", ",".join(job["Datacenters"] or [])),
             ("Namespace", job["Namespace"]),
             ("Node Pool", job["NodePool"]),
-            ("Status", status),
+            ("Status", status_of(stub)),
+            *health_pairs(stub.get("Health")),
             ("Periodic", bool(job["Periodic"])),
             ("Parameterized", is_template(job)),
             *([("Next Periodic Launch", next_launch(job))] if job["Periodic"] else []),

@@ -1,0 +1,50 @@
+"""Fetches the last lines of a task's stderr from its node, with the caller's own token."""
+
+from __future__ import annotations
+
+import re
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.output import short
+from nomadpy.runtime.printable import one_line
+
+LINES = 10
+LINE_CHARACTERS = 300
+TAIL_BYTES = 4096
+TIMEOUT_S = 5.0
+"""An unreachable node must not hold up the rest of the output."""
+
+_COLOR = re.compile(r"\x1b\[[0-9;:]{0,64}m")
+
+
+def stderr_tail(client: Client, alloc_id: str, task: str) -> list[str]:
+    """Return a heading and the last lines, or one line that explains why they are missing. Empty stderr returns nothing.
+
+    Control characters are escaped, and each line is prefixed so that a task cannot imitate the CLI's own output.
+    """
+    source = one_line(f'task "{task}" (allocation {short(alloc_id)})')
+    query = {"task": task, "type": "stderr", "origin": "end", "offset": TAIL_BYTES, "plain": True}
+    reader = Client(client.settings, answer_s=TIMEOUT_S)
+    try:
+        response = reader.raw("GET", f"/v1/client/fs/logs/{alloc_id}", query=query)
+    except CliError:
+        return [f"Cannot show the stderr of {source}: the node did not respond"]
+    finally:
+        reader.close()
+    text = response.body.decode("utf-8", "backslashreplace")
+    if response.status == 403:
+        return [f"Cannot show the stderr of {source}: your token needs the read-logs capability"]
+    if response.status != 200:
+        return [f"Cannot show the stderr of {source}: {_clipped(text.strip())}"]
+    lines = [line for line in re.split(r"[\r\n]", _COLOR.sub("", text)) if line.strip()]
+    if len(response.body) >= TAIL_BYTES and len(lines) > 1:
+        del lines[0]  # The read began in the middle of this line.
+    if not lines:
+        return []
+    return [f"Last stderr lines of {source}:", *(f"  | {_clipped(one)}" for one in lines[-LINES:])]
+
+
+def _clipped(line: str) -> str:
+    text = one_line(line.expandtabs(4))
+    return text if len(text) <= LINE_CHARACTERS else text[: LINE_CHARACTERS - 3] + "..."

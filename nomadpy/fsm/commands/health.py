@@ -1,0 +1,23 @@
+"""Commands for job health and its webhook."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.jobs.health import HealthChange
+
+
+class JobHealthUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=88):
+    """Store health records and queue their webhook events, keeping at most `max_backlog` in the queue."""
+
+    changes: list[HealthChange]
+    region: str = ""
+    max_backlog: int = 0
+
+
+class HealthNotificationsDelivered(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=89
+):
+    """Remove the webhook events up to and including the sequence number `through`."""
+
+    through: int

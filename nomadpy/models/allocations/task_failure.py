@@ -1,0 +1,127 @@
+"""Find the root cause of a task's failure in its events. The servers and the CLI both use these descriptions.
+
+Descriptions never include task output, because they are stored and sent to webhooks.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+
+_START_ERRORS = frozenset(
+    ("Driver Failure", "Setup Failure", "Task hook failed", "Failed Validation")
+)
+_CAUSED_BY_OTHERS = frozenset(("Sibling Task Failed", "Leader Task Dead", "Main Tasks Dead"))
+_NOT_A_FAILURE = ("", "Interrupted by the host")
+"""Restart reasons that do not count against the restart policy."""
+_MISSING_INPUT = re.compile(r"Templates are waiting for |Missing: ")
+_CHECK_RESTART = re.compile(r'healthcheck: check "(?P<name>.*)" unhealthy', re.DOTALL)
+_CHECK = re.compile(
+    r'(?:Check|Health check of task) "(?P<name>.*?)"(?: \((?P<result>.*)\))?'
+    r"(?: of a service)? (?:is failing|not passing by .*)",
+    re.DOTALL,
+)
+_SIGNALS = {
+    1: "SIGHUP",
+    2: "SIGINT",
+    3: "SIGQUIT",
+    4: "SIGILL",
+    6: "SIGABRT",
+    7: "SIGBUS",
+    8: "SIGFPE",
+    9: "SIGKILL",
+    11: "SIGSEGV",
+    13: "SIGPIPE",
+    15: "SIGTERM",
+}
+
+
+class Failure(NamedTuple):
+    """A failure. `text` completes a sentence that starts with the task's name, and `time_ns` is by the client's clock.
+
+    `ran` is whether the task had started, so that it may have written to stderr.
+    """
+
+    text: str
+    time_ns: int
+    ran: bool
+
+
+def last_failure(state: TaskState) -> Failure | None:
+    """Return the task's most recent failure, even if it has been restarted since.
+
+    Requested stops and restarts are not failures, and neither is being stopped because another task failed.
+    """
+    events = state.events or []
+    if state.failed:
+        return _cause(events)
+    for position in reversed(range(len(events))):
+        event = events[position]
+        if event.type in _START_ERRORS:
+            return _cause(events[: position + 1])
+        if event.type == "Restarting" and event.restart_reason not in _NOT_A_FAILURE:
+            return _cause(events[:position])
+    return None
+
+
+def missing_input(state: TaskState) -> Failure | None:
+    """Return what a pending task's templates are waiting for."""
+    if state.state != "pending" or not state.events:
+        return None
+    newest = state.events[-1]
+    found = _MISSING_INPUT.match(newest.display_message)
+    if found is None:
+        return None
+    inputs = newest.display_message[found.end() :]
+    return Failure(f"is waiting for template input {inputs}", newest.time, ran=False)
+
+
+def failing_check(event: TaskEvent, *, with_result: bool) -> str:
+    """Describe the failing health check that an event reports, or return "" for other events.
+
+    with_result: include the check's result. For a script check, that is the script's output.
+    """
+    found = _CHECK.fullmatch(event.display_message)
+    if found is None:
+        return ""
+    if not event.display_message.startswith("Check"):
+        return f'the image health check of task "{found["name"]}" is failing'
+    result = f" ({found['result']})" if with_result and found["result"] else ""
+    return f'health check "{found["name"]}" is failing{result}'
+
+
+def _cause(events: Sequence[TaskEvent]) -> Failure | None:
+    """Return why the last attempt in these events ended."""
+    exited: TaskEvent | None = None
+    for event in reversed(events):
+        if event.type == "Started" or (exited is not None and event.type == "Restarting"):
+            break
+        if event.type in _CAUSED_BY_OTHERS:
+            return None
+        if event.type in _START_ERRORS and exited is None:
+            error = event.display_message.removeprefix("failed to start task: ")
+            return Failure(f"failed to start: {error}", event.time, ran=False)
+        if event.type == "Killing" and (why := (event.details or {}).get("kill_reason")):
+            return Failure(f"was killed: {why}", event.time, ran=True)
+        if event.type == "Restart Signaled" and (
+            check := _CHECK_RESTART.fullmatch(event.display_message)
+        ):
+            return Failure(f'failed health check "{check["name"]}"', event.time, ran=True)
+        if event.type == "Terminated" and exited is None:
+            exited = event
+    return None if exited is None else Failure(_exit_text(exited), exited.time, ran=True)
+
+
+def _exit_text(event: TaskEvent) -> str:
+    if (event.details or {}).get("oom_killed") == "true":
+        return "ran out of memory (OOM killed)"
+    detail = f": {event.message}" if event.message else ""
+    if event.signal:
+        name = f" ({_SIGNALS[event.signal]})" if event.signal in _SIGNALS else ""
+        return f"was killed by signal {event.signal}{name}{detail}"
+    if not event.exit_code and not detail:
+        return "exited with code 0, but it must keep running"
+    return f"exited with code {event.exit_code}{detail}"

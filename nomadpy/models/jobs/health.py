@@ -1,0 +1,100 @@
+"""Job health, an extension to Nomad's API: whether a job works, and why not. server/health/ computes it."""
+
+from __future__ import annotations
+
+from nomadpy.models.base import Wire
+
+HEALTHY = "healthy"
+DEPLOYING = "deploying"
+DEGRADED = "degraded"
+FAILING = "failing"
+BLOCKED = "blocked"
+SUCCEEDED = "succeeded"
+FAILED = "failed"
+STOPPED = "stopped"
+
+STATES = (HEALTHY, DEPLOYING, DEGRADED, FAILING, BLOCKED, SUCCEEDED, FAILED, STOPPED)
+FINISHED = frozenset({SUCCEEDED, FAILED, STOPPED})
+UNHEALTHY = frozenset({DEGRADED, FAILING, BLOCKED, FAILED})
+
+SINCE_FORMAT = 10
+"""The first log format that stores health. Before it, health is only computed on request."""
+
+
+class LastRun(Wire, frozen=True, kw_only=True):
+    """The most recently launched child job that has finished. Times are Unix nanoseconds."""
+
+    job_id: str = ""
+    state: str = ""
+    reason: str = ""
+    alloc_id: str = ""
+    task: str = ""
+    start_time: int = 0
+    finish_time: int = 0
+    create_index: int = 0
+
+
+class JobHealth(Wire, frozen=True, kw_only=True):
+    """A job's health. `since` is when it entered `state`, in Unix nanoseconds.
+
+    `running` and `desired` count allocations, or unfinished child jobs for a periodic or parameterized job. `alloc_id` and
+    `task` identify the source of `reason`, if there is one.
+    """
+
+    state: str = ""
+    running: int = 0
+    desired: int = 0
+    reason: str = ""
+    since: int = 0
+    alloc_id: str = ""
+    task: str = ""
+    last_run: LastRun | None = None
+
+
+class HealthRecord(Wire, frozen=True, kw_only=True):
+    """A job's health as the leader last stored it. `previous_state` is "" until the state first changes.
+
+    `job_create_index` distinguishes the job from a purged one with the same ID.
+    """
+
+    namespace: str = ""
+    job_id: str = ""
+    parent_id: str = ""
+    job_create_index: int = 0
+    job_modify_index: int = 0
+    health: JobHealth = JobHealth()
+    previous_state: str = ""
+    modify_index: int = 0
+
+
+class HealthChange(Wire, frozen=True, kw_only=True):
+    """A proposed record, which applies only if the stored one still has the modify index `replaces` (0 for none).
+
+    `purged` deletes the record. A change with an `event_id` is also queued for the webhook.
+    """
+
+    record: HealthRecord
+    replaces: int = 0
+    purged: bool = False
+    event_id: str = ""
+
+
+class HealthNotification(Wire, frozen=True, kw_only=True):
+    """A webhook event. It stays queued, unchanged, until the receiver accepts it. `time` is in Unix nanoseconds."""
+
+    id: str = ""
+    sequence: int = 0
+    time: int = 0
+    region: str = ""
+    namespace: str = ""
+    job_id: str = ""
+    parent_id: str = ""
+    previous_state: str = ""
+    health: JobHealth = JobHealth()
+
+
+class WebhookCounters(Wire, frozen=True, kw_only=True):
+    """The number of webhook events ever queued, and how many of those a full backlog dropped."""
+
+    queued: int = 0
+    dropped: int = 0

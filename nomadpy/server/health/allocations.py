@@ -1,0 +1,233 @@
+"""Decide whether each of a job's allocations works, and describe the problem if it does not. Pure."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+from nomadpy.models import gotime
+from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
+from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.scheduler.reconcile.updates import same_version
+from nomadpy.state.engine.snapshot import Snapshot
+
+STABLE_NS = 60_000_000_000
+"""How long a task must run after a failure to count as recovered. Otherwise, a crash loop looks healthy between crashes."""
+CHECK_GRACE_NS = 30_000_000_000
+"""How long checks may fail after a task starts, if no deployment sets a deadline."""
+_TIMED_OUT = "allocation exceeded max_run_duration"
+
+
+class Cause(NamedTuple):
+    """A reason, when it arose, and the allocation and task that it is about."""
+
+    text: str
+    time_ns: int = 0
+    alloc_id: str = ""
+    task: str = ""
+
+
+class Condition(NamedTuple):
+    """One allocation's condition.
+
+    kind: `waiting` needs an input that does not exist, `broken` is still allocated but does not work, and `dead` has ended
+    without success. `running` is whether its tasks are up right now.
+    """
+
+    kind: Literal["working", "starting", "waiting", "broken", "dead", "finished"]
+    running: bool = False
+    cause: Cause | None = None
+
+
+_WORKING = Condition("working", running=True)
+
+
+class Inspector:
+    """Inspects the allocations of one job. `recheck_ns` is when time alone could change a result, or 0."""
+
+    def __init__(self, snapshot: Snapshot, job: Job, now_ns: int) -> None:
+        self._snapshot = snapshot
+        self._now_ns = now_ns
+        self.recheck_ns = 0
+        self._services: dict[str, list[ServiceRegistration]] = {}
+        for row in snapshot.services_by_job(job.namespace, job.id):
+            self._services.setdefault(row.alloc_id, []).append(row)
+
+    def condition(self, alloc: Allocation, group: TaskGroup) -> Condition:
+        """Return the condition of an allocation that the servers want to run."""
+        status = alloc.client_status
+        if status == "complete" and alloc.client_description != _TIMED_OUT:
+            return Condition("finished")
+        if status in ("complete", "failed", "lost"):
+            return Condition("dead", cause=end_of(alloc))
+        if status == "unknown":
+            text = f'node "{alloc.node_name}" is disconnected'
+            return Condition("broken", cause=Cause(text, alloc.modify_time, alloc.id))
+        found = self._of_tasks(alloc) or self._of_predecessor(alloc)
+        if found is not None:
+            return found
+        if status != "running" or _has_pending_main_task(alloc, group):
+            return Condition("starting")
+        return self._of_checks(alloc, group)
+
+    def _of_tasks(self, alloc: Allocation) -> Condition | None:
+        recovering = None
+        for name, state in sorted((alloc.task_states or {}).items()):
+            if state.state == "running" and not state.restarts:
+                continue
+            if missing := missing_input(state):
+                cause = Cause(f'task "{name}" {missing.text}', missing.time_ns, alloc.id, name)
+                return Condition("waiting", cause=cause)
+            if state.state == "dead" and not state.failed:
+                continue
+            failure = last_failure(state)
+            if failure is None:
+                continue
+            cause = Cause(f'task "{name}" {failure.text}', failure.time_ns, alloc.id, name)
+            if state.state == "running":
+                if not self._has_recovered(alloc, gotime.to_ns(state.started_at)):
+                    recovering = Condition("broken", running=True, cause=cause)
+            elif state.failed or not _started_after(state, failure.time_ns):
+                return Condition("broken", cause=cause)
+        return recovering
+
+    def _of_predecessor(self, alloc: Allocation) -> Condition | None:
+        """A replacement for a failed allocation continues its crash loop until it proves otherwise."""
+        if not alloc.previous_allocation or alloc.job is None:
+            return None
+        previous = self._snapshot.alloc(alloc.previous_allocation)
+        if previous is None or previous.client_status != "failed":
+            return None
+        running = alloc.client_status == "running"
+        if not same_version(previous.job, alloc.job) or (
+            running and self._has_recovered(alloc, started_ns(alloc))
+        ):
+            return None
+        return Condition("broken", running=running, cause=end_of(previous))
+
+    def _of_checks(self, alloc: Allocation, group: TaskGroup) -> Condition:
+        services = self._services.get(alloc.id, ())
+        failing = next((row for row in services if row.status == "failure"), None)
+        passing = not any(row.status for row in services)
+        verdict = alloc.deployment_status
+        if verdict is not None and verdict.healthy is False:
+            decided_ns = gotime.to_ns(verdict.timestamp)
+            improved = started_ns(alloc) > decided_ns or (services and _check_types(group))
+            if not (passing and improved):
+                return Condition("broken", running=True, cause=_unhealthy(alloc, group, decided_ns))
+        cause = None if failing is None else _failing_service(alloc, group, failing)
+        if self._awaits_verdict(alloc):
+            return Condition("starting", running=True, cause=cause)
+        if passing:
+            return _WORKING
+        began_ns = started_ns(alloc)
+        if cause is None or not (
+            _healthy_after(alloc, began_ns) or self._has_passed(alloc, began_ns, CHECK_GRACE_NS)
+        ):
+            return Condition("starting", running=True, cause=cause)
+        return Condition("broken", running=True, cause=cause)
+
+    def _awaits_verdict(self, alloc: Allocation) -> bool:
+        verdict = alloc.deployment_status
+        if not alloc.deployment_id or (verdict is not None and verdict.healthy is not None):
+            return False
+        deployment = self._snapshot.deployment(alloc.deployment_id)
+        return deployment is not None and deployment.status in DEPLOYMENT_ACTIVE
+
+    def _has_recovered(self, alloc: Allocation, began_ns: int) -> bool:
+        return _healthy_after(alloc, began_ns) or self._has_passed(alloc, began_ns, STABLE_NS)
+
+    def _has_passed(self, alloc: Allocation, began_ns: int, duration_ns: int) -> bool:
+        # The client's clock may be ahead, but the task started before the servers heard about it.
+        due_ns = min(began_ns, alloc.modify_time) + duration_ns
+        if due_ns > self._now_ns:
+            self.recheck_ns = min(self.recheck_ns or due_ns, due_ns)
+        return due_ns <= self._now_ns
+
+
+def end_of(alloc: Allocation) -> Cause:
+    """Return why an allocation ended without finishing its work."""
+    if alloc.client_status == "lost":
+        return Cause(f'node "{alloc.node_name}" was lost', alloc.modify_time, alloc.id)
+    if alloc.desired_status == "evict":
+        return Cause("preempted by a job with a higher priority", alloc.modify_time, alloc.id)
+    failures = [
+        Cause(f'task "{name}" {failure.text}', failure.time_ns, alloc.id, name)
+        for name, state in sorted((alloc.task_states or {}).items())
+        if state.failed and (failure := last_failure(state))
+    ]
+    if failures:
+        return min(failures, key=lambda cause: cause.time_ns)
+    text = alloc.client_description
+    if text != _TIMED_OUT:
+        stopped = alloc.client_status != "failed"
+        detail = alloc.desired_description if stopped else text
+        text = f"allocation {'was stopped' if stopped else 'failed'}: {detail}".removesuffix(": ")
+    return Cause(text, alloc.modify_time, alloc.id)
+
+
+def started_ns(alloc: Allocation) -> int:
+    """Return when the allocation's most recently started task started, or 0."""
+    states = (alloc.task_states or {}).values()
+    return max((gotime.to_ns(state.started_at) for state in states), default=0)
+
+
+def _started_after(state: TaskState, moment_ns: int) -> bool:
+    """Whether a pending task has run since its last failure, and is now being restarted for another reason."""
+    return any(one.type == "Started" and one.time > moment_ns for one in state.events or ())
+
+
+def _healthy_after(alloc: Allocation, moment_ns: int) -> bool:
+    verdict = alloc.deployment_status
+    return bool(verdict and verdict.healthy and gotime.to_ns(verdict.timestamp) >= moment_ns)
+
+
+def _has_pending_main_task(alloc: Allocation, group: TaskGroup) -> bool:
+    """A prestart task alone is enough to make an allocation's status `running`."""
+    states = alloc.task_states or {}
+    return any(
+        task.lifecycle is None and task.name in states and states[task.name].state == "pending"
+        for task in group.tasks or ()
+    )
+
+
+def _check_types(group: TaskGroup) -> list[str]:
+    return [
+        check.type
+        for services in (group.services, *(task.services for task in group.tasks or ()))
+        for service in services or ()
+        for check in service.checks or ()
+    ]
+
+
+def _events(alloc: Allocation) -> list[tuple[str, TaskEvent]]:
+    """Return the events of the running tasks, newest first."""
+    found = [
+        (name, event)
+        for name, state in sorted((alloc.task_states or {}).items())
+        if state.state == "running"
+        for event in state.events or ()
+    ]
+    return sorted(found, key=lambda pair: -pair[1].time)
+
+
+def _failing_service(alloc: Allocation, group: TaskGroup, row: ServiceRegistration) -> Cause:
+    types, events = _check_types(group), _events(alloc)
+    task = events[0][0] if events else ""
+    # Clients report each check only once, so with several checks the event may be about one that has recovered.
+    for _, event in events if len(types) == 1 else ():
+        if text := failing_check(event, with_result="script" not in types):
+            return Cause(text, event.time, alloc.id, task)
+    text = f'a health check of service "{row.service_name}" is failing'
+    return Cause(text, alloc.modify_time, alloc.id, task)
+
+
+def _unhealthy(alloc: Allocation, group: TaskGroup, decided_ns: int) -> Cause:
+    for task, event in _events(alloc):
+        if event.type == "Alloc Unhealthy":
+            text = failing_check(event, with_result="script" not in _check_types(group))
+            text = text or f'task "{task}" did not become healthy before healthy_deadline'
+            return Cause(text, decided_ns, alloc.id, task)
+    return Cause("allocation was marked unhealthy", decided_ns, alloc.id)

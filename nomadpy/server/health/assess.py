@@ -1,0 +1,333 @@
+"""The definition of a job's health. Pure: every API route, event, metric and webhook reports this result."""
+
+from __future__ import annotations
+
+import itertools
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.jobs import health as states
+from nomadpy.models.jobs.health import HealthRecord, JobHealth, LastRun
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.server.deployments.waits import waits_for
+from nomadpy.server.health.allocations import Cause, Inspector, end_of
+from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
+from nomadpy.state import schema
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import ordered, select
+
+MAX_REASON = 400
+"""Characters. Reasons are stored for every job, and a driver's error can be arbitrarily long."""
+RUNS_INSPECTED = 20
+"""The number of unfinished child jobs, oldest first, that are checked for problems."""
+
+_WORST_FIRST = (states.FAILING, states.BLOCKED, states.DEGRADED, states.DEPLOYING, states.HEALTHY)
+
+
+class Assessment(NamedTuple):
+    """A job's health, and when it could change without any change to the state (Unix nanoseconds, or 0 for never)."""
+
+    health: JobHealth
+    recheck_ns: int = 0
+
+
+def assess(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
+    """Return a job's health. The cost is proportional to `size_of` the job.
+
+    The stored record supplies what garbage collection has deleted, and the time at which the current state began.
+    """
+    record = record_of(snapshot, job)
+    previous = None if record is None else record.health
+    if _is_parent(job):
+        health, recheck_ns = _of_parent(snapshot, job, previous, now_ns)
+    elif record is not None and _is_final(job, record):
+        return Assessment(record.health)
+    else:
+        health, recheck_ns = _of_job(snapshot, job, now_ns)
+    since = min(health.since or job.submit_time, now_ns)
+    if previous is not None and previous.state == health.state:
+        since = previous.since
+    elif previous is not None and health.state not in states.FINISHED:
+        since = now_ns
+    reason = health.reason
+    if len(reason) > MAX_REASON:
+        reason = reason[: MAX_REASON - 3] + "..."
+    return Assessment(msgspec.structs.replace(health, since=since, reason=reason), recheck_ns)
+
+
+def record_of(snapshot: Snapshot, job: Job) -> HealthRecord | None:
+    """Return the job's stored health, unless it belongs to a purged job with the same ID."""
+    record = snapshot.rows(schema.JOB_HEALTH).get((job.namespace, job.id))
+    return record if record is not None and record.job_create_index == job.create_index else None
+
+
+def size_of(snapshot: Snapshot, job: Job) -> int:
+    """Return how many allocations `assess` reads. For a job with children, this is an estimate."""
+    key = (job.namespace, job.id)
+    allocs, jobs = snapshot.rows(schema.ALLOCS), snapshot.rows(schema.JOBS)
+    if not _is_parent(job):
+        return allocs.count("job", key)
+    per_run = sum(group.count for group in job.task_groups or ())
+    if job.type == "sysbatch":
+        per_run *= snapshot.node_count()
+    runs = min(jobs.count("live_parent", key), RUNS_INSPECTED) + 1
+    return runs * per_run
+
+
+def _is_parent(job: Job) -> bool:
+    return job.periodic is not None or (job.parameterized_job is not None and not job.dispatched)
+
+
+def _is_final(job: Job, record: HealthRecord) -> bool:
+    """Whether the job's result is recorded. It must not change when the allocations are garbage collected."""
+    if job.status != "dead" or job.stop or record.job_modify_index != job.job_modify_index:
+        return False
+    # Running the job again changes its status, and with it its modify index.
+    return record.health.state in states.FINISHED and record.modify_index > job.modify_index
+
+
+# -- jobs with allocations --------------------------------------------------------------------------
+
+
+def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
+    allocs = [
+        alloc
+        for alloc in snapshot.allocs_by_job(job.namespace, job.id)
+        if alloc.job is None or alloc.job.create_index == job.create_index
+    ]
+    if job.stop or not any(group.count for group in job.task_groups or ()):
+        running = sum(alloc.client_status == "running" for alloc in allocs)
+        reason = "" if job.stop else "scaled to zero"
+        return Assessment(JobHealth(state=states.STOPPED, running=running, reason=reason))
+    allocs.sort(key=lambda alloc: alloc.create_index)
+    open_evals = select(snapshot.rows(schema.EVALS), "live_job", (job.namespace, job.id))
+    inspector = Inspector(snapshot, job, now_ns)
+    groups = _groups(snapshot, job, allocs, open_evals, inspector)
+    state, cause = _verdict(snapshot, job, groups, allocs, open_evals)
+    changed_ns = max((alloc.modify_time for alloc in allocs), default=0)
+    health = JobHealth(
+        state=state,
+        running=sum(group.running for group in groups),
+        desired=sum(group.desired for group in groups),
+        reason=cause.text,
+        since=max(job.submit_time, cause.time_ns or changed_ns),
+        alloc_id=cause.alloc_id,
+        task=cause.task,
+    )
+    return Assessment(health, inspector.recheck_ns)
+
+
+def _groups(
+    snapshot: Snapshot,
+    job: Job,
+    allocs: list[Allocation],
+    open_evals: list[Evaluation],
+    inspector: Inspector,
+) -> list[GroupHealth]:
+    by_group: dict[str, list[Allocation]] = {}
+    for alloc in allocs:
+        by_group.setdefault(alloc.task_group, []).append(alloc)
+    blocked = [one for one in open_evals if one.status == "blocked"]
+    if blocked and _awaits_scheduler(job, open_evals):
+        # They are about an earlier version.
+        blocked = []
+    blocked.sort(key=lambda one: (-one.modify_index, one.id))
+    summary = snapshot.job_summary(job.namespace, job.id)
+    counts = (summary.summary if summary is not None else None) or {}
+    return [
+        assess_group(
+            job,
+            group,
+            by_group.get(group.name, ()),
+            Placement(blocked, counts[group.name].queued if group.name in counts else 0),
+            inspector,
+        )
+        for group in job.task_groups or ()
+    ]
+
+
+def _verdict(
+    snapshot: Snapshot,
+    job: Job,
+    groups: list[GroupHealth],
+    allocs: list[Allocation],
+    open_evals: list[Evaluation],
+) -> tuple[str, Cause]:
+    """Combine the groups' states with the job's deployment. The worst group decides."""
+    worst = min(groups, key=lambda group: (_WORST_FIRST.index(group.state), group.cause is None))
+    cause = worst.cause
+    if cause is not None and len(groups) > 1:
+        cause = cause._replace(text=f'group "{worst.name}": {cause.text}')
+    if job.status == "dead":
+        return _result(snapshot, job, worst.state, cause, allocs)
+    deployment = _deployment(snapshot, job)
+    if (
+        deployment is not None
+        and deployment.status == "failed"
+        and not all(group.current for group in groups)
+    ):
+        state = worst.state if worst.state in states.UNHEALTHY else states.DEGRADED
+        return state, _failed_deployment(deployment, cause, allocs)
+    if worst.state in states.UNHEALTHY and cause is not None:
+        return worst.state, cause
+    if deployment is not None and deployment.status in DEPLOYMENT_ACTIVE:
+        return states.DEPLOYING, cause or _progress(snapshot, deployment)
+    if _awaits_scheduler(job, open_evals) and not (allocs and all(one.current for one in groups)):
+        return states.DEPLOYING, Cause("waiting for the scheduler", job.submit_time)
+    if job.type in BATCH_TYPES and allocs and not any(one.desired for one in groups):
+        # An evaluation that finds nothing left to do makes a finished job pending for a moment.
+        return states.SUCCEEDED, Cause("")
+    if worst.state == states.DEPLOYING and cause is None:
+        if refusal := _refusal(snapshot, job):
+            return states.DEGRADED if any(
+                one.running for one in groups
+            ) else states.FAILING, refusal
+        return states.DEPLOYING, Cause("allocations are starting")
+    return worst.state, cause or Cause("")
+
+
+def _result(
+    snapshot: Snapshot, job: Job, worst: str, cause: Cause | None, allocs: list[Allocation]
+) -> tuple[str, Cause]:
+    """Return how a job ended that has nothing left to run or to retry."""
+    if refusal := _refusal(snapshot, job):
+        return states.FAILED, refusal
+    if worst == states.HEALTHY and job.type in BATCH_TYPES and allocs:
+        return states.SUCCEEDED, Cause("")
+    if cause is None and allocs:
+        cause = end_of(allocs[-1])
+    return states.FAILED, cause or Cause("no allocations are left")
+
+
+def _awaits_scheduler(job: Job, open_evals: list[Evaluation]) -> bool:
+    """Whether the evaluation for the job's latest version is still pending."""
+    return any(
+        one.status == "pending"
+        and one.wait_until == ZERO_TIME
+        and one.create_index == job.job_modify_index
+        for one in open_evals
+    )
+
+
+def _refusal(snapshot: Snapshot, job: Job) -> Cause | None:
+    """Return why the scheduler gave up on the job, for example because a dependency failed."""
+    evaluations = snapshot.evals_by_job(job.namespace, job.id)
+    last = max(
+        (one for one in evaluations if one.status != "canceled"),
+        key=lambda one: (one.modify_index, one.id),
+        default=None,
+    )
+    if last is None or last.status != "failed" or last.modify_index < job.job_modify_index:
+        return None
+    return Cause(last.status_description or "the evaluation failed", last.modify_time)
+
+
+def _deployment(snapshot: Snapshot, job: Job) -> Deployment | None:
+    found = snapshot.latest_deployment(job.namespace, job.id)
+    if found is None or found.job_create_index != job.create_index:
+        return None
+    return found if found.job_version == job.version else None
+
+
+def _progress(snapshot: Snapshot, deployment: Deployment) -> Cause:
+    waits = waits_for(snapshot, deployment)
+    name, text = next(
+        (pair for pair in waits.items() if "; " in pair[1]), ("", deployment.status_description)
+    )
+    prefix = f'group "{name}": ' if name and len(waits) > 1 else ""
+    return Cause(prefix + text, deployment.create_time)
+
+
+def _failed_deployment(
+    deployment: Deployment, cause: Cause | None, allocs: list[Allocation]
+) -> Cause:
+    if cause is None:
+        failed = [
+            alloc
+            for alloc in allocs
+            if alloc.deployment_id == deployment.id and alloc.client_status == "failed"
+        ]
+        cause = end_of(failed[-1]) if failed else Cause(deployment.status_description)
+    text = f"deployment of version {deployment.job_version} failed: {cause.text}"
+    return cause._replace(text=text, time_ns=deployment.modify_time)
+
+
+# -- periodic and parameterized jobs ----------------------------------------------------------------
+
+
+def _of_parent(snapshot: Snapshot, job: Job, previous: JobHealth | None, now_ns: int) -> Assessment:
+    """Report a problem with a run in progress, or else the result of the last run."""
+    key = (job.namespace, job.id)
+    newest = next(_runs(snapshot, job, finished=True).rows(falling=True), None)
+    last = _last_run(snapshot, newest, previous.last_run if previous else None, now_ns)
+    live = list(itertools.islice(_runs(snapshot, job, finished=False), RUNS_INSPECTED))
+    summary = snapshot.job_summary(*key)
+    health = JobHealth(
+        running=summary.children.running if summary and summary.children else 0,
+        desired=snapshot.rows(schema.JOBS).count("live_parent", key),
+        last_run=last,
+    )
+
+    def result(state: str, cause: Cause, recheck_ns: int = 0) -> Assessment:
+        text, since, alloc_id, task = cause
+        found = msgspec.structs.replace(
+            health, state=state, reason=text, since=since, alloc_id=alloc_id, task=task
+        )
+        return Assessment(found, recheck_ns)
+
+    if job.stop:
+        return result(states.STOPPED, Cause(""))
+    runs = [assess(snapshot, child, now_ns) for child in live]
+    recheck_ns = min((run.recheck_ns for run in runs if run.recheck_ns), default=0)
+    for run, _ in runs:
+        if run.state in states.UNHEALTHY:
+            cause = Cause(f"current run: {run.reason}", run.since, run.alloc_id, run.task)
+            return result(run.state, cause, recheck_ns)
+    if job.periodic is not None and not job.periodic.enabled and last is None:
+        return result(states.STOPPED, Cause("the schedule is disabled"), recheck_ns)
+    if last is None:
+        text = "the first run is in progress" if live else "no runs yet"
+        return result(states.HEALTHY, Cause(text), recheck_ns)
+    if last.state == states.SUCCEEDED:
+        return result(states.SUCCEEDED, Cause("", last.finish_time), recheck_ns)
+    cause = Cause(f"last run: {last.reason}", last.finish_time, last.alloc_id, last.task)
+    return result(states.FAILED, cause, recheck_ns)
+
+
+def _runs(snapshot: Snapshot, job: Job, *, finished: bool) -> Span[Job]:
+    """Return a job's children, oldest first, without those of a purged job with the same ID."""
+    runs = (job.namespace, job.id, finished)
+    rows = ordered(snapshot.rows(schema.JOBS), schema.JOBS, "runs")
+    return rows.between((*runs, job.create_index), (*runs, snapshot.index + 1))
+
+
+def _last_run(
+    snapshot: Snapshot, child: Job | None, known: LastRun | None, now_ns: int
+) -> LastRun | None:
+    if child is None or (known is not None and known.create_index > child.create_index):
+        return known
+    if child.stop and known is not None and known.job_id == child.id:
+        # Stopping a run that has already finished does not change its result.
+        return known
+    health = assess(snapshot, child, now_ns).health
+    first = snapshot.job_version(child.namespace, child.id, 0) or child
+    return LastRun(
+        job_id=child.id,
+        state=states.SUCCEEDED
+        if health.state == states.STOPPED and not child.stop
+        else health.state,
+        reason="stopped before it finished" if child.stop else health.reason,
+        alloc_id=health.alloc_id,
+        task=health.task,
+        start_time=first.submit_time,
+        finish_time=health.since,
+        create_index=child.create_index,
+    )

@@ -1,0 +1,162 @@
+"""Assess one task group from its allocations and from the scheduler's attempts to place the rest. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.terminal_status import server_terminal
+from nomadpy.models.jobs import health as states
+from nomadpy.models.jobs.dependency_wait import SHOWN
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.scheduler.reconcile.alloc_sets import has_finished
+from nomadpy.scheduler.reconcile.updates import same_version
+from nomadpy.server.deployments.waits import no_room_text
+from nomadpy.server.health.allocations import Cause, Condition, Inspector, end_of
+
+_EVERY_NODE = ("system", "sysbatch")
+QUEUED = "waiting for a free slot in the queue"
+
+
+class GroupHealth(NamedTuple):
+    """A group's state and counts. `current` is whether every desired allocation works and runs the job's latest version."""
+
+    name: str
+    state: str
+    running: int
+    desired: int
+    cause: Cause | None
+    current: bool
+
+
+class Placement(NamedTuple):
+    """What the scheduler could not place: the newest blocked evaluations first, and the number of queued allocations."""
+
+    blocked: Sequence[Evaluation]
+    queued: int
+
+
+def assess_group(
+    job: Job,
+    group: TaskGroup,
+    allocs: Sequence[Allocation],
+    placement: Placement,
+    inspector: Inspector,
+) -> GroupHealth:
+    """Return a group's health. `allocs` are all of its allocations, oldest first."""
+    found = _conditions(job, group, allocs, inspector)
+    kinds: dict[str, list[Condition]] = {}
+    for _, condition in found:
+        kinds.setdefault(condition.kind, []).append(condition)
+    working, starting, waiting, broken, dead, finished = (
+        kinds.get(kind, [])
+        for kind in ("working", "starting", "waiting", "broken", "dead", "finished")
+    )
+    desired = group.count
+    if job.type in _EVERY_NODE and desired:
+        desired = len(found) + placement.queued
+    if job.type in BATCH_TYPES:
+        desired = max(0, desired - len(finished))
+    placed = len(working) + len(starting) + len(waiting) + len(broken)
+    up = len(working) + sum(one.running for one in starting)
+    running = min(desired, up + sum(one.running for one in broken))
+    latest = sum(one.kind == "working" and same_version(alloc.job, job) for alloc, one in found)
+
+    def result(state: str, cause: Cause | None = None) -> GroupHealth:
+        return GroupHealth(group.name, state, running, desired, cause, latest >= desired)
+
+    if not group.count:
+        return result(states.HEALTHY)
+    # A system job's blocked evaluation can outlive the node that it was waiting for.
+    complete = job.type in _EVERY_NODE and found and not placement.queued
+    unplaced = None if complete else _unplaced(job, group, allocs, placement)
+    if cause := _newest(broken + (dead if placed < desired else [])):
+        return result(states.DEGRADED if up else states.FAILING, cause)
+    if cause := _newest(waiting):
+        return result(states.DEGRADED if up else states.BLOCKED, cause)
+    if unplaced is not None:
+        state, cause = unplaced
+        if state == states.BLOCKED and (working or starting):
+            # A batch job that is larger than the cluster is expected to run in waves.
+            state = states.HEALTHY if job.type == "batch" else states.DEGRADED
+        return result(state, cause)
+    if len(working) < desired:
+        return result(states.DEPLOYING, _newest(starting))
+    return result(states.HEALTHY)
+
+
+def _conditions(
+    job: Job, group: TaskGroup, allocs: Sequence[Allocation], inspector: Inspector
+) -> list[tuple[Allocation, Condition]]:
+    """Return the allocations that currently fill the group's slots, with their conditions."""
+    if job.type not in BATCH_TYPES:
+        found = [
+            (alloc, inspector.condition(alloc, group))
+            for alloc in allocs
+            if not (server_terminal(alloc) or alloc.next_allocation)
+        ]
+        found = [pair for pair in found if pair[1].kind != "finished"]
+        if job.type == "system":
+            return list({pair[0].node_id: pair for pair in found}.values())
+        return found
+    if job.type == "sysbatch":
+        newest = {alloc.node_id: alloc for alloc in allocs}
+    else:
+        newest = {alloc.name: alloc for alloc in allocs if alloc_index(alloc) < group.count}
+    found = []
+    for alloc in newest.values():
+        if not server_terminal(alloc):
+            condition = inspector.condition(alloc, group)
+        elif has_finished(alloc):
+            condition = Condition("finished")
+        elif job.status == "dead" or alloc.client_status == "failed":
+            condition = Condition("dead", cause=end_of(alloc))
+        else:
+            continue
+        ended = condition.kind in ("dead", "finished")
+        # The result of an earlier version does not count while the job is being run again.
+        if not ended or job.status == "dead" or same_version(alloc.job, job):
+            found.append((alloc, condition))
+    return found
+
+
+def _newest(conditions: Sequence[Condition]) -> Cause | None:
+    causes = [one.cause for one in conditions if one.cause is not None]
+    return max(causes, key=lambda cause: (cause.time_ns, cause.alloc_id), default=None)
+
+
+def _unplaced(
+    job: Job, group: TaskGroup, allocs: Sequence[Allocation], placement: Placement
+) -> tuple[str, Cause] | None:
+    for evaluation in placement.blocked:
+        metrics = (evaluation.failed_tg_allocs or {}).get(group.name)
+        if metrics is not None:
+            text = f"{_displaced(job, allocs)}no node fits: {no_room_text(metrics)}"
+            return states.BLOCKED, Cause(text, evaluation.create_time)
+        waits = [one for one in evaluation.waits_for or () if one.group in ("", group.name)]
+        if any(one.condition == "place" for one in waits):
+            return states.DEPLOYING, Cause(QUEUED, evaluation.create_time)
+        if waits:
+            text = "waiting for " + ", ".join(one.text for one in waits[:SHOWN])
+            # Groups that start in order are part of a normal deployment.
+            own = all(
+                one.job in ("", job.id) and one.namespace in ("", job.namespace) for one in waits
+            )
+            return states.DEPLOYING if own else states.BLOCKED, Cause(text, evaluation.create_time)
+    return None
+
+
+def _displaced(job: Job, allocs: Sequence[Allocation]) -> str:
+    """Return what took away the allocation that now needs a node, as the start of a reason."""
+    for alloc in reversed(allocs):
+        if alloc.next_allocation or not same_version(alloc.job, job):
+            continue
+        lost = alloc.client_status == "lost" and job.type not in _EVERY_NODE
+        if lost or alloc.desired_status == "evict":
+            return f"{end_of(alloc).text}; "
+        if alloc.desired_transition is not None and alloc.desired_transition.migrate:
+            return f'migrating from node "{alloc.node_name}"; '
+    return ""
