@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -153,7 +154,13 @@ def _task(old: Task | None, new: Task | None, contextual: bool) -> TaskDiff:
         _named(_of(old, "services"), _of(new, "services"), "Service", contextual),
         _object(_of(old, "vault"), _of(new, "vault"), "Vault", contextual),
         _object(_of(old, "consul"), _of(new, "consul"), "Consul", contextual),
-        _set(_of(old, "templates"), _of(new, "templates"), "Template", contextual),
+        _named(
+            _of(old, "templates"),
+            _of(new, "templates"),
+            "Template",
+            contextual,
+            attrgetter("dest_path"),
+        ),
         _object(_of(old, "identity"), _of(new, "identity"), "Identity", contextual),
         _named(_of(old, "identities"), _of(new, "identities"), "Identity", contextual),
         _set(_of(old, "volume_mounts"), _of(new, "volume_mounts"), "VolumeMount", contextual),
@@ -386,22 +393,27 @@ def _set(
 
 
 def _named(
-    old: Sequence[Any] | None, new: Sequence[Any] | None, name: str, contextual: bool
+    old: Sequence[Any] | None,
+    new: Sequence[Any] | None,
+    name: str,
+    contextual: bool,
+    key: Callable[[Any], str] | None = None,
 ) -> list[ObjectDiff]:
-    """Two lists of structs that have names: what has the same name is the same thing, edited."""
+    """Compare two lists of structs, treating those with the same key, by default their name, as edited."""
+    key = key or _name
     waiting: dict[str, list[Any]] = {}
     for one in new or []:
-        waiting.setdefault(_name(one), []).append(one)
+        waiting.setdefault(key(one), []).append(one)
     parts: list[list[ObjectDiff]] = []
     unmatched: list[Any] = []
     for one in old or []:
-        same = waiting.get(_name(one), [])
+        same = waiting.get(key(one), [])
         if one in same:
             same.remove(one)
         else:
             unmatched.append(one)
     for one in unmatched:
-        same = waiting.get(_name(one), [])
+        same = waiting.get(key(one), [])
         parts.append(_object(one, same.pop(0) if same else None, name, contextual))
     parts += [_object(None, one, name, contextual) for rest in waiting.values() for one in rest]
     return sorted(_all(*parts), key=_order)

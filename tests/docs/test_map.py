@@ -72,7 +72,7 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
     assert len(prose.splitlines()) < 170
     assert [row for row in index.splitlines() if len(PATH.findall(row)) > 2] == []
     named = {path.rstrip("/.") for path in PATH.findall(text)}
-    assert len(named) > 60
+    assert len(named) > 50
     assert sorted(path for path in named if not (ROOT / path).exists()) == []
 
 

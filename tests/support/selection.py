@@ -13,7 +13,7 @@ import pytest
 
 LONG = os.environ.get("NOMADPY_LONG") == "1"
 TURN = int(os.environ["NOMADPY_TURN"]) if os.environ.get("NOMADPY_TURN") else None
-TESTS = Path(__file__).parents[1]
+TESTS = Path(__file__).resolve().parents[1]
 SHARES = 5
 _SEEDS = 1_000_000
 

@@ -359,6 +359,7 @@ def test_history_inspect_and_revert(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = {**status_routes(), "PUT /v1/job/web/revert": recorded("jobs", "revert")}
+    routes["GET /v1/job/web/deployments"] = []
     with answering(routes, monkeypatch) as agent:
         assert "Version     = 0" in run(capsys, "job", "history", "web")[1]
         assert json.loads(run(capsys, "inspect", "web")[1])["Job"]["ID"] == "web"

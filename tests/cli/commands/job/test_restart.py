@@ -169,7 +169,11 @@ def test_history_shows_how_versions_differ(
         assert "Diff" not in older
         assert agent.of(path)[0][0]["diffs"] == "true"
         run(capsys, "job", "history", "-diff-version=0", "web")
-        assert agent.asked[-1][1] == {"namespace": "default", "diffs": "true", "diff_version": "0"}
+        assert agent.of(path)[-1][0] == {
+            "namespace": "default",
+            "diffs": "true",
+            "diff_version": "0",
+        }
         run(capsys, "job", "history", "-diff-tag=good", "web")
         assert agent.asked[-1][1]["diff_tag"] == "good"
         assert '"Datacenters": [' in run(capsys, "job", "history", "-full", "web")[1]
