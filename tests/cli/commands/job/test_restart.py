@@ -175,6 +175,6 @@ def test_history_shows_how_versions_differ(
             "diff_version": "0",
         }
         run(capsys, "job", "history", "-diff-tag=good", "web")
-        assert agent.asked[-1][1]["diff_tag"] == "good"
+        assert agent.of(path)[-1][0]["diff_tag"] == "good"
         assert '"Datacenters": [' in run(capsys, "job", "history", "-full", "web")[1]
         assert run(capsys, "job", "history", "-diff-tag=a", "-diff-version=1", "web")[0] == 1
