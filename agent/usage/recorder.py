@@ -28,8 +28,10 @@ log = logs.get(__name__)
 
 SAMPLES_PER_WRITE = 4
 """A killed agent loses the samples that it has not written: up to a minute."""
-FIRST_READING_S = 1.0
-"""When a new task is first measured, so that a short one has memory usage."""
+NEW_TASK_STEP_S = 1.0
+"""How often a task is measured in its first FINE_STEP_S. Runtimes remove a container's cgroup when
+it exits, so a short task would otherwise have no readings.
+"""
 MIN_SAMPLE_S = 1.0
 DRIVER_CALLS_PER_SAMPLE = 8
 """Tasks without cgroup counters take turns, because a driver's `stats` can be expensive."""
@@ -74,7 +76,7 @@ class UsageRecorder:
         self.traffic = TrafficMeter()
         self._tasks: dict[tuple[str, str], _Task] = {}
         self._finished: list[_Task] = []
-        self._unmeasured: list[_Task] = []
+        self._new: dict[_Task, float] = {}
         self._task_started = asyncio.Event()
         self._unwritten: list[Sample] = []
         self._write_failed = False
@@ -146,7 +148,7 @@ class UsageRecorder:
         else:
             # Its counter includes the time before this agent started.
             task.meter.reset(task.counters.cpu_ns() if task.counters else None)
-        self._unmeasured.append(task)
+        self._new[task] = self._clock.monotonic()
         self._task_started.set()
 
     def _stopped(self, task: _Task) -> None:
@@ -155,15 +157,18 @@ class UsageRecorder:
         )
         task.meter.reset(None)
         task.counters = task.stats = None
+        self._new.pop(task, None)
 
     async def _measure_new_tasks(self) -> NoReturn:
         while True:
             await self._task_started.wait()
-            self._task_started.clear()
-            tasks, self._unmeasured = self._unmeasured, []
-            await asyncio.sleep(FIRST_READING_S)
+            await asyncio.sleep(NEW_TASK_STEP_S)
             async with self._sampling:
-                await self._measure([task for task in tasks if task.stats is not None])
+                await self._measure(list(self._new))
+            since_s = self._clock.monotonic() - FINE_STEP_S
+            self._new = {task: at_s for task, at_s in self._new.items() if at_s > since_s}
+            if not self._new:
+                self._task_started.clear()
 
     async def _sample_periodically(self) -> NoReturn:
         while True:

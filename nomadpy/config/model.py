@@ -25,6 +25,7 @@ from nomadpy.config.blocks import (
     Tls,
     Ui,
 )
+from nomadpy.config.observability import Tracing, UsageHistory
 from nomadpy.models.base import Duration
 
 _DAY = 24 * 3600 * 1_000_000_000
@@ -55,6 +56,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     rpc: Rpc = Rpc()
     acl: Acl = Acl()
     telemetry: Telemetry = Telemetry()
+    usage_history: UsageHistory = UsageHistory()
+    tracing: Tracing = Tracing()
     leave_on_interrupt: bool = False
     leave_on_terminate: bool = False
     enable_syslog: bool = False

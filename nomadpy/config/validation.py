@@ -14,6 +14,7 @@ from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.health_webhook import health_webhook_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
+from nomadpy.config.observability import observability_errors
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
 from nomadpy.config.task_logs import task_logs_errors
 from nomadpy.hcl.suggest import did_you_mean
@@ -30,6 +31,10 @@ def check(config: Config) -> None:
     problems += _regions(config)
     problems += audit_errors(config)
     problems += keyring_errors(config) + snapshot_agent_errors(config)
+    problems += [
+        f"{config.origin(path)}{path} {error}"
+        for path, error in observability_errors(config.usage_history, config.tracing)
+    ]
     problems += task_logs_errors(config.client.task_logs, config.origin)
     if len(problems) == 1:
         raise ConfigError(problems[0])

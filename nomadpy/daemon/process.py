@@ -45,6 +45,7 @@ from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.setup import server_setup
 from nomadpy.daemon.setup.audit import audit_log
 from nomadpy.daemon.setup.client_setup import ClientParts
+from nomadpy.daemon.setup.observability import span_exporter
 from nomadpy.daemon.setup.serf_port import open_serf_port
 from nomadpy.faults.control.handlers import SelfFaults
 from nomadpy.faults.control.skewed_clock import SkewedClock
@@ -63,6 +64,7 @@ from nomadpy.runtime.errors import ConfigError, NomadError
 from nomadpy.runtime.event_loop.watchdog import Watchdog
 from nomadpy.runtime.gc_tuning import collect_steadily
 from nomadpy.runtime.metrics import Registry
+from nomadpy.server.leader.tracer import Tracer
 
 log = logs.get(__name__)
 
@@ -83,6 +85,7 @@ class Node:
         for warning in check_tls(config):
             log.warning(warning)
         host = self._host_network = host_network(config)
+        self._spans = span_exporter(config)
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
         self._tls = AgentTls(config, self._clock)
@@ -115,6 +118,8 @@ class Node:
             if config.server.enabled
             else None
         )
+        if self.server is not None and self._spans is not None:
+            self.server.server.duties.add(Tracer(self.server.server.core, self._spans.emit))
         # An API call handled by this agent's own client is counted at the API.
         self._agent_calls = Dispatcher(None if config.server.enabled else self.metrics)
         self._task_sockets = TaskSockets()
@@ -127,6 +132,7 @@ class Node:
         self._pool = client.pool if client else None
         self._attachments = client.attachments if client else None
         self._host = client.host if client else None
+        self._usage = client.usage if client else None
         self.local = LocalNode(
             config,
             self.metrics,
@@ -181,6 +187,7 @@ class Node:
             network=GatedNetwork(self.network, self._tls.gate),
             calls=self._agent_calls,
             task_sockets=self._task_sockets,
+            spans=self._spans,
             clock=self._clock,
             entropy=self._entropy,
         )
@@ -269,6 +276,8 @@ class Node:
         metrics.label_callers = not telemetry.disable_rpc_rate_metrics_labels
         metrics.collect_with(self._runtime.collect)
         metrics.collect_with(self._certificate_gauges)
+        if self._spans is not None:
+            metrics.collect_with(self._spans.collect)
         metrics.collect_with(
             lambda registry: registry.gauge(
                 "nomad.nomad.agent.http.connections", self.api.connections
@@ -326,6 +335,10 @@ class Node:
                     tasks.create_task(self._attach_locally(), name="attach")
                 if self._attachments is not None:
                     tasks.create_task(self._attachments.run(), name="attachments")
+                if self._usage is not None:
+                    tasks.create_task(self._usage.run(), name="usage-history")
+                if self._spans is not None:
+                    tasks.create_task(self._spans.run(), name="trace-export")
                 self._maintain_tls(tasks)
         finally:
             watchdog.stop()

@@ -77,6 +77,7 @@ from nomadpy.server.endpoints.snapshots import Snapshots
 from nomadpy.server.endpoints.task_schedules import TaskSchedules
 from nomadpy.server.endpoints.unsupported_csi import Absent
 from nomadpy.server.endpoints.upgrade_checks import UpgradeChecks
+from nomadpy.server.endpoints.usage import Usage
 from nomadpy.server.endpoints.variables import Variables
 from nomadpy.server.endpoints.what_if import WhatIf
 from nomadpy.server.events.stream import EventStream
@@ -160,6 +161,7 @@ _ENDPOINTS = (
     Quotas,
     Frameworks,
     Monitor,
+    Usage,
 )
 """Those that need only `Services`. Each registers its own handlers."""
 

@@ -23,8 +23,8 @@ BATCH_SIZE = 512
 BATCH_DELAY_S = 1.0
 SHUTDOWN_WAIT_S = 2.0
 
-Send = Callable[[Sequence[Span]], bool]
-"""Sends a batch and returns whether it was accepted. May block."""
+Send = Callable[[Sequence[Span]], str]
+"""Sends a batch and returns why that failed, or "". May block."""
 
 
 def require_sdk() -> None:
@@ -104,23 +104,20 @@ class SpanExporter:
                 self._wake.clear()
                 continue
             batch = [self._queue.popleft() for _ in range(min(BATCH_SIZE, len(self._queue)))]
-            if self._try_send(batch):
-                self._exported += len(batch)
-                if failing:
-                    log.info("trace export resumed")
-                failing = False
-            else:
+            error = self._try_send(batch)
+            if error:
                 self._failed += len(batch)
-                if not failing:
-                    log.warning(
-                        "failed to export traces; dropping spans until the collector responds"
-                    )
-                failing = True
+            else:
+                self._exported += len(batch)
+            if error and not failing:
+                log.warning("failed to export traces; dropping spans", error=error)
+            elif failing and not error:
+                log.info("trace export resumed")
+            failing = bool(error)
 
-    def _try_send(self, batch: list[Span]) -> bool:
+    def _try_send(self, batch: list[Span]) -> str:
         try:
             return self._send(batch)
         except Exception as error:  # noqa: BLE001 - the SDK does not document what it raises
             # The message could quote a request header.
-            log.debug("trace export raised an exception", type=type(error).__name__)
-            return False
+            return type(error).__name__

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 
 from opentelemetry import trace
@@ -54,11 +55,25 @@ class OtlpSender:
             timeout=TIMEOUT_S,
         )
 
-    def send(self, spans: Sequence[Span]) -> bool:
-        """Send spans, with the SDK's retries, and return whether the collector accepted them. Blocking."""
+    def send(self, spans: Sequence[Span]) -> str:
+        """Send spans, with the SDK's retries. Return why that failed, or "". Blocking."""
         recorded = [one for one in map(self._record, spans) if isinstance(one, ReadableSpan)]
-        # OTEL_SDK_DISABLED makes the SDK record nothing.
-        return bool(recorded) and self._exporter.export(recorded) is SpanExportResult.SUCCESS
+        if not recorded:
+            return "OTEL_SDK_DISABLED is set"
+        errors: list[str] = []
+
+        def capture(record: logging.LogRecord) -> bool:
+            errors.append(record.getMessage())
+            return False
+
+        # The SDK reports errors only by logging each attempt, which would flood the agent's log.
+        logger = logging.getLogger(OTLPSpanExporter.__module__)
+        logger.addFilter(capture)
+        try:
+            result = self._exporter.export(recorded)
+        finally:
+            logger.removeFilter(capture)
+        return "" if result is SpanExportResult.SUCCESS else next(iter(errors), "request failed")
 
     def _record(self, span: Span) -> trace.Span:
         context = Context()

@@ -72,6 +72,7 @@ async def test_every_method_of_a_node_is_served() -> None:
             "Client.Host",
             "Client.Log",
             "Client.Profile",
+            "Client.Usage",
             "ClientLogs.Search",  # registered in nomadpy/daemon/setup/client_setup.py
         }
         assert served == {name for name, row in METHODS.items() if row.where == "node"}

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import logging
 import subprocess
 import sys
 
@@ -91,7 +92,9 @@ async def test_rejected_spans_are_counted_and_export_resumes(monkeypatch, caplog
             received.status = 200
             exporter.emit(SPAN)
             await until(lambda: counts(exporter)["exported"])
-    assert caplog.text.count("failed to export traces") == 1
+    (warning,) = [record for record in caplog.records if record.levelno >= logging.WARNING]
+    assert "failed to export traces" in warning.getMessage()
+    assert "401" in repr(vars(warning))
 
 
 def test_a_missing_sdk_is_reported_with_the_command_that_installs_it(monkeypatch):

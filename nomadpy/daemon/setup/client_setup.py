@@ -17,6 +17,8 @@ from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
 from nomadpy.agent.proxy.listen_addresses import addresses_of, local_addresses, settings_of
+from nomadpy.agent.runner.observers import TaskObserver
+from nomadpy.agent.runner.task_spans import TaskSpans
 from nomadpy.agent.servers.known_servers import remember_servers
 from nomadpy.agent.servers.link import Attachments, caller_of_servers
 from nomadpy.agent.servers.server_list import ServerList
@@ -41,6 +43,7 @@ from nomadpy.daemon.setup.agent_ports import own_ports
 from nomadpy.daemon.setup.alloc_networks import NodeNetworks
 from nomadpy.daemon.setup.devices import build_devices, driver_plugins
 from nomadpy.daemon.setup.held_allocations import HeldAllocations
+from nomadpy.daemon.setup.observability import usage_recorder
 from nomadpy.daemon.setup.private_paths import private_paths
 from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.nodes.host_ports import agent_ports_attribute
@@ -54,6 +57,7 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.tracing.exporter import SpanExporter
 
 
 class ClientParts:
@@ -72,6 +76,7 @@ class ClientParts:
         task_sockets: TaskSockets,
         clock: Clock,
         entropy: Entropy,
+        spans: SpanExporter | None = None,
     ) -> None:
         """Nothing is started. The agent's endpoints are registered with `calls`. Raises ConfigError."""
         self._config = config
@@ -82,6 +87,7 @@ class ClientParts:
         self._task_sockets = task_sockets
         self._clock = clock
         self._entropy = entropy
+        self._spans = spans
         self.servers: ServerList | None = None
         self.pool: Pool | None = None
         self.attachments: Attachments | None = None
@@ -147,6 +153,12 @@ class ClientParts:
             ),
         )
         self._calls.register_stream(job_logs.SEARCH, self.task_logs.search)
+        usage = self.usage = usage_recorder(
+            config, self._calls, self._clock, state_dir=settings.data_dir, core_mhz=speed
+        )
+        observers: list[TaskObserver] = [] if usage is None else [usage]
+        if self._spans is not None:
+            observers.append(TaskSpans(self._spans.emit, self._clock))
         agent = Agent(
             settings,
             caller=caller,
@@ -165,6 +177,7 @@ class ClientParts:
             devices=build_devices(config, self._clock, self._entropy),
             inside=residents.inside_of,
             local_addresses=host_ip_addresses,
+            observers=observers,
             before_removal=self.task_logs.retain,
             more_hooks=HookOrder(
                 allocs=(networks.hook(self._known_node, residents),),
@@ -197,6 +210,7 @@ class ClientParts:
             settings=node_settings,
             errors_changed=lambda problems: agent.say("proxy", attribute_of(problems)),
             end_with_agent=settings.destroy_on_exit,
+            on_stats=(lambda _: None) if usage is None else usage.traffic.update,
         )
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(self.pool, self.servers, agent.credentials)

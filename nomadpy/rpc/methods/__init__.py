@@ -39,6 +39,7 @@ from nomadpy.rpc.methods import (
     service_registrations,
     status,
     trust,
+    usage,
     variables,
 )
 
@@ -76,6 +77,7 @@ _SUBJECTS = (
     service_registrations,
     status,
     trust,
+    usage,
     variables,
 )
 

@@ -1,0 +1,90 @@
+"""Merge the series of many nodes into one response. Pure."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterator
+
+from nomadpy.models.usage import (
+    MAX_VALUES,
+    METRICS,
+    NodeSeries,
+    NodeUsageRequest,
+    SeriesKey,
+    UsageSeries,
+    too_many_values,
+)
+from nomadpy.runtime.errors import DefiniteError
+
+_Key = tuple[SeriesKey, str, str]
+"""A series and, unless it spans nodes, its node's name and ID."""
+
+
+class MergedSeries:
+    """Accumulates the replies to one query, so that none has to be kept."""
+
+    def __init__(self, query: NodeUsageRequest) -> None:
+        self._query = query
+        self._series: dict[_Key, NodeSeries] = {}
+
+    def check(self, series: tuple[NodeSeries, ...]) -> None:
+        """Raise DefiniteError if a node's reply does not fit the query."""
+        query = self._query
+        for one in series:
+            length = len(one.present)
+            lengths = [len(column) for column in one.columns]
+            in_window = 0 <= one.first <= query.window.steps - length
+            if not in_window or lengths != [length] * len(query.metrics):
+                raise DefiniteError("the node returned malformed usage data")
+
+    def add(self, node_id: str, node_name: str, part: NodeSeries) -> None:
+        """Add one node's share of a series. Raises InvalidRequestError beyond MAX_VALUES."""
+        per_node = self._query.by in ("task", "node")
+        whole = self._whole((part.key, node_name, node_id) if per_node else (part.key, "", ""))
+        span = slice(part.first, part.first + len(part.present))
+        whole.present[span] = map(operator.or_, whole.present[span], part.present)
+        for name, ours, theirs in zip(
+            self._query.metrics, whole.columns, part.columns, strict=True
+        ):
+            ours[span] = map(max if METRICS[name] == "max" else operator.add, ours[span], theirs)
+
+    def series(self) -> list[UsageSeries]:
+        """Return the series in the order of their keys, with null for intervals without data."""
+        return [
+            UsageSeries(
+                **key._asdict(),
+                node_name=node_name,
+                node_id=node_id,
+                metrics=self._values(self._series[key, node_name, node_id]),
+            )
+            for key, node_name, node_id in sorted(self._series)
+        ]
+
+    def totals(self) -> Iterator[tuple[SeriesKey, dict[str, float]]]:
+        """Yield each series' metrics, for a query with a single interval."""
+        for whole in self._series.values():
+            values = (column[0] for column in whole.columns)
+            yield whole.key, dict(zip(self._query.metrics, values, strict=True))
+
+    def _whole(self, key: _Key) -> NodeSeries:
+        whole = self._series.get(key)
+        if whole is None:
+            steps, metrics = self._query.window.steps, self._query.metrics
+            if (len(self._series) + 1) * steps * len(metrics) > MAX_VALUES:
+                raise too_many_values()
+            # Clients store nothing for a service without traffic, so its gaps are zeros.
+            present = [self._query.by == "service"] * steps
+            whole = NodeSeries(key[0], 0, present, [[0.0] * steps for _ in metrics])
+            self._series[key] = whole
+        return whole
+
+    def _values(self, whole: NodeSeries) -> dict[str, list[float | None]]:
+        values: dict[str, list[float | None]] = {}
+        for name, column in zip(self._query.metrics, whole.columns, strict=True):
+            # Significant digits, because a short task is a tiny fraction of a long interval.
+            fractional = name == "Tasks" or name.endswith("MHz")
+            values[name] = [
+                (float(f"{value:.6g}") if fractional else round(value)) if present else None
+                for value, present in zip(column, whole.present, strict=True)
+            ]
+        return values
