@@ -26,6 +26,7 @@ from nomadpy.api.routes import (
     faults,
     frameworks,
     inspection,
+    job_logs,
     job_policies,
     jobs,
     joining,
@@ -52,6 +53,7 @@ from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
 
 _MODULES = (
+    job_logs,
     job_policies,
     jobs,
     joining,

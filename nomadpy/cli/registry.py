@@ -118,6 +118,7 @@ COMMANDS: dict[str, Entry] = {
     "job history": Entry("job.history", "history", "Show a job's version history"),
     "job init": Entry("job.source", "init", "Create an example job file"),
     "job inspect": Entry("job.status", "inspect", "Print a job as JSON"),
+    "job logs": Entry("job.logs", "logs", "Show the logs of all of a job's allocations"),
     "job periodic force": Entry("job.children", "force", "Launch a periodic job now"),
     "job plan": Entry("job.plan", "plan", "Preview the changes a job file would make"),
     "job promote": Entry("deployment", "promote_job", "Promote a job's canaries"),

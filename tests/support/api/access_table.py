@@ -96,6 +96,13 @@ ROWS = [
     Row("GET", "/v1/jobs/graph", "namespace:read-job"),
     Row("GET", "/v1/jobs/graph", "namespace:read-job", query="job={job}"),
     Row(
+        "GET",
+        "/v1/jobs/logs",
+        "namespace:read-logs|namespace:read-fs",
+        query="job={job}",
+        endless=True,
+    ),
+    Row(
         "PUT POST", "/v1/job/made/explain", f"{_SUBMIT}|namespace:plan-job", 500, body={"Job": _JOB}
     ),
     Row("PUT POST", "/v1/job/made/plan", f"{_SUBMIT}|namespace:plan-job", 500, body={"Job": _JOB}),

@@ -1,0 +1,197 @@
+"""The `job logs` command, which prints the merged logs of all of a job's allocations."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import msgspec
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core import task_output
+from nomadpy.cli.core.command import VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.id_lookup import find_job
+from nomadpy.cli.core.output import warn
+from nomadpy.runtime.printable import one_line
+
+INCOMPLETE = 2
+_FILTERS = ("task", "alloc", "node", "grep", "since", "until")
+_MAX_NAMED_NODES = 10
+_LOG_LINE = b'{"Time":'
+
+
+class _Line(msgspec.Struct, rename="pascal"):
+    time: str
+    job_id: str = msgspec.field(name="JobID")
+    alloc_id: str = msgspec.field(name="AllocID")
+    task: str
+    node_name: str
+    stream: str
+    message: str
+    approximate: bool = False
+
+
+_decode_line = msgspec.json.Decoder(_Line).decode
+
+
+@command(
+    "job logs [options] <job>",
+    "Show the stdout and stderr of all of a job's allocations in time order. This includes finished and "
+    "garbage-collected allocations, the children of periodic and parameterized jobs, and purged jobs."
+    "\n\nExits with 2 if a node could not be reached, because logs may then be missing.",
+    flags=(
+        Flag("f", "Keep printing new lines, including those of new allocations."),
+        text(
+            "since",
+            "Show lines from this time on: a duration such as 90m or 2d, or a time such as "
+            "2026-01-31T22:00. Times without a zone are UTC.",
+            "time",
+        ),
+        text("until", "Show lines up to this time, in the same formats as -since.", "time"),
+        text("grep", "Show lines that match this regular expression (RE2 syntax).", "pattern"),
+        text("task", "Show only this task.", "name"),
+        text("alloc", "Show only the allocation with this ID or ID prefix.", "id"),
+        text("node", "Query only the node with this name or ID prefix.", "node"),
+        Flag("json", "Print one JSON object per line."),
+        VERBOSE,
+    ),
+    operands=(1, 1),
+    examples=(
+        "nomadpy job logs -f -since 5m web",
+        "nomadpy job logs -since 12h -grep '(?i)error' backup",
+    ),
+)
+def logs(call: Call) -> int:
+    """Show a job's logs."""
+    if call.options.on("f") and call.options.text("until"):
+        raise UsageError("-f and -until are mutually exclusive")
+    reading = _Reading(call, call.operand())
+    reading.print()
+    if reading.is_unknown:
+        # The exact ID goes first, because the servers no longer list a purged job.
+        if reading.unreachable:
+            raise CliError(
+                f'No logs of job "{call.operand()}" were found on the reachable nodes.',
+                status=INCOMPLETE,
+            )
+        reading = _Reading(call, find_job(call.client, call.operand())["ID"])
+        reading.print()
+    return INCOMPLETE if reading.unreachable else 0
+
+
+class _Reading:
+    """One request and its output."""
+
+    def __init__(self, call: Call, job_id: str) -> None:
+        self._call = call
+        self._job_id = job_id
+        self._follow = call.options.on("f")
+        self._is_terminal = sys.stdout.isatty()
+        self._lines = 0
+        self._task_width = 0
+        self._summary: dict[str, Any] | None = None
+        self._reported = 0
+        self.unreachable: list[dict[str, str]] = []
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether neither the servers nor any node know the job."""
+        summary = self._summary
+        return summary is not None and not summary["JobExists"] and not summary["Allocations"]
+
+    def print(self) -> None:
+        """Print the logs. Raises CliError if the stream ends early."""
+        task_output.write(self._read())
+        if self._summary is None or (self._follow and not self.is_unknown):
+            self._report_unreachable()
+            raise CliError(
+                "Error reading logs: the agent closed the connection.\n"
+                "Run the command again, with -since to continue from the last line."
+            )
+
+    def _read(self) -> Iterator[bytes]:
+        # In a generator, so that a closed stdout is not mistaken for a broken connection.
+        options = self._call.options
+        query: dict[str, Any] = {name: options.text(name) or None for name in _FILTERS}
+        query |= {"job": self._job_id, "follow": self._follow or None}
+        with self._call.client.stream("/v1/jobs/logs", query, doing="reading logs") as chunks:
+            yield from self._output(chunks)
+
+    def _output(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        as_json = self._call.options.on("json")
+        unfinished = b""
+        for chunk in chunks:
+            *records, unfinished = (unfinished + chunk).split(b"\n")
+            lines: list[bytes] = []
+            for record in records:
+                if record.startswith(_LOG_LINE):
+                    self._lines += 1
+                    lines.append(record + b"\n" if as_json else self._format(record))
+                    continue
+                yield b"".join(lines)
+                lines = []
+                self._notice(msgspec.json.decode(record))
+                if self.is_unknown:
+                    return
+            yield b"".join(lines)
+
+    def _format(self, record: bytes) -> bytes:
+        line = _decode_line(record)
+        task = one_line(line.task)
+        self._task_width = max(self._task_width, len(task))
+        source = f"{line.alloc_id[:8]} {task:<{self._task_width}}"
+        if self._call.options.on("verbose"):
+            source = one_line(f"{line.node_name} {line.job_id} {line.alloc_id} {task}")
+        time = f"{'~' if line.approximate else ''}{line.time[:23]}Z"
+        labels, message = f"{time} {source} {line.stream}  ", line.message
+        if self._is_terminal:
+            # No output of a task may appear without its labels, or color those of the next line.
+            reset = "\x1b[0m" if "\x1b" in message else ""
+            message = message.strip("\r").replace("\r", f"{reset}\n{labels}") + reset
+        return f"{labels}{message}\n".encode()
+
+    def _notice(self, notice: dict[str, Any]) -> None:
+        if "Error" in notice:
+            raise CliError(f"Error reading logs: {notice['Error']}")
+        if "Warning" in notice:
+            warn(f"Warning: {one_line(notice['Warning'])}")
+        if "Unreachable" in notice:
+            self.unreachable.append(notice["Unreachable"])
+        if "Summary" in notice:
+            self._summary = notice["Summary"]
+            self._explain_empty(notice["Summary"])
+        # Printed after the existing logs, where it cannot scroll out of sight.
+        if self._summary is not None:
+            self._report_unreachable()
+
+    def _explain_empty(self, summary: dict[str, Any]) -> None:
+        if self._lines or self.is_unknown:
+            return
+        options, tasks = self._call.options, summary["Tasks"]
+        task = options.text("task")
+        if task and tasks and task not in tasks and not self.unreachable:
+            raise CliError(
+                f'Job "{self._job_id}" has no logs for task "{task}". Its tasks are: {", ".join(tasks)}'
+            )
+        if self._follow:
+            warn(f'Waiting for output from job "{self._job_id}".')
+        elif any(map(options.text, _FILTERS)) and summary["Allocations"]:
+            warn(f'No log lines of job "{self._job_id}" match.')
+        else:
+            warn(f'Job "{self._job_id}" has no logs.')
+
+    def _report_unreachable(self) -> None:
+        new, self._reported = self.unreachable[self._reported :], len(self.unreachable)
+        named = [node for node in new if node["NodeID"]][:_MAX_NAMED_NODES]
+        for node in named:
+            warn(
+                one_line(
+                    f"Warning: logs on node {node['NodeName']} ({node['NodeID'][:8]}) may be "
+                    f"missing: {node['Reason']}"
+                )
+            )
+        if others := len(new) - len(named):
+            nodes = f"{others} {'other ' if named else ''}node{'s' if others > 1 else ''}"
+            warn(f"Warning: logs may be missing: {nodes} could not be reached")
