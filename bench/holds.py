@@ -22,12 +22,14 @@ def record(path: str) -> None:
     """In a starting Python process: if it is a node, append each long hold to a file."""
     if "agent" not in sys.orig_argv:
         return
+    from nomadpy.runtime.event_loop.fair_selector import FairSelector
+
     file = os.open(path, os.O_WRONLY | os.O_APPEND)
-    select = selectors.DefaultSelector.select
+    select = FairSelector.select
     returned_s: dict[object, float] = {}
 
     def timed(
-        selector: selectors.DefaultSelector, timeout: float | None = None
+        selector: FairSelector, timeout: float | None = None
     ) -> list[tuple[selectors.SelectorKey, int]]:
         now_s = time.thread_time()
         if (hold_ms := (now_s - returned_s.get(selector, now_s)) * 1000) > NOTED_MS:
@@ -36,7 +38,7 @@ def record(path: str) -> None:
         returned_s[selector] = time.thread_time()
         return ready
 
-    mock.patch.object(selectors.DefaultSelector, "select", timed).start()
+    mock.patch.object(FairSelector, "select", timed).start()
 
 
 @contextlib.contextmanager

@@ -25,7 +25,7 @@ from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, free_ports
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.event_loop.fair_selector import LanesLoop, LanesSelector
+from nomadpy.runtime.event_loop.fair_selector import FairLoop, FairSelector
 from nomadpy.runtime.gc_tuning import collect_what_is_new
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -40,7 +40,7 @@ class Cost(NamedTuple):
     hold_ms: float
 
 
-class _TimedSelector(LanesSelector):
+class _TimedSelector(FairSelector):
     """Keeps the longest processor time between two calls."""
 
     longest_s = 0.0
@@ -58,7 +58,7 @@ class TimedServer:
 
     def __init__(self, config_file: Path, base: str) -> None:
         self._selector = _TimedSelector()
-        self._loop = LanesLoop(self._selector)
+        self._loop = FairLoop(self._selector)
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         node = self.call(lambda: Node(load([str(config_file)], {}, False)))
         assert node.server is not None

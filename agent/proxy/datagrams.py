@@ -8,9 +8,9 @@ import socket
 import struct
 from collections.abc import Callable
 
-from nomadpy.agent.proxy.loop import READ, RelaySelector
 from nomadpy.agent.proxy.services import Service
 from nomadpy.models.nodes.proxy import ProxiedInstance
+from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector
 
 SILENT_S = 60.0
 """How long an idle client stays pinned to its instance."""

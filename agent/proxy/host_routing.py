@@ -16,11 +16,11 @@ from collections.abc import Callable
 
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.hostnames import HANDSHAKE, MAX_BYTES, NoNameError, host_of
-from nomadpy.agent.proxy.loop import READ
 from nomadpy.agent.proxy.relay import prepare
 from nomadpy.agent.proxy.services import Service, Surroundings
 from nomadpy.agent.proxy.table import Resident
 from nomadpy.pki.pem import load_certificate
+from nomadpy.runtime.event_loop.relay_selector import READ
 
 FIRST_BYTES_S = 10.0
 """How long a client has to send a hostname."""

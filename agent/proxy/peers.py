@@ -19,12 +19,12 @@ from typing import Any
 
 from nomadpy.agent.alloc_dir.safe_directories import pinned_file
 from nomadpy.agent.proxy.listening import ACCEPTED_AT_ONCE, FULL, PAUSE_S
-from nomadpy.agent.proxy.loop import RelaySelector
 from nomadpy.agent.proxy.relay import End, Relay, prepare
 from nomadpy.agent.proxy.secure import SecureEnd, step
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.agent.proxy.table import Listener, Resident, ServiceKey, may_connect
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
+from nomadpy.runtime.event_loop.relay_selector import RelaySelector
 
 CERTIFICATE = "secrets/task-cert.pem"
 KEY = "secrets/task-key.pem"

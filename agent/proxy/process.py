@@ -29,7 +29,6 @@ from nomadpy.agent.proxy.datagrams import Datagrams
 from nomadpy.agent.proxy.host_routing import WebPort
 from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.lookups import may_find
-from nomadpy.agent.proxy.loop import RelaySelector, make_loop
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status, code_version
 from nomadpy.agent.proxy.peers import Peers
 from nomadpy.agent.proxy.services import Service, Surroundings, dial_inside
@@ -50,6 +49,7 @@ from nomadpy.agent.proxy.table import (
 )
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop.relay_selector import RelaySelector, make_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 LOOK_S = 1.0

@@ -15,8 +15,8 @@ import socket
 import struct
 from collections.abc import Callable
 
-from nomadpy.agent.proxy.loop import READ, WRITE, RelaySelector
 from nomadpy.agent.proxy.stats import ServiceStats
+from nomadpy.runtime.event_loop.relay_selector import READ, WRITE, RelaySelector
 
 BUFFER_BYTES = 256 * 1024
 BUFFER = bytearray(BUFFER_BYTES)

@@ -11,8 +11,8 @@ import ssl
 from collections.abc import Callable
 from typing import TypeVar
 
-from nomadpy.agent.proxy.loop import READ, RelaySelector
 from nomadpy.agent.proxy.relay import BUFFER, BUFFER_VIEW, End, Relay
+from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector
 
 CHUNK_BYTES = 64 * 1024
 _LENGTH_BYTES = 4

@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.balance import choose, steady
-from nomadpy.agent.proxy.loop import WRITE, RelaySelector
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.agent.proxy.table import Resident, may_connect, port_here
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
+from nomadpy.runtime.event_loop.relay_selector import WRITE, RelaySelector
 
 CONNECT_S = 3.0
 """The connect timeout for an instance."""

@@ -6,10 +6,8 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from aiohttp import StreamReader, web
-from multidict import CIMultiDict, MultiMapping
+from multidict import MultiMapping
 from yarl import URL
-
-CONTENT_TYPE = "Content-Type"
 
 
 class Request(Protocol):
@@ -48,7 +46,7 @@ class Request(Protocol):
 
 
 class Reply:
-    """A complete response. No Content-Type is added if `headers` has none. `body` is immutable and can be shared."""
+    """A complete response. `headers` must have a Content-Type if there is a body. `body` is immutable and can be shared."""
 
     __slots__ = ("body", "headers", "status")
 
@@ -60,13 +58,4 @@ class Reply:
 
 def to_aiohttp(reply: Reply) -> web.Response:
     """The same answer for aiohttp to send."""
-    kind = _Untyped if reply.body and CONTENT_TYPE not in reply.headers else web.Response
-    return kind(status=reply.status, headers=CIMultiDict(reply.headers), body=reply.body)
-
-
-class _Untyped(web.Response):
-    """A response that suppresses aiohttp's default Content-Type."""
-
-    async def _prepare_headers(self) -> None:
-        await super()._prepare_headers()
-        self.headers.popall(CONTENT_TYPE, None)
+    return web.Response(status=reply.status, headers=reply.headers, body=reply.body)

@@ -7,6 +7,7 @@ from bench.holds import holds
 
 PROGRAM = """
 import asyncio, time
+from nomadpy.runtime.event_loop.fair_selector import new_loop
 
 async def main():
     time.sleep(0.2)
@@ -16,7 +17,7 @@ async def main():
         pass
     await asyncio.sleep(0)
 
-asyncio.run(main())
+asyncio.Runner(loop_factory=new_loop).run(main())
 """
 
 

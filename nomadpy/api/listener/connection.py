@@ -21,7 +21,6 @@ from nomadpy.api.listener.response_writer import head_of
 from nomadpy.api.listener.slow_clients import SlowClient
 from nomadpy.runtime import logs
 from nomadpy.runtime.event_loop import fair_selector
-from nomadpy.runtime.event_loop.eager_tasks import Eager
 
 log = logs.get(__name__)
 
@@ -80,7 +79,7 @@ class Connection(asyncio.Protocol):
         self._seen_head = False
         self._tail = b""
         # The fast-path request in progress, and any data received since it started.
-        self._reads = Eager(self._loop, "http-reads")
+        self._read: asyncio.Task[None] | None = None
         self._is_reading = False
         self._waiting = b""
         # aiohttp's protocol, and what it has been given since it has the connection.
@@ -107,7 +106,7 @@ class Connection(asyncio.Protocol):
         owner, config = self._owner, self._owner.config
         peer, sock = transport.get_extra_info("peername"), transport.get_extra_info("socket")
         if sock is not None:
-            fair_selector.assign(sock, fair_selector.Lane.CLIENTS)
+            fair_selector.assign(sock, fair_selector.TrafficClass.CLIENTS)
         if isinstance(peer, tuple):
             self._client = str(peer[0])
             owner.per_client[self._client] += 1
@@ -138,7 +137,7 @@ class Connection(asyncio.Protocol):
             if plain is not None:
                 self._seen_head = True
                 self._is_reading = True
-                self._reads.run(self._answer(*plain))
+                self._read = self._loop.create_task(self._answer(*plain), name="http-read")
                 return
         self._to_aiohttp(data)
 
@@ -158,7 +157,7 @@ class Connection(asyncio.Protocol):
             owner.per_client[self._client] -= 1
             if owner.per_client[self._client] <= 0:
                 del owner.per_client[self._client]
-        self._reads.cancel()
+        self._cancel_read()
         if self._aiohttp is not None:
             owner.entry.connections.pop(self._aiohttp, None)
             self._aiohttp.connection_lost(exc)
@@ -220,6 +219,11 @@ class Connection(asyncio.Protocol):
         else:
             self._is_reading = False
 
+    def _cancel_read(self) -> None:
+        if self._read is not None and self._read.cancel():
+            # A canceled task holds its frames, and therefore this connection. That cycle would wait for a collection.
+            self._read.add_done_callback(lambda _: setattr(self, "_read", None))
+
     def _take_waiting(self) -> None:
         data, self._waiting = self._waiting, b""
         self._is_reading = False
@@ -249,7 +253,7 @@ class Connection(asyncio.Protocol):
 
     def cut(self) -> None:
         """End a read that takes too long."""
-        self._reads.cancel()
+        self._cancel_read()
         self._close()
 
     def abort(self) -> None:

@@ -10,7 +10,7 @@ import functools
 import re
 from collections.abc import Mapping
 
-from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
+from aiohttp import EMPTY_PAYLOAD, StreamReader
 from multidict import CIMultiDict, CIMultiDictProxy, MultiMapping
 from yarl import URL
 

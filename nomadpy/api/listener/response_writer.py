@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import functools
+from email.utils import formatdate
 from http import HTTPStatus
 
-from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 
 from nomadpy.api.messages import Reply
+from nomadpy.runtime.clock import SystemClock
 
 _WITHOUT_BODY = frozenset({204, 304})
+_SERVER = f"Server: {SERVER_SOFTWARE}\r\n"
+_CLOCK = SystemClock()
 
 
 def head_of(reply: Reply, more: str) -> bytes:
@@ -20,11 +23,14 @@ def head_of(reply: Reply, more: str) -> bytes:
     if fields.count("\n") != len(headers) or fields.count("\r") != len(headers):
         raise ValueError("a response header contains a line break")
     length = "" if reply.status in _WITHOUT_BODY else f"Content-Length: {len(reply.body)}\r\n"
-    text = f"{_status_line(reply.status)}{fields}{length}Date: {rfc822_formatted_time()}\r\n{_SERVER}{more}\r\n"
+    date = _date(_CLOCK.now_ns() // 1_000_000_000)
+    text = f"{_status_line(reply.status)}{fields}{length}Date: {date}\r\n{_SERVER}{more}\r\n"
     return text.encode("utf-8")
 
 
-_SERVER = f"Server: {SERVER_SOFTWARE}\r\n"
+@functools.lru_cache(maxsize=1)
+def _date(now_s: int) -> str:
+    return formatdate(now_s, usegmt=True)
 
 
 @functools.cache

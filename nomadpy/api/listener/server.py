@@ -19,7 +19,7 @@ from nomadpy.api.listener.connection import Connection, Connections
 from nomadpy.rpc.tls_network import BACKLOG
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.event_loop.fair_selector import Lane
+from nomadpy.runtime.event_loop.fair_selector import TrafficClass
 from nomadpy.runtime.event_loop.paced_socket import paced
 
 log = logs.get(__name__)
@@ -142,7 +142,7 @@ class ApiServer:
             self._protocol,
             host.strip("[]") or None,
             int(port),
-            backlog=Lane.CLIENTS.value,
+            backlog=TrafficClass.CLIENTS.value,
             reuse_address=True,
             start_serving=not self._config.tls,
         )

@@ -133,7 +133,6 @@ class FaultProcess:
 def _main() -> None:
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=Order)
     repair_timeouts()
-    repair_timeouts()
     asyncio.run(FaultProcess(order, os.fdopen(int(sys.argv[1]), "wb", buffering=0)).run())
 
 

@@ -1,102 +1,114 @@
-"""An event loop that serves only a few sockets per lane in each iteration.
+"""An event loop that serves only a few sockets of each traffic class per iteration.
 
 asyncio serves every ready socket before it runs timers or polls again, so a burst from ten thousand callers would delay Raft
-and heartbeats. Each lane has its own epoll object, which Linux drains round-robin (epoll_wait(2)). Sockets without a lane are
+and heartbeats. Each class has its own epoll object, which Linux drains round-robin (epoll_wait(2)). Sockets without a class are
 never throttled.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import select
 import selectors
 import socket
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
 
 
-class Lane(enum.Enum):
+class TrafficClass(enum.Enum):
     """A class of sockets. The value is how many are served per iteration."""
 
     HANDSHAKES = 3
     """A step takes milliseconds. A handshake has up to three, and one may begin in each iteration (paced_socket.py)."""
     CLIENTS = 32
-    """Connections to the HTTP API. At least turns.AT_ONCE: that many queries wake in one iteration and ask again."""
+    """Connections to the HTTP API. At least task_pacing.AT_ONCE: that many queries wake in one iteration and ask again."""
 
 
-class _Epolls:
-    """Presents a main epoll object and those of the lanes as a single `select.epoll`."""
+class FairSelector(selectors.SelectSelector):
+    """A selector for Linux. Its base class only keeps track of the keys."""
 
     def __init__(self) -> None:
+        super().__init__()
         self._main = select.epoll()
-        self._lanes = {lane: select.epoll() for lane in Lane}
-        self._by_number = {epoll.fileno(): lane for lane, epoll in self._lanes.items()}
-        for number in self._by_number:
-            self._main.register(number, select.EPOLLIN)
-        self._holders: dict[int, select.epoll] = {}
-        self.assigned: dict[int, tuple[socket.socket, Lane]] = {}
+        self._epolls = {traffic: select.epoll() for traffic in TrafficClass}
+        self._classes = {epoll.fileno(): traffic for traffic, epoll in self._epolls.items()}
+        for fd in self._classes:
+            self._main.register(fd, select.EPOLLIN)
+        self._assigned: dict[int, tuple[socket.socket, TrafficClass]] = {}
+        self._registered: dict[int, select.epoll] = {}
 
-    def register(self, number: int, mask: int) -> None:
-        holder = self._main
-        if number in self.assigned:
-            connection, lane = self.assigned[number]
-            # That socket may be closed, and its number in use by another.
-            if connection.fileno() == number:
-                holder = self._lanes[lane]
-        holder.register(number, mask)
-        self._holders[number] = holder
+    def assign(self, connection: socket.socket, traffic: TrafficClass | None) -> None:
+        """See the function `assign`."""
+        if (fd := connection.fileno()) < 0:
+            return
+        if traffic is None:
+            self._assigned.pop(fd, None)
+        else:
+            self._assigned[fd] = connection, traffic
+        if fd in self._registered:
+            key = self.unregister(fd)
+            self.register(key.fileobj, key.events, key.data)
 
-    def modify(self, number: int, mask: int) -> None:
-        self._holders[number].modify(number, mask)
+    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        key = super().register(fileobj, events, data)
+        epoll = self._main
+        # The assigned socket may be closed, and its descriptor in use by another.
+        if (assigned := self._assigned.get(key.fd)) and assigned[0].fileno() == key.fd:
+            epoll = self._epolls[assigned[1]]
+        mask = select.EPOLLIN if events & selectors.EVENT_READ else 0
+        try:
+            epoll.register(
+                key.fd, mask | (select.EPOLLOUT if events & selectors.EVENT_WRITE else 0)
+            )
+        except OSError:
+            super().unregister(fileobj)
+            raise
+        self._registered[key.fd] = epoll
+        return key
 
-    def unregister(self, number: int) -> None:
-        self._holders.pop(number).unregister(number)
+    def unregister(self, fileobj: Any) -> selectors.SelectorKey:
+        key = super().unregister(fileobj)
+        # The descriptor may be closed already.
+        with contextlib.suppress(OSError):
+            self._registered.pop(key.fd).unregister(key.fd)
+        return key
 
-    def poll(self, timeout_s: float, most: int) -> list[tuple[int, int]]:
-        ready, later = [], []
-        for event in self._main.poll(timeout_s, most + len(self._lanes)):
-            if (lane := self._by_number.get(event[0])) is None:
-                ready.append(event)
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        polled, throttled = [], []
+        for event in self._main.poll(
+            None if timeout is None else max(timeout, 0), len(self._registered) + len(self._epolls)
+        ):
+            if (traffic := self._classes.get(event[0])) is None:
+                polled.append(event)
             else:
-                later += self._lanes[lane].poll(0, lane.value)
-        return ready + later
+                throttled += self._epolls[traffic].poll(0, traffic.value)
+        ready, keys = [], self.get_map()
+        for fd, mask in polled + throttled:
+            if (key := keys.get(fd)) is not None:
+                # As in selectors.py, an error wakes both the reader and the writer.
+                events = selectors.EVENT_READ if mask & ~select.EPOLLOUT else 0
+                events |= selectors.EVENT_WRITE if mask & ~select.EPOLLIN else 0
+                ready.append((key, events & key.events))
+        return ready
 
     def close(self) -> None:
-        for epoll in (self._main, *self._lanes.values()):
+        super().close()
+        for epoll in (self._main, *self._epolls.values()):
             epoll.close()
 
 
-class LanesSelector(selectors.DefaultSelector):
-    """A Linux-only selector. It relies on two private names of `selectors.EpollSelector`."""
+class FairLoop(asyncio.SelectorEventLoop):
+    """An event loop that uses FairSelector."""
 
-    _selector_cls = _Epolls
-    _selector: _Epolls
-
-    def assign(self, connection: socket.socket, lane: Lane | None) -> None:
-        """See the function `assign`."""
-        number = connection.fileno()
-        if number < 0:
-            return
-        if lane is None:
-            self._selector.assigned.pop(number, None)
-        else:
-            self._selector.assigned[number] = connection, lane
-        if number in self.get_map():
-            key = self.unregister(number)
-            self.register(key.fileobj, key.events, key.data)
-
-
-class LanesLoop(asyncio.SelectorEventLoop):
-    """An event loop that uses LanesSelector."""
-
-    def __init__(self, selector: LanesSelector | None = None) -> None:
-        self.lanes = selector or LanesSelector()
-        super().__init__(self.lanes)
+    def __init__(self, selector: FairSelector | None = None) -> None:
+        self.selector = selector or FairSelector()
+        super().__init__(self.selector)
 
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts
@@ -113,12 +125,12 @@ def _without_stop_iteration(function: Callable[[], _T]) -> _T:
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
-    """A loop with lanes; asyncio's own on a system without epoll."""
-    return LanesLoop() if hasattr(select, "epoll") else asyncio.new_event_loop()
+    """Return a FairLoop, or asyncio's default loop on a system without epoll."""
+    return FairLoop() if hasattr(select, "epoll") else asyncio.new_event_loop()
 
 
-def assign(connection: socket.socket, lane: Lane | None) -> None:
-    """Serve a socket in this lane, or in none, until it is closed. Does nothing on a loop without lanes."""
+def assign(connection: socket.socket, traffic: TrafficClass | None) -> None:
+    """Serve a socket in this class, or in none, until it is closed. Does nothing on other loops."""
     loop = asyncio.get_running_loop()
-    if isinstance(loop, LanesLoop):
-        loop.lanes.assign(connection, lane)
+    if isinstance(loop, FairLoop):
+        loop.selector.assign(connection, traffic)

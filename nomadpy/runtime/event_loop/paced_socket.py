@@ -26,7 +26,7 @@ class PacedSocket(socket.socket):
     def accept(self) -> tuple[socket.socket, Any]:
         """Raises BlockingIOError also while it is too early for the next connection.
 
-        The connection is in the lane of handshakes, and its owner takes it out.
+        The connection is in the HANDSHAKES traffic class until its owner reassigns it.
         """
         now_s = asyncio.get_running_loop().time()
         if self._refusals_left and now_s < self._paused_until_s:
@@ -34,7 +34,7 @@ class PacedSocket(socket.socket):
             raise BlockingIOError
         accepted = super().accept()
         self._refusals_left, self._paused_until_s = ITERATIONS_BETWEEN, now_s + LONGEST_PAUSE_S
-        fair_selector.assign(accepted[0], fair_selector.Lane.HANDSHAKES)
+        fair_selector.assign(accepted[0], fair_selector.TrafficClass.HANDSHAKES)
         return accepted
 
 

@@ -33,7 +33,7 @@ FRAMES_SHOWN = 8
 UNKNOWN = "unknown: a single call held the GIL"
 WAITED = "none: the loop was waiting for the GIL or a CPU"
 
-_SELECTING = ("/selectors.py", "/event_loop/fair_selector.py")
+_SELECTING = ("/selectors.py", "/fair_selector.py")
 _IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTING)
 """Where a thread's innermost function is while it waits for work."""
 

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 from nomadpy.agent.proxy import peers
-from nomadpy.agent.proxy.loop import RelaySelector, make_loop
 from nomadpy.agent.proxy.peers import Certificates, PeerError, Peers
 from nomadpy.agent.proxy.relay import End, Relay
 from nomadpy.agent.proxy.secure import SecureEnd
@@ -26,6 +25,7 @@ from nomadpy.demo.cluster import free_ports
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.pki.workload import create_workload_ca, job_identity, sign_task_certificate, spiffe_id
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop.relay_selector import RelaySelector, make_loop
 
 pytestmark = pytest.mark.real_time
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import random
 import re
 import socket
 import time
+import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -362,6 +364,28 @@ async def test_a_client_that_goes_away_ends_its_read() -> None:
             while not caller.cancelled:
                 await asyncio.sleep(0.01)
         assert api.short == 1
+
+
+async def test_a_canceled_read_is_freed_without_a_garbage_collection() -> None:
+    held = weakref.WeakSet()
+
+    async def forever(_: object) -> None:
+        held.add(event := asyncio.Event())
+        await event.wait()
+
+    gc.disable()
+    try:
+        async with server(FakeCaller(Job__List=forever)) as api, asyncio.timeout(30):
+            client = await api.connect()
+            client.send(get("/v1/jobs?index=4"))
+            while not held:
+                await asyncio.sleep(0.01)
+            client.writer.close()
+            while held:
+                await asyncio.sleep(0.01)
+            assert api.short == 1
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("last", ["short", "long"])

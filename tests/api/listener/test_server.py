@@ -26,7 +26,7 @@ from nomadpy.api.listener.connection import Connection
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.event_loop import tls_buffers
-from nomadpy.runtime.event_loop.fair_selector import Lane
+from nomadpy.runtime.event_loop.fair_selector import TrafficClass
 from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, answer, serving
 
 pytestmark = pytest.mark.real_time
@@ -89,11 +89,11 @@ async def test_a_crowd_connects_asks_and_leaves_a_few_at_a_time(monkeypatch) -> 
                 stack.enter_context(socket.create_connection(api.host_port, timeout=10))
                 for _ in range(100)
             ]
-            assert await per_iteration(came, len(crowd)) <= Lane.CLIENTS.value + 1
+            assert await per_iteration(came, len(crowd)) <= TrafficClass.CLIENTS.value + 1
             for one in crowd:
                 one.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
-            assert await per_iteration(asked, len(crowd)) == Lane.CLIENTS.value
-        assert await per_iteration(left, len(crowd)) == Lane.CLIENTS.value
+            assert await per_iteration(asked, len(crowd)) == TrafficClass.CLIENTS.value
+        assert await per_iteration(left, len(crowd)) == TrafficClass.CLIENTS.value
 
 
 async def test_a_closed_connection_is_freed_without_a_collection(monkeypatch) -> None:
@@ -303,7 +303,7 @@ async def test_handshakes_go_on_a_few_at_a_time(tmp_path: pathlib.Path, monkeypa
             await per_iteration(steps, len(crowd))
             for one in crowd:
                 one.sendall(rest)
-            assert await per_iteration(steps, len(crowd)) == Lane.HANDSHAKES.value
+            assert await per_iteration(steps, len(crowd)) == TrafficClass.HANDSHAKES.value
         await per_iteration(ended, len(crowd))
         # asyncio's tasks that waited for the handshakes end.
         await asyncio.sleep(0)

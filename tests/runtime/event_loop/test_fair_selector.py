@@ -1,4 +1,4 @@
-"""Sockets of a lane are served in turn, and others at once."""
+"""Sockets of a traffic class are served round-robin, and others immediately."""
 
 import asyncio
 import contextlib
@@ -6,11 +6,11 @@ import socket
 
 import pytest
 
-from nomadpy.runtime.event_loop.fair_selector import Lane, assign
+from nomadpy.runtime.event_loop.fair_selector import TrafficClass, assign
 
 pytestmark = pytest.mark.real_time
 
-AT_ONCE = Lane.CLIENTS.value
+AT_ONCE = TrafficClass.CLIENTS.value
 
 
 @pytest.fixture
@@ -40,38 +40,38 @@ async def served(sockets, iterations, *, meanwhile=lambda: None):
     return found[1:-1]
 
 
-async def test_each_socket_of_a_busy_lane_gets_its_turn_and_others_do_not_wait(readable):
+async def test_each_socket_of_a_busy_class_gets_its_turn_and_others_do_not_wait(readable):
     crowd, other = [readable() for _ in range(3 * AT_ONCE)], readable()
     for one in crowd:
-        assign(one, Lane.CLIENTS)
+        assign(one, TrafficClass.CLIENTS)
     found = await served([*crowd, other], 3)
     assert [(some[0], len(some)) for some in found] == [(other, 1 + AT_ONCE)] * 3
     assert {one for some in found for one in some} == {*crowd, other}
 
 
-@pytest.mark.parametrize(("lane", "at_once"), [(Lane.CLIENTS, AT_ONCE), (None, 50)])
-async def test_a_socket_changes_its_lane_while_it_is_watched(readable, lane, at_once):
+@pytest.mark.parametrize(("traffic", "at_once"), [(TrafficClass.CLIENTS, AT_ONCE), (None, 50)])
+async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic, at_once):
     crowd = [readable() for _ in range(50)]
     for one in crowd:
-        assign(one, Lane.HANDSHAKES)
-    (found,) = await served(crowd, 1, meanwhile=lambda: [assign(one, lane) for one in crowd])
+        assign(one, TrafficClass.HANDSHAKES)
+    (found,) = await served(crowd, 1, meanwhile=lambda: [assign(one, traffic) for one in crowd])
     assert len(found) == at_once
 
 
-async def test_the_number_of_a_closed_socket_has_no_lane(readable):
+async def test_the_number_of_a_closed_socket_has_no_class(readable):
     closed = [socket.socket() for _ in range(20)]
     for one in closed:
-        assign(one, Lane.HANDSHAKES)
+        assign(one, TrafficClass.HANDSHAKES)
     for one in closed:
         one.close()
-        assign(one, Lane.HANDSHAKES)
+        assign(one, TrafficClass.HANDSHAKES)
     (found,) = await served([readable() for _ in range(10)], 1)
     assert len(found) == 10
 
 
-async def test_a_socket_of_a_lane_reads_and_writes_more_than_its_buffers_hold():
+async def test_a_socket_of_a_class_reads_and_writes_more_than_its_buffers_hold():
     near, far = socket.socketpair()
-    assign(near, Lane.CLIENTS)
+    assign(near, TrafficClass.CLIENTS)
     reader, writer = await asyncio.open_connection(sock=near)
     far_reader, far_writer = await asyncio.open_connection(sock=far)
     data = bytes(range(256)) * 20_000
@@ -88,3 +88,10 @@ async def test_stop_iteration_in_a_thread_reaches_the_caller_as_an_error():
     async with asyncio.timeout(30):
         with pytest.raises(RuntimeError, match="StopIteration"):
             await asyncio.to_thread(next, iter(()))
+
+
+async def test_a_file_that_cannot_be_polled_is_rejected_and_leaves_its_descriptor_usable(readable):
+    with open(__file__) as file, pytest.raises(PermissionError):
+        asyncio.get_running_loop().add_reader(file, print)
+    reusing = readable()
+    assert await served([reusing], 1) == [[reusing]]
