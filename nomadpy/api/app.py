@@ -45,6 +45,7 @@ from nomadpy.api.routes import (
     service_registrations,
     status,
     trust,
+    usage,
     variables,
     volumes,
 )
@@ -79,6 +80,7 @@ _MODULES = (
     scaling,
     search,
     status,
+    usage,
     variables,
     volumes,
     acl,

@@ -132,6 +132,7 @@ COMMANDS: dict[str, Entry] = {
     "job stop": Entry("job.commands", "stop", "Stop a job"),
     "job tag apply": Entry("job.versions", "tag", "Tag a job version"),
     "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
+    "job usage": Entry("usage", "job_usage", "Show a job's usage history"),
     "job validate": Entry("job.plan", "validate", "Validate a job file"),
     "login": Entry("acl.login", "login", "Log in with an identity provider"),
     "mapreduce": Entry("mapreduce.command", "mapreduce", "Run a MapReduce job over a set of files"),
@@ -170,6 +171,7 @@ COMMANDS: dict[str, Entry] = {
     "node pool scaling": Entry("node.pool", "scaling", "Show a node pool's autoscaling status"),
     "node revoke": Entry("trust", "revoke_node", "Lock a client or server out of the cluster"),
     "node status": Entry("node.status", "status", "List nodes or show a node's status"),
+    "node usage": Entry("usage", "node_usage", "Show a node's usage history"),
     "operator api": Entry("operator.commands", "api", "Send a raw HTTP API request"),
     "operator autopilot get-config": Entry(
         "operator.commands", "autopilot", "Show the autopilot configuration"
@@ -253,6 +255,7 @@ COMMANDS: dict[str, Entry] = {
     "service delete": Entry("service", "delete", "Delete a stale service registration"),
     "service info": Entry("service", "info", "List a service's instances"),
     "service list": Entry("service", "list_", "List services"),
+    "service usage": Entry("usage", "service_usage", "Show a service's traffic history"),
     "rebalance": Entry("rebalance", "rebalance", "Rebalance allocations across nodes"),
     "setup vault": Entry("setup", "vault", "List jobs that have no Vault workload identity"),
     "simulate change": Entry(
@@ -290,6 +293,7 @@ COMMANDS: dict[str, Entry] = {
         "volume", "register", "Register an existing directory as a host volume"
     ),
     "volume status": Entry("volume", "status", "List host volumes or show a volume's status"),
+    "waste": Entry("waste", "waste", "Compare reserved and used resources"),
 }
 
 ALIASES = {

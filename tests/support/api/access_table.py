@@ -469,6 +469,10 @@ ROWS = [
     Row("GET", "/v1/executor/stream", ANY, 404),
     Row("PUT POST", "/v1/executor/update", ANY, 404, body={}),
     Row("PUT POST", "/v1/executor/message", ANY, 404, body={}),
+    # -- usage
+    Row("GET", "/v1/usage", "namespace:read-job"),
+    Row("GET", "/v1/usage", "node:read", query="by=node"),
+    Row("GET", "/v1/usage/waste", "namespace:read-job"),
     # -- recommendations
     Row("GET", "/v1/recommendations", f"namespace:read-job|{_RECOMMEND}"),
     # Nomad asks for read-job alone, although its list shows the same rows.
