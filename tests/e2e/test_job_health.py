@@ -1,6 +1,6 @@
 """Ways for a job to fail, on real agents: the API, the job list and `job status` report the same health and cause.
 
-All cases are submitted to one cluster at once. The second client is killed as soon as its jobs run.
+All cases are submitted to one cluster together. The second client is killed as soon as its jobs run.
 """
 
 from __future__ import annotations

@@ -79,6 +79,16 @@ def test_a_new_job_shows_without_a_reload(stage: Stage, page: Page) -> None:
     page.get_by_role("link", name="late", exact=True).wait_for(state="detached")
 
 
+def test_a_crashing_job_shows_its_cause_on_every_page(stage: Stage, page: Page) -> None:
+    restart = {"Attempts": 1, "Delay": 3600 * 10**9, "Interval": 7200 * 10**9}
+    stage.api.put("/v1/jobs", {"Job": job("crash", group(shell("exit 3"), RestartPolicy=restart))})
+    for path in ("/", "/jobs", "/jobs/crash@default"):
+        page.goto(stage.at(path))
+        page.get_by_text('task "main" exited with code 3').first.wait_for()
+        page.get_by_text("failing").first.wait_for()
+    stage.api.delete("/v1/job/crash", purge="true")
+
+
 def test_the_keyboard_goes_on_where_a_link_leads(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/jobs"))
     link = page.get_by_role("link", name=HARMLESS, exact=True)
@@ -100,7 +110,8 @@ def test_the_keyboard_goes_on_where_a_link_leads(stage: Stage, page: Page) -> No
 def test_what_users_write_stays_text(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/jobs/{job}"))
     # Name, description and meta; an image or a window that it opens would fail the fixture.
-    expect(page.get_by_text(HARMLESS)).to_have_count(3)
+    # The check has this name too, and appears in the job's health once it has failed.
+    expect(page.get_by_text(HARMLESS).filter(has_not_text="health check")).to_have_count(3)
     expect(page.get_by_role("link", name="wiki")).to_have_attribute("href", "http://a")
     assert page.locator("main img, [href^=javascript]").count() == 0
     assert page.get_by_text("run me").count() == 0

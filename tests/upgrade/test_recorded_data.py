@@ -47,6 +47,9 @@ def missing(was: Any, now: Any, at: str = "") -> list[str]:
         kept = was.keys() - WRITTEN_ANEW
         if was.get("Status") == "blocked" or "WaitsFor" in was:
             kept -= TRIED_AGAIN
+        if at.endswith(".Health"):
+            # These follow the nodes and evaluations of this start. The state and the last run must not change.
+            kept -= {"Since", "Reason"}
         return [line for key in kept for line in missing(was[key], now.get(key), f"{at}.{key}")]
     if isinstance(was, list) and isinstance(now, list):
         if len(was) == len(now):

@@ -35,6 +35,10 @@ def stderr_tail(client: Client, alloc_id: str, task: str) -> list[str]:
     text = response.body.decode("utf-8", "backslashreplace")
     if response.status == 403:
         return [f"Cannot show the stderr of {source}: your token needs the read-logs capability"]
+    if text.startswith("Unknown allocation") and response.status != 200:
+        return [
+            f"The stderr of {source} was garbage collected. Search the archive with `nomadpy job logs`."
+        ]
     if response.status != 200:
         return [f"Cannot show the stderr of {source}: {_clipped(text.strip())}"]
     lines = [line for line in re.split(r"[\r\n]", _COLOR.sub("", text)) if line.strip()]

@@ -65,6 +65,7 @@ class HealthRecord(Wire, frozen=True, kw_only=True):
     health: JobHealth = JobHealth()
     previous_state: str = ""
     modify_index: int = 0
+    modify_time: int = 0
 
 
 class HealthChange(Wire, frozen=True, kw_only=True):

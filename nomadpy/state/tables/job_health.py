@@ -30,7 +30,8 @@ def update(
         if change.purged:
             tx.delete(schema.JOB_HEALTH, key)
         else:
-            tx.put(schema.JOB_HEALTH, key, msgspec.structs.replace(record, modify_index=tx.index))
+            record = msgspec.structs.replace(record, modify_index=tx.index, modify_time=tx.now_ns)
+            tx.put(schema.JOB_HEALTH, key, record)
         if change.event_id:
             sequence += 1
             event = HealthNotification(

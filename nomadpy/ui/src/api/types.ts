@@ -24,6 +24,19 @@ export interface JobStub {
   StatusDescription: string;
   SubmitTime: number;
   JobSummary: JobSummary | null;
+  /** Missing only while an older server answers during an upgrade. */
+  Health?: JobHealth;
+}
+
+export interface JobHealth {
+  State: string;
+  Running: number;
+  Desired: number;
+  Reason: string;
+  Since: number;
+  AllocID: string;
+  Task: string;
+  LastRun: { JobID: string; State: string; FinishTime: number } | null;
 }
 
 export interface JobSummary {

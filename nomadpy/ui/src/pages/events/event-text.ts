@@ -4,6 +4,7 @@ import type { ClusterEvent } from "../../api/topics.ts";
 /** The most useful fields of an object, by topic. */
 const ABOUT: Record<string, string[]> = {
   Job: ["Type", "Status", "Version"],
+  JobHealth: ["State", "Reason"],
   Evaluation: ["JobID", "TriggeredBy", "Status"],
   Allocation: ["Name", "NodeName", "DesiredStatus", "ClientStatus"],
   Deployment: ["JobID", "Status", "StatusDescription"],
@@ -43,7 +44,7 @@ function told(event: ClusterEvent): number {
 }
 
 export function summary(event: ClusterEvent): string {
-  const object = objectOf(event);
+  const object = event.Topic === "JobHealth" ? (objectOf(event)["Health"] as Record<string, unknown>) : objectOf(event);
   return (ABOUT[event.Topic] ?? [])
     .map((name) => object[name])
     .filter((value) => value !== undefined && value !== null && value !== "")

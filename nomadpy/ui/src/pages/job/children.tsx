@@ -8,14 +8,14 @@ import { usePages } from "../../components/server-pages.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
-import { jobState } from "../../job-state.ts";
+import { stateOf } from "../../job-state.ts";
 import { jobLink } from "../../router.ts";
 
 export function Children({ job }: { job: Job }) {
   // Child names contain their launch time, so reverse name order is newest first.
   const query = { namespace: job.Namespace, prefix: `${job.ID}/`, reverse: true };
   const pages = usePages(withQuery("/v1/jobs", query));
-  const live = useLive<JobStub[]>(pages.url, ["Job"]);
+  const live = useLive<JobStub[]>(pages.url, ["Job", "JobHealth"]);
   return (
     <Box title="Runs">
       <Loaded live={live}>
@@ -42,14 +42,8 @@ export function Children({ job }: { job: Job }) {
                 ),
                 sort: (one) => one.ID,
               },
-              {
-                title: "Status",
-                cell: (one) => {
-                  const state = jobState(one);
-                  return <Status status={state.word} tone={state.tone} />;
-                },
-                sort: (one) => jobState(one).word,
-              },
+              { title: "Status", cell: (one) => <Status status={stateOf(one)} />, sort: stateOf },
+              { title: "Reason", cell: (one) => <span class="wrap">{one.Health?.Reason}</span>, minor: true },
               { title: "Started", cell: (one) => <Time ns={one.SubmitTime} />, sort: (one) => one.SubmitTime },
             ]}
           />

@@ -3,16 +3,16 @@ import type { ComponentType } from "preact";
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
-import type { Job, JobSummary } from "../../api/types.ts";
+import type { Job, JobHealth, JobSummary } from "../../api/types.ts";
 import { Time } from "../../components/figures.tsx";
 import { Head, Tabs } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
-import { Status } from "../../components/status.tsx";
+import { Mark, Status } from "../../components/status.tsx";
 import { FRAMEWORK } from "../../filter.ts";
-import { jobState } from "../../job-state.ts";
 import { jobOf } from "../../match.ts";
-import { BASE, jobLink, to, type PageProps } from "../../router.ts";
+import { allocationLink, BASE, jobLink, to, type PageProps } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
+import { toneOf } from "../../status.ts";
 import { JobActions } from "./actions.tsx";
 import { Allocations } from "./allocations.tsx";
 import { Definition } from "./definition.tsx";
@@ -40,6 +40,11 @@ export default function JobPage({ params }: PageProps) {
     topicOf("Allocation", id),
     topicOf("Evaluation", id),
   ]);
+  const health = useLive<JobHealth>(withQuery(path`/v1/job/${id}/health`, { namespace }), [
+    own,
+    topicOf("JobHealth", id),
+    topicOf("Allocation", id),
+  ]);
   const [part, , Part] = PARTS.find(([name]) => name === wanted) ?? PARTS[0]!;
   const base = jobLink(id, namespace);
   const tabs = PARTS.map(([name, label]): [string, string] => [name ? `${base}/${name}` : base, label]);
@@ -52,7 +57,7 @@ export default function JobPage({ params }: PageProps) {
       >
         {live.data && (
           <>
-            <JobStatus job={live.data} summary={summary.data} />
+            {health.data && <Status status={health.data.State} />}
             <span>{live.data.Type}</span>
             <span>
               namespace <a href={to`/jobs`}>{live.data.Namespace}</a>
@@ -64,18 +69,25 @@ export default function JobPage({ params }: PageProps) {
           </>
         )}
       </Head>
+      {live.data && health.data && <Problem health={health.data} namespace={namespace} />}
       <Tabs tabs={tabs} current={part ? `${base}/${part}` : base} />
       <Loaded live={live}>{(job) => <Part job={job} summary={summary} />}</Loaded>
     </>
   );
 }
 
-function JobStatus({ job, summary }: { job: Job; summary: JobSummary | undefined }) {
-  const state = jobState({
-    ...job,
-    Periodic: Boolean(job.Periodic),
-    ParameterizedJob: Boolean(job.ParameterizedJob) && !job.Dispatched,
-    JobSummary: summary ?? null,
-  });
-  return <Status status={state.word} tone={state.tone} />;
+function Problem({ health, namespace }: { health: JobHealth; namespace: string }) {
+  const tone = toneOf(health.State);
+  if (tone !== "bad" && tone !== "warning") return null;
+  // A finished run's allocation is garbage collected, but its result is kept.
+  const run = health.Reason.startsWith("last run") ? health.LastRun : null;
+  return (
+    <p class="notice">
+      <Mark tone={tone} />
+      <span class="wrap">
+        {health.Reason} (<Time ns={run?.FinishTime ?? health.Since} />){" "}
+        {run ? <a href={jobLink(run.JobID, namespace)}>View run</a> : health.AllocID && <a href={allocationLink(health.AllocID)}>View allocation</a>}
+      </span>
+    </p>
+  );
 }

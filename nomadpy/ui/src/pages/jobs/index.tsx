@@ -8,7 +8,7 @@ import { Empty, Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { NO_RUNS } from "../../filter.ts";
-import { countsOf, jobState } from "../../job-state.ts";
+import { stateOf } from "../../job-state.ts";
 import { BASE, jobLink } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
 
@@ -22,15 +22,14 @@ const COLUMNS: Column<JobStub>[] = [
     ),
     sort: (job) => job.Name,
   },
+  { title: "Status", cell: (job) => <Status status={stateOf(job)} />, sort: stateOf },
   {
-    title: "Status",
-    cell: (job) => {
-      const state = jobState(job);
-      return <Status status={state.word} tone={state.tone} />;
-    },
-    sort: (job) => jobState(job).word,
+    title: "Running",
+    cell: (job) => job.Health && `${job.Health.Running}/${job.Health.Desired}`,
+    sort: (job) => job.Health?.Running ?? 0,
+    right: true,
   },
-  { title: "Running", cell: (job) => countsOf(job).Running, sort: (job) => countsOf(job).Running, right: true },
+  { title: "Reason", cell: (job) => <span class="wrap">{job.Health?.Reason}</span>, minor: true },
   { title: "Type", cell: (job) => job.Type, sort: (job) => job.Type, minor: true },
   { title: "Priority", cell: (job) => job.Priority, sort: (job) => job.Priority, right: true, minor: true },
   { title: "Submitted", cell: (job) => <Time ns={job.SubmitTime} />, sort: (job) => job.SubmitTime, minor: true },
@@ -45,7 +44,7 @@ const NAMESPACE: Column<JobStub> = {
 
 export default function Jobs() {
   const namespace = session.namespace.value;
-  const live = useLive<JobStub[]>(withQuery("/v1/jobs", { namespace, filter: NO_RUNS }), ["Job", "Allocation"]);
+  const live = useLive<JobStub[]>(withQuery("/v1/jobs", { namespace, filter: NO_RUNS }), ["Job", "JobHealth", "Allocation"]);
   const columns = namespace === EVERY ? [...COLUMNS.slice(0, 1), NAMESPACE, ...COLUMNS.slice(1)] : COLUMNS;
   return (
     <>
@@ -64,7 +63,7 @@ export default function Jobs() {
             rows={jobs}
             columns={columns}
             rowKey={(job) => `${job.Namespace}/${job.ID}`}
-            text={(job) => `${job.ID} ${job.Name} ${job.Type} ${job.Namespace} ${jobState(job).word}`}
+            text={(job) => `${job.ID} ${job.Name} ${job.Type} ${job.Namespace} ${stateOf(job)}`}
             order="Name"
             empty={
               <Empty title="No jobs yet">

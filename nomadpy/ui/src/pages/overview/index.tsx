@@ -33,7 +33,7 @@ interface Capacity {
 
 export default function Overview() {
   const namespace = session.namespace.value;
-  const jobs = useLive<JobStub[]>(withQuery("/v1/jobs", { namespace, filter: NO_RUNS }), ["Job", "Allocation"]);
+  const jobs = useLive<JobStub[]>(withQuery("/v1/jobs", { namespace, filter: NO_RUNS }), ["Job", "JobHealth", "Allocation"]);
   const newest = { namespace, reverse: true, per_page: 100 };
   const deployments = useLive<Deployment[]>(withQuery("/v1/deployments", newest), ["Deployment"]);
   const failed = useLive<AllocationStub[]>(

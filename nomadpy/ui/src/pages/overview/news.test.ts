@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
+import type { AllocationStub, Deployment, JobHealth, JobStub } from "../../api/types.ts";
 import { attention, lately } from "./news.ts";
 
 const NOW = 1e18;
@@ -9,18 +9,21 @@ const MINUTE = 60e9;
 const job = (ID: string, more: Partial<JobStub> = {}): JobStub =>
   ({ ID, Name: ID, Namespace: "default", Type: "service", Status: "running", SubmitTime: NOW - 2 * 60 * MINUTE, ParentID: "", ...more }) as JobStub;
 
-const summary = (Queued: number) => ({ Children: null, Summary: { g: { Queued, Complete: 0, Failed: 0, Running: 0, Starting: 0, Lost: 0, Unknown: 0 } } });
+const health = (State: string, Reason = "", LastRun: JobHealth["LastRun"] = null) => ({
+  Health: { State, Reason, LastRun, Running: 0, Desired: 1, Since: NOW, AllocID: "", Task: "" },
+});
 
 test("the worst comes first, and a batch that failed is no lasting trouble", () => {
   const jobs = [
-    job("web"),
-    job("big", { JobSummary: summary(2) }),
-    job("gone", { Status: "dead" }),
-    job("import", { Type: "batch", Status: "dead", JobSummary: { Children: null, Summary: { g: { ...summary(0).Summary.g, Failed: 1 } } } }),
+    job("web", health("healthy")),
+    job("big", health("blocked", "no node fits")),
+    job("gone", health("failing")),
+    job("import", { Type: "batch", ...health("failed") }),
+    job("backup", { Type: "batch", ...health("failed", "last run: disk full", { JobID: "backup/1", State: "failed", FinishTime: NOW }) }),
   ];
   const nodes = [{ ID: "n1", Name: "a", Status: "disconnected", SchedulingEligibility: "eligible", Drain: false }];
   const found = attention(jobs, [], nodes, { Healthy: false, FailureTolerance: 0, Servers: [{ Name: "s1", Healthy: false }] });
-  assert.deepEqual(found.map((one) => one.text), ["Unhealthy servers: s1", "gone failed", "Node a is disconnected", "big has unplaced allocations"]);
+  assert.deepEqual(found.map((one) => one.text), ["Unhealthy servers: s1", "gone is failing", "backup failed: last run: disk full", "Node a is disconnected", "big is blocked: no node fits"]);
 });
 
 test("one server alone is no warning", () => {

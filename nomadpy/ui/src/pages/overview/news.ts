@@ -1,8 +1,7 @@
 /** Derive the overview's problem list and recent activity. Pure. */
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
 import { plural } from "../../format.ts";
-import { jobState } from "../../job-state.ts";
-import type { Tone } from "../../status.ts";
+import { type Tone, toneOf } from "../../status.ts";
 
 export interface NodeStub {
   ID: string;
@@ -48,10 +47,13 @@ export function attention(
   }
   for (const job of jobs) {
     const to = { kind: "job", id: job.ID, namespace: job.Namespace } as const;
-    const state = jobState(job);
-    // A failed batch run is finished, so it is listed under recent activity instead.
-    if (state.tone === "bad" && !job.Type.includes("batch")) found.push({ tone: "bad", text: `${job.Name} failed`, to });
-    if (state.tone === "warning") found.push({ tone: "warning", text: `${job.Name} has unplaced allocations`, to: { ...to, part: "placement" } });
+    const health = job.Health;
+    const tone = toneOf(health?.State ?? "");
+    if (!health || (tone !== "bad" && tone !== "warning")) continue;
+    // A one-off batch job that failed is finished, so it is listed under recent activity instead.
+    if (health.State === "failed" && job.Type.includes("batch") && !health.LastRun) continue;
+    const text = `${job.Name} ${health.State === "failed" ? "failed" : `is ${health.State}`}${health.Reason && `: ${health.Reason}`}`;
+    found.push({ tone, text, to: health.State === "blocked" && !health.AllocID ? { ...to, part: "placement" } : to });
   }
   for (const one of deployments) {
     const waits = Object.values(one.TaskGroups ?? {}).some((group) => group.DesiredCanaries > 0 && !group.Promoted);
