@@ -64,6 +64,7 @@ class SpanExporter:
         self._queue: collections.deque[Span] = collections.deque()
         self._wake = threading.Event()
         self._stopping = threading.Event()
+        self._abandoned = False
         self._exported = 0
         # Two counters, because different threads write them.
         self._overflowed = 0
@@ -94,10 +95,11 @@ class SpanExporter:
             self._stopping.set()
             self._wake.set()
             await asyncio.to_thread(thread.join, SHUTDOWN_WAIT_S)
+            self._abandoned = True
 
     def _export(self) -> None:
         failing = False
-        while self._queue or not self._stopping.is_set():
+        while not self._abandoned and (self._queue or not self._stopping.is_set()):
             if not self._queue:
                 self._wake.wait()
                 self._stopping.wait(BATCH_DELAY_S)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import logging
+import ssl
+import threading
 from collections.abc import Mapping, Sequence
 
+import requests
 from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -48,10 +51,14 @@ class OtlpSender:
             shutdown_on_exit=False,
         )
         self._tracer = provider.get_tracer("nomadpy")
+        session = requests.Session()
+        # Otherwise REQUESTS_CA_BUNDLE overrides `ca_file`, and ~/.netrc the Authorization header.
+        session.trust_env = False
         self._exporter = OTLPSpanExporter(
             endpoint=endpoint.rstrip("/").removesuffix(_PATH) + _PATH,
             headers=dict(headers),
-            certificate_file=ca_file or None,
+            certificate_file=ca_file or ssl.get_default_verify_paths().cafile,
+            session=session,
             timeout=TIMEOUT_S,
         )
 
@@ -61,8 +68,11 @@ class OtlpSender:
         if not recorded:
             return "OTEL_SDK_DISABLED is set"
         errors: list[str] = []
+        thread = threading.get_ident()
 
         def capture(record: logging.LogRecord) -> bool:
+            if record.thread != thread:
+                return True
             errors.append(record.getMessage())
             return False
 

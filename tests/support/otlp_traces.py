@@ -54,8 +54,12 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def collector():
+def collector(tls=None):
+    """Run a collector, with HTTPS if `tls` is a server context."""
     with Collector() as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+            server.endpoint = server.endpoint.replace("http", "https")
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:

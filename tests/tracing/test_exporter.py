@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import logging
+import ssl
 import subprocess
 import sys
 
 import pytest
+import requests.certs
 
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import ConfigError
@@ -95,6 +97,21 @@ async def test_rejected_spans_are_counted_and_export_resumes(monkeypatch, caplog
     (warning,) = [record for record in caplog.records if record.levelno >= logging.WARNING]
     assert "failed to export traces" in warning.getMessage()
     assert "401" in repr(vars(warning))
+
+
+def test_the_configured_ca_takes_precedence_over_the_environment(tmp_path, monkeypatch):
+    certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=c"
+    options = ["-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate]
+    subprocess.run([*command.split(), *options], check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", requests.certs.where())
+    with collector(tls) as received:
+        assert otlp_sender(received.endpoint, {}, str(certificate), {})([SPAN]) == ""
+        monkeypatch.setattr("nomadpy.tracing.otlp.TIMEOUT_S", 0.5)
+        assert otlp_sender(received.endpoint, {}, "", {})([SPAN])
+    assert len(received.requests) == 1
 
 
 def test_a_missing_sdk_is_reported_with_the_command_that_installs_it(monkeypatch):
