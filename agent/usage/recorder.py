@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, NoReturn
 
 from nomadpy.agent import task_env
@@ -33,8 +33,8 @@ NEW_TASK_STEP_S = 1.0
 it exits, so a short task would otherwise have no readings.
 """
 MIN_SAMPLE_S = 1.0
-DRIVER_CALLS_PER_SAMPLE = 8
-"""Tasks without cgroup counters take turns, because a driver's `stats` can be expensive."""
+DRIVER_CALLS_PER_SAMPLE = 4
+"""Tasks without cgroup counters are polled round-robin, because a driver's `stats` can be expensive."""
 DRIVER_TIMEOUT_S = 2.0
 
 
@@ -79,6 +79,7 @@ class UsageRecorder:
         self._new: dict[_Task, float] = {}
         self._task_started = asyncio.Event()
         self._unwritten: list[Sample] = []
+        self._sample_failed = False
         self._write_failed = False
         self._sampling = asyncio.Lock()
         self._querying = asyncio.Lock()
@@ -92,7 +93,8 @@ class UsageRecorder:
         finally:
             for task in self._tasks.values():
                 self._stopped(task)
-            self._close_interval(self._read_host(), self._clock.monotonic())
+            with self._surviving_errors():
+                self._close_interval(self._read_host(), self._clock.monotonic())
             await self._write()
             await self._run_blocking(self._store.close)
 
@@ -164,7 +166,8 @@ class UsageRecorder:
             await self._task_started.wait()
             await asyncio.sleep(NEW_TASK_STEP_S)
             async with self._sampling:
-                await self._measure(list(self._new))
+                with self._surviving_errors():
+                    await self._measure(list(self._new))
             since_s = self._clock.monotonic() - FINE_STEP_S
             self._new = {task: at_s for task, at_s in self._new.items() if at_s > since_s}
             if not self._new:
@@ -181,7 +184,20 @@ class UsageRecorder:
     async def _sample(self) -> None:
         async with self._sampling:
             if self._clock.monotonic() - self._sampled_s >= MIN_SAMPLE_S:
-                self._close_interval(*await self._measure(list(self._tasks.values())))
+                with self._surviving_errors():
+                    self._close_interval(*await self._measure(list(self._tasks.values())))
+
+    @contextlib.contextmanager
+    def _surviving_errors(self) -> Iterator[None]:
+        """Skip a failed sample, such as when file descriptors run out. The next one covers its time."""
+        try:
+            yield
+        except Exception:
+            if not self._sample_failed:
+                log.exception("failed to sample usage")
+            self._sample_failed = True
+        else:
+            self._sample_failed = False
 
     async def _measure(self, tasks: list[_Task]) -> tuple[Reading, float]:
         """Bring the meters of these tasks up to date. Return the host's reading and its time."""

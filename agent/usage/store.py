@@ -188,7 +188,7 @@ class UsageStore:
     def _expire(self, database: sqlite3.Connection, now_s: int) -> None:
         """Delete points that are over a week old, but at most two intervals per call.
 
-        That keeps up with the clock, and a clock that jumps ahead cannot erase the history at once.
+        That keeps up with the clock, and a clock that jumps ahead cannot erase the whole history.
         """
         (oldest_s,) = database.execute("SELECT min(time) FROM points WHERE coarse = 1").fetchone()
         if oldest_s is None:
@@ -201,7 +201,7 @@ class UsageStore:
         self._source_ids.clear()
 
     def _evict(self, database: sqlite3.Connection) -> None:
-        """Delete the oldest points of the largest namespace until there is room.
+        """Delete the oldest points of the largest namespace until there is enough space.
 
         A namespace that runs many short tasks therefore shortens its own history first.
         """

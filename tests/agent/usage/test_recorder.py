@@ -150,6 +150,21 @@ async def test_tasks_without_cgroups_are_measured_through_their_driver(tmp_path)
     assert used["CPUMHz"] / used["Tasks"] == pytest.approx(50, rel=0.01)
 
 
+async def test_a_failed_sample_is_logged_once_and_the_next_one_covers_its_time(
+    world, tmp_path, monkeypatch, caplog
+):
+    def out_of_descriptors():
+        raise OSError("Too many open files")
+
+    async with recording(world, tmp_path) as recorder:
+        await start(world, allocation())
+        with monkeypatch.context() as patch:
+            patch.setattr(recorder, "_read_host", out_of_descriptors)
+            await asyncio.sleep(99)
+        assert (await totals(recorder))["Tasks"] == pytest.approx(100, abs=1)
+    assert caplog.text.count("failed to sample usage") == 1
+
+
 async def test_an_unwritable_store_is_logged_once_and_recording_resumes(world, tmp_path, caplog):
     async with recording(world, tmp_path / "missing") as recorder:
         await start(world, allocation())
