@@ -173,6 +173,10 @@ class ArchiveFiles:
                     return _ArchivedSegment(file, log, self._zip.open(f"times/{name}.{number}"))
         raise FileNotFoundError(errno.ENOENT, "not retained", f"{name}.{number}")
 
+    def looks_idle(self, name: str, number: int, size: int) -> bool:  # noqa: ARG002 - an archive is read only once
+        """See LogFiles."""
+        return False
+
 
 class _ArchivedSegment:
     def __init__(self, file: ArchivedFile, log: IO[bytes], marks: IO[bytes]) -> None:

@@ -17,6 +17,8 @@ MAX_LINE_BYTES = 64 * 1024
 _MAX_PIECE_LINES = 1024
 _MARK = struct.Struct("<QQ")
 _MARKS_PER_READ = 512
+_QUICK_CHECKS = 30
+"""How many times in a row an idle stream gets only a quick check, which misses files that the task rearranged."""
 
 
 class Piece(NamedTuple):
@@ -127,6 +129,7 @@ class Cursor:
         self._carry = b""
         self._carry_time = (0, False)
         self._skip_line = False
+        self._quick_checks = 0
         self.lost_files = 0
         self.problem = ""
 
@@ -135,6 +138,11 @@ class Cursor:
 
         final: treat the end as the end of a line. Raises OSError if the log directory is unreadable.
         """
+        if self._quick_checks and not final:
+            self._quick_checks -= 1
+            if self._files.looks_idle(self._name, self._number, self._offset):
+                return None
+        self._quick_checks = 0
         if self._open is None and not self._open_next():
             return self._flush() if final else None
         assert self._open is not None
@@ -143,6 +151,7 @@ class Cursor:
             data = segment.read(self._offset, MAX_LINE_BYTES - len(self._carry))
             if not data:
                 if self._files.numbers(self._name)[-1:] <= [self._number]:
+                    self._quick_checks = _QUICK_CHECKS
                     return self._flush() if final else None
                 # The file is complete now that the next one exists.
                 data = segment.read(self._offset, MAX_LINE_BYTES - len(self._carry))

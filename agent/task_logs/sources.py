@@ -94,6 +94,10 @@ class LogFiles(Protocol):
         """Open one file."""
         ...
 
+    def looks_idle(self, name: str, number: int, size: int) -> bool:
+        """Cheaply check that a file still has this size and no successor. False if unsure."""
+        ...
+
 
 class ReplacedError(OSError):
     """The log file was truncated or replaced, so offsets in it no longer apply."""
@@ -128,8 +132,25 @@ class DirectoryFiles:
         index = os.path.join(self._root, STATE_DIR, time_index.DIRECTORY, file)
         return _DirectorySegment(lambda: self._open_file(file), index)
 
+    def looks_idle(self, name: str, number: int, size: int) -> bool:
+        """See LogFiles."""
+        try:
+            directory = self._open_directory()
+        except OSError:
+            return False
+        try:
+            facts = os.stat(f"{name}.{number}", dir_fd=directory, follow_symlinks=False)
+            following = f"{name}.{number + 1}"
+            return facts.st_size == size and not os.access(
+                following, os.F_OK, dir_fd=directory, follow_symlinks=False
+            )
+        except OSError:
+            return False
+        finally:
+            os.close(directory)
+
     def _open_directory(self) -> int:
-        shared = os.open(os.path.join(self._root, "alloc"), _SAFE | os.O_DIRECTORY)
+        shared = os.open(f"{self._root}/alloc", _SAFE | os.O_DIRECTORY)
         try:
             return os.open("logs", _SAFE | os.O_DIRECTORY, dir_fd=shared)
         finally:

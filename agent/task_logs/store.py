@@ -237,6 +237,9 @@ class _MovingFiles:
                 return self._directory.open(name, number)
         return (self._archived() or self._directory).open(name, number)
 
+    def looks_idle(self, name: str, number: int, size: int) -> bool:
+        return self._archive is None and self._directory.looks_idle(name, number, size)
+
     def _archived(self) -> ArchiveFiles | None:
         if self._archive is None:
             with contextlib.suppress(FileNotFoundError):
