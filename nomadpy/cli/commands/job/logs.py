@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
@@ -103,7 +103,14 @@ class _Reading:
 
     def print(self) -> None:
         """Print the logs. Raises CliError if the stream ends early."""
-        task_output.write(self._read())
+        try:
+            task_output.write(self._read())
+        except ApiError as error:
+            if error.code != 404 or error.body.strip():
+                raise
+            raise CliError(
+                "This agent does not support `job logs`. Upgrade it, or use `nomadpy alloc logs`."
+            ) from error
         if self._summary is None or (self._follow and not self.is_unknown):
             self._report_unreachable()
             raise CliError(
