@@ -28,6 +28,7 @@ from nomadpy.config.validation import check_tls
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.certificates.expiry_report import report_expiry
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
+from nomadpy.daemon.diagnostics.doctor_endpoint import DoctorEndpoint, agent_checks
 from nomadpy.daemon.diagnostics.log_export import LogExporter
 from nomadpy.daemon.diagnostics.log_file import log_path
 from nomadpy.daemon.free_memory import FreeMemory
@@ -195,12 +196,15 @@ class Node:
     def _serve_inspection(self) -> None:
         debug = self.config.enable_debug
         exporter = LogExporter(lambda: log_path(self.config))
+        doctor = DoctorEndpoint(agent_checks(self.config, self._clock), self._clock)
         if self.server is not None:
             Inspection(self.server.dispatcher, debug=debug).serve_server(self.server.server)
             exporter.serve_server(self.server.server)
+            doctor.serve_server(self.server.server)
         if (agent := self.agent) is not None:
             Inspection(self._agent_calls, debug=debug).serve_node(lambda: agent.node_id)
             exporter.serve_node(self._agent_calls)
+            doctor.serve_node(self._agent_calls)
         self._serve_faults()
 
     def _serve_faults(self) -> None:

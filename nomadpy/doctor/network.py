@@ -77,6 +77,10 @@ def check_servers(config: Config) -> list[Finding]:
         *config.client.server_join.retry_join,
         *config.server.server_join.retry_join,
     ]
+    if any("=" in address for address in listed):
+        # Not quoted, because such an entry can include cloud credentials.
+        message = "A server address uses cloud auto-join (provider=...), which is not supported"
+        return [Finding("servers", "warn", message, "Replace it with an IP address or a DNS name.")]
     targets = []
     for address in dict.fromkeys(listed):
         name, port = split_host_port(address)

@@ -76,6 +76,14 @@ def test_a_port_in_use_fails_unless_the_agent_holds_it(tmp_path):
     assert network.check_servers(config)[0].status == "fail"
 
 
+def test_a_cloud_auto_join_entry_is_reported_without_its_credentials():
+    config = load([], {**CLIENT, "servers": "provider=aws secret_access_key=hunter2"})
+    (finding,) = network.check_servers(config)
+    assert finding.is_problem
+    assert "auto-join" in finding.message
+    assert "hunter2" not in str(finding)
+
+
 @pytest.mark.parametrize(("age_days", "status"), [(59, "ok"), (75, "warn"), (91, "fail")])
 def test_a_certificate_is_reported_once_its_renewal_is_overdue(tmp_path, age_days, status):
     ca = create_ca("ours", now_ns=NOW_S * 10**9)

@@ -1,4 +1,4 @@
-"""/v1/agent/host, /v1/agent/pprof/* and /debug/pprof/*: debug information about any agent."""
+"""/v1/agent/host, /v1/agent/doctor, /v1/agent/pprof/* and /debug/pprof/*: debug information about any agent."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from nomadpy.api.request import target_of, token_of
 from nomadpy.api.response import body_response
 from nomadpy.models.calls import Inspect
 from nomadpy.rpc.methods import inspection
+from nomadpy.runtime.errors import UnsupportedError
 
 _PROFILES = ("cmdline", "goroutine")
 
@@ -21,6 +22,21 @@ async def host(api: Api, request: Request) -> Reply:
     asked = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
     method = inspection.NODE_HOST if node_id else inspection.HOST
     return await body_response(request, (await api.caller.call(method, asked)).body, {})
+
+
+async def doctor(api: Api, request: Request) -> Reply:
+    """GET /v1/agent/doctor?server_id= or ?node_id=: run the checks of `nomadpy doctor` on an agent."""
+    node_id, server_id = target_of(api, request)
+    asked = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
+    method = inspection.NODE_DOCTOR if node_id else inspection.DOCTOR
+    try:
+        answer = await api.caller.call(method, asked)
+    except UnsupportedError as cause:
+        raise UnsupportedError(
+            "cannot run the checks remotely: the agent, or a server that forwards to it, runs an "
+            "older version; upgrade it, or run `nomadpy doctor` on the agent's host"
+        ) from cause
+    return await body_response(request, answer.body, {})
 
 
 async def profile(api: Api, request: Request) -> Reply:
@@ -53,6 +69,7 @@ _NO_GUESS = {"X-Content-Type-Options": "nosniff"}
 
 ROUTES = [
     Route("GET", "/v1/agent/host", host),
+    Route("GET", "/v1/agent/doctor", doctor),
     Route("GET", "/v1/agent/pprof/{name}", profile),
     Route("GET", "/debug/pprof/", own_profiles),
     Route("GET", "/debug/pprof/{name}", own_profile),

@@ -53,3 +53,12 @@ class HostDataResponse(Wire, frozen=True, kw_only=True):
 
     agent_id: str = msgspec.field(default="", name="AgentID")
     host_data: HostData | None = None
+
+
+class DoctorFinding(Wire, frozen=True, kw_only=True):
+    """The result of one `nomadpy doctor` check. `status` is ok, warn, fail or skip, and `fix` is empty if it is ok."""
+
+    check: str = ""
+    status: str = ""
+    message: str = ""
+    fix: str = ""

@@ -24,5 +24,11 @@ PROFILE = Method(
 NODE_HOST = on_node("Client.Host", calls.Inspect, "agent:write", "agent:read")
 NODE_PROFILE = on_node("Client.Profile", calls.Inspect, "agent:write")
 
+# The findings list a host's weak points, such as its firewall rules, which /v1/agent/self does not reveal.
+DOCTOR = Method(
+    name="Agent.Doctor", request=calls.Inspect, reply=Answer, where="any", needs=("management",)
+)
+NODE_DOCTOR = on_node("Client.Doctor", calls.Inspect, "management")
+
 LOG = StreamMethod(name="Agent.Log", request=calls.LogExport, where="any", needs=("agent:read",))
 NODE_LOG = stream_on_node("Client.Log", calls.LogExport, "agent:read")

@@ -296,6 +296,7 @@ ROWS = [
     Row("PUT POST", "/v1/agent/reload", "agent:write"),
     # With enable_debug, agent:read suffices; test_inspection.py.
     Row("GET", "/v1/agent/host", "agent:write"),
+    Row("GET", "/v1/agent/doctor", "management"),
     # No agent of the test writes a log file.
     Row("GET", "/v1/agent/monitor/export", "agent:read", 400, query="on_disk=true"),
     Row("GET", "/v1/agent/pprof/goroutine", "agent:write"),
