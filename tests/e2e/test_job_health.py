@@ -166,7 +166,19 @@ CASES = [
     Case(
         one("failing-check", mock(), **checked("a", {"Type": "http", "Path": "/"}, deadline_s=3)),
         "failing",
-        r'health check "alive" is failing \(.*\)',
+        r'health check "alive" is failing( \(.*\))?',
+        "1/1",
+    ),
+    Case(
+        one(
+            "script-check",
+            mock(exec_command={"stdout_string": STDERR, "exit_code": 2}),
+            **checked(
+                "c", {"Type": "script", "Command": "/check", "TaskName": "main"}, deadline_s=3
+            ),
+        ),
+        "failing",
+        'health check "alive" is failing',
         "1/1",
     ),
     Case(

@@ -85,6 +85,8 @@ _FSM: dict[type[Command], str] = {
     commands.CertificatesRevoke: "apply_certificates_revoke",
     commands.CARotationStart: "apply_ca_rotation_start",
     commands.CARotationStep: "apply_ca_rotation_step",
+    commands.JobHealthUpdate: "apply_job_health_update",
+    commands.HealthNotificationsDelivered: "apply_health_notifications_delivered",
     commands.FrameworkUpsert: "apply_framework_upsert",
     commands.FrameworkDelete: "apply_framework_delete",
     commands.FrameworkRoleUpsert: "apply_framework_role_upsert",

@@ -111,13 +111,14 @@ class Inspector:
         services = self._services.get(alloc.id, ())
         failing = next((row for row in services if row.status == "failure"), None)
         passing = not any(row.status for row in services)
+        cause = None if failing is None else _failing_service(alloc, group, failing)
         verdict = alloc.deployment_status
         if verdict is not None and verdict.healthy is False:
             decided_ns = gotime.to_ns(verdict.timestamp)
             improved = started_ns(alloc) > decided_ns or (services and _check_types(group))
             if not (passing and improved):
-                return Condition("broken", running=True, cause=_unhealthy(alloc, group, decided_ns))
-        cause = None if failing is None else _failing_service(alloc, group, failing)
+                cause = _unhealthy(alloc, group, decided_ns, cause)
+                return Condition("broken", running=True, cause=cause)
         if self._awaits_verdict(alloc):
             return Condition("starting", running=True, cause=cause)
         if passing:
@@ -224,10 +225,13 @@ def _failing_service(alloc: Allocation, group: TaskGroup, row: ServiceRegistrati
     return Cause(text, alloc.modify_time, alloc.id, task)
 
 
-def _unhealthy(alloc: Allocation, group: TaskGroup, decided_ns: int) -> Cause:
+def _unhealthy(alloc: Allocation, group: TaskGroup, decided_ns: int, check: Cause | None) -> Cause:
+    """Return why a deployment rejected the allocation. `check` is a check that fails now, if there is one."""
     for task, event in _events(alloc):
-        if event.type == "Alloc Unhealthy":
-            text = failing_check(event, with_result="script" not in _check_types(group))
-            text = text or f'task "{task}" did not become healthy before healthy_deadline'
+        if event.type != "Alloc Unhealthy":
+            continue
+        if text := failing_check(event, with_result="script" not in _check_types(group)):
             return Cause(text, decided_ns, alloc.id, task)
-    return Cause("allocation was marked unhealthy", decided_ns, alloc.id)
+        text = f'task "{task}" did not become healthy before healthy_deadline'
+        return check or Cause(text, decided_ns, alloc.id, task)
+    return check or Cause("allocation was marked unhealthy", decided_ns, alloc.id)
