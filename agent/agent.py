@@ -37,10 +37,10 @@ from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.services.node_identity import NodeIdentityToken
 from nomadpy.agent.services.registrations import ServiceReports
 from nomadpy.agent.state.local_state import LocalState, NodeIdentity, SQLiteState
-from nomadpy.agent.template.renderer import ProcessRenderer, Renderer
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.template.watches import Watches
+from nomadpy.agent.template.worker_client import ProcessRenderer, Renderer
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.hcl.durations import format_duration

@@ -23,8 +23,8 @@ from nomadpy.models.envelope import Answer
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.scheduler.explain.what_if import World
-from nomadpy.scheduler.pools.pool_decision import decide
-from nomadpy.scheduler.pools.pool_requests import Pool
+from nomadpy.scheduler.node_pool_scaling.decide import decide
+from nomadpy.scheduler.node_pool_scaling.requests import Pool
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.leader.autoscaling.recommender import Recommender
 from nomadpy.server.settings import AutoscalerSettings, ServerSettings

@@ -20,10 +20,10 @@ from nomadpy.agent.template.definitions import Definition, definitions
 from nomadpy.agent.template.environment_file import EnvironmentFileError, parse
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.agent.template.reads import TaskReads
-from nomadpy.agent.template.renderer import Renderer
 from nomadpy.agent.template.saved_state import Memory
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
+from nomadpy.agent.template.worker_client import Renderer
 from nomadpy.jobspec.template import limits
 from nomadpy.jobspec.template.inputs import Input
 from nomadpy.models.allocations.template_inputs import KIND, MODE, VERSION

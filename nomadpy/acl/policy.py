@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.config_parser import Document, Entry, Part, Place, read_either
 from nomadpy.hcl.diagnostics import MAX_SHOWN, Diagnostic, HclError, NamedText
-from nomadpy.hcl.lenient import Document, Entry, Part, Place, read_either
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.base import Wire
 from nomadpy.runtime.errors import InvalidRequestError

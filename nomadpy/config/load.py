@@ -24,8 +24,8 @@ from nomadpy.config.model import Config
 from nomadpy.config.read import ParsedSettings, read_settings
 from nomadpy.config.unused import unused_settings
 from nomadpy.config.validation import check, check_tls
+from nomadpy.hcl.config_parser import read_either
 from nomadpy.hcl.diagnostics import HclError
-from nomadpy.hcl.lenient import read_either
 from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.errors import ConfigError
 

@@ -19,9 +19,9 @@ import msgspec
 from nomadpy.config.blocks import Plugin
 from nomadpy.config.model import Settings
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.config_parser import Document, Entry, Part, integer
 from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.durations import parse_duration
-from nomadpy.hcl.lenient import Document, Entry, Part, integer
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.runtime.errors import ConfigError
 

@@ -36,7 +36,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.raft.config import RaftConfig
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.scheduler.pools.pool_requests import PoolRules
+from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
 from nomadpy.server.settings import (
     SCHEDULER_TYPES,

@@ -17,10 +17,10 @@ from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.codec import EntryCodec, unknown_tag
 from nomadpy.fsm.commands import Applied, Command, Entry
 from nomadpy.fsm.handlers import (
-    Handlers,
     access,
     cluster,
     frameworks,
+    handlers_of,
     jobs,
     nodes,
     scheduling,
@@ -260,15 +260,7 @@ def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     return {**found.tables, CLUSTER.name: writer.commit()}
 
 
-_HANDLERS: Handlers = {
-    **access.HANDLERS,
-    **cluster.HANDLERS,
-    **frameworks.HANDLERS,
-    **jobs.HANDLERS,
-    **nodes.HANDLERS,
-    **scheduling.HANDLERS,
-    **storage.HANDLERS,
-}
+_HANDLERS = handlers_of(access, cluster, frameworks, jobs, nodes, scheduling, storage)
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {
     commands.RestorePart: StateMachine._set_aside,

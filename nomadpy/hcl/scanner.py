@@ -1,7 +1,7 @@
 """Tokenize HCL, including templates and comments.
 
 A quoted string becomes a `quote` token; then `text`, `${`, and `%{` tokens, along with the tokens of their
-expressions; then `unquote`. In `verbatim` mode, which lenient.py uses, the scanner accepts more number formats,
+expressions; then `unquote`. In `verbatim` mode, which config_parser.py uses, the scanner accepts more number formats,
 allows dots in names, and keeps interpolations as text.
 """
 

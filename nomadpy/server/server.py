@@ -88,7 +88,7 @@ from nomadpy.server.identity.authenticate import Authenticator
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.autopilot import Autopilot
 from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
-from nomadpy.server.leader.autoscaling.node_scaler import NodeScaler
+from nomadpy.server.leader.autoscaling.node_pool_loop import NodeScaler
 from nomadpy.server.leader.autoscaling.recommender import Recommender
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.leader.snapshot_agent import SnapshotAgent

@@ -9,7 +9,7 @@ from nomadpy.config.blocks import AwsStorage
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.validation.limits import MAX_COUNT
 from nomadpy.models.cluster.operator import PreemptionConfig
-from nomadpy.scheduler.pools.pool_requests import PoolRules
+from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")

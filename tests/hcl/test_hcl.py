@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.config_parser import Part, read, read_json
 from nomadpy.hcl.diagnostics import HclError
-from nomadpy.hcl.lenient import Part, read, read_json
 
 CONFIG = pathlib.Path(__file__).parents[2] / "config"
 

@@ -155,8 +155,8 @@ def _kind_of(path: str) -> Kind | None:
     if not (path.lower().endswith(".json") or text.lstrip().startswith("{")):
         rules = re.search(r"^\s+(policy|capabilities)\s*=", text, re.MULTILINE)
         return kind_of(_top_level_names(text), labelled_rules=rules is not None)
+    from nomadpy.hcl.config_parser import read_json
     from nomadpy.hcl.diagnostics import HclError
-    from nomadpy.hcl.lenient import read_json
 
     try:
         return kind_of(entry.name for entry in read_json(text, name=path).body.entries)

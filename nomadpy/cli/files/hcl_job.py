@@ -125,7 +125,7 @@ def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[
 def _declared(text: str) -> set[str]:
     """Return the names of the variables that a job file declares. The file is already known to parse."""
     from nomadpy.hcl.body_parser import parse_body
-    from nomadpy.hcl.lenient import Part, read_json
+    from nomadpy.hcl.config_parser import Part, read_json
 
     if text.lstrip().startswith("{"):
         values = [e.value for e in read_json(text).body.entries if e.name.startswith("variable")]

@@ -16,8 +16,8 @@ from nomadpy.cli.files.volume_spec import size_in_bytes
 from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:
-    from nomadpy.hcl.lenient import Document, Entry
-    from nomadpy.hcl.lenient import Part as Braces
+    from nomadpy.hcl.config_parser import Document, Entry
+    from nomadpy.hcl.config_parser import Part as Braces
 
 Spec = dict[str, Any]
 _API_ONLY = frozenset(
@@ -50,8 +50,8 @@ def read_spec(path: str, schema: Schema) -> Spec:
     text, name = read_file(path), "standard input" if path == "-" else path
     if text.lstrip().startswith("{"):
         return _json_spec(with_numbers(read_json(text, name)), schema, name)
+    from nomadpy.hcl.config_parser import read
     from nomadpy.hcl.diagnostics import HclError
-    from nomadpy.hcl.lenient import read
 
     try:
         document = read(text, name=name)
@@ -144,7 +144,7 @@ def _written(value: str | float) -> str:
 
 
 def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
-    from nomadpy.hcl.lenient import Part as Braces
+    from nomadpy.hcl.config_parser import Part as Braces
     from nomadpy.hcl.suggest import did_you_mean
 
     found: Spec = {}
@@ -181,8 +181,8 @@ def _labelled(entry: Entry, known: Part, made: Spec, document: Document) -> Spec
 
 def _value(node: Any) -> Any:
     """Return a literal value. Specifications do not support other expressions."""
+    from nomadpy.hcl.config_parser import Part as Braces
     from nomadpy.hcl.expressions import Items, Literal
-    from nomadpy.hcl.lenient import Part as Braces
 
     if isinstance(node, Literal):
         return node.value

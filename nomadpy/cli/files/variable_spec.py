@@ -13,7 +13,7 @@ from nomadpy.cli.files.text_input import read_json, with_numbers
 from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:
-    from nomadpy.hcl.lenient import Document, Entry, Part
+    from nomadpy.hcl.config_parser import Document, Entry, Part
 
 _FIELDS = {
     "namespace": "Namespace",
@@ -70,8 +70,8 @@ def _from_json(text: str, name: str) -> dict[str, Any]:
 
 
 def _from_hcl(text: str, name: str) -> dict[str, Any]:
+    from nomadpy.hcl.config_parser import Part, read
     from nomadpy.hcl.diagnostics import HclError
-    from nomadpy.hcl.lenient import Part, read
 
     found: dict[str, Any] = {}
     try:

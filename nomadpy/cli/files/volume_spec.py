@@ -9,8 +9,8 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.text_input import Number, read_json, with_numbers
 
 if TYPE_CHECKING:
+    from nomadpy.hcl.config_parser import Document
     from nomadpy.hcl.expressions import Node
-    from nomadpy.hcl.lenient import Document
 
 Spec = dict[str, Any]
 
@@ -170,8 +170,8 @@ def size_in_bytes(text: str) -> int | None:
 
 
 def _hcl(text: str, name: str) -> Spec:
+    from nomadpy.hcl.config_parser import Part, read
     from nomadpy.hcl.diagnostics import HclError
-    from nomadpy.hcl.lenient import Part, read
 
     try:
         document = read(text, name=name)
@@ -188,8 +188,8 @@ def _hcl(text: str, name: str) -> Spec:
 
 
 def _value(document: Document, node: Node) -> Any:
+    from nomadpy.hcl.config_parser import Part
     from nomadpy.hcl.expressions import Items, Literal
-    from nomadpy.hcl.lenient import Part
 
     if isinstance(node, Part):
         return {entry.name: _value(document, entry.value) for entry in node.entries}

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.handlers import Handlers
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import evals, nodes, services
 
 
-def _node_register(tx: Transaction, c: commands.NodeRegister) -> None:
+def apply_node_register(tx: Transaction, c: commands.NodeRegister) -> None:
     nodes.register(tx, c.node)
 
 
-def _node_status(tx: Transaction, c: commands.NodeStatus) -> None:
+def apply_node_status(tx: Transaction, c: commands.NodeStatus) -> None:
     nodes.set_status(tx, c.node_id, c.status, c.event)
     evals.upsert(tx, c.evaluations)
 
 
-def _node_drain(tx: Transaction, c: commands.NodeDrain) -> None:
+def apply_node_drain(tx: Transaction, c: commands.NodeDrain) -> None:
     nodes.set_drain(
         tx,
         c.node_id,
@@ -31,49 +30,35 @@ def _node_drain(tx: Transaction, c: commands.NodeDrain) -> None:
     evals.upsert(tx, c.evaluations)
 
 
-def _node_eligibility(tx: Transaction, c: commands.NodeEligibility) -> None:
+def apply_node_eligibility(tx: Transaction, c: commands.NodeEligibility) -> None:
     nodes.set_eligibility(tx, c.node_id, c.eligibility, c.event)
     evals.upsert(tx, c.evaluations)
 
 
-def _node_deregister(tx: Transaction, c: commands.NodeDeregister) -> None:
+def apply_node_deregister(tx: Transaction, c: commands.NodeDeregister) -> None:
     nodes.deregister(tx, c.node_ids)
     evals.upsert(tx, c.evaluations)
 
 
-def _node_pool_upsert(tx: Transaction, c: commands.NodePoolUpsert) -> None:
+def apply_node_pool_upsert(tx: Transaction, c: commands.NodePoolUpsert) -> None:
     nodes.upsert_pools(tx, c.pools)
 
 
-def _node_pool_delete(tx: Transaction, c: commands.NodePoolDelete) -> None:
+def apply_node_pool_delete(tx: Transaction, c: commands.NodePoolDelete) -> None:
     nodes.delete_pools(tx, c.names, region=c.region)
 
 
-def _service_report(tx: Transaction, c: commands.ServiceReport) -> None:
+def apply_service_report(tx: Transaction, c: commands.ServiceReport) -> None:
     services.report(tx, c.node_id, c.services, whole=c.whole)
 
 
-def _service_delete(tx: Transaction, c: commands.ServiceDelete) -> None:
+def apply_service_delete(tx: Transaction, c: commands.ServiceDelete) -> None:
     services.delete(tx, c.namespace, c.id)
 
 
-def _pool_scaling_set(tx: Transaction, c: commands.PoolScalingSet) -> None:
+def apply_pool_scaling_set(tx: Transaction, c: commands.PoolScalingSet) -> None:
     nodes.set_pool_scaling(tx, c.scaling, c.node_indexes)
     if c.drain is not None:
-        _node_drain(tx, c.drain)
+        apply_node_drain(tx, c.drain)
     if c.purge:
         nodes.deregister(tx, [c.purge])
-
-
-HANDLERS: Handlers = {
-    commands.NodeRegister: _node_register,
-    commands.NodeStatus: _node_status,
-    commands.NodeDrain: _node_drain,
-    commands.NodeEligibility: _node_eligibility,
-    commands.NodeDeregister: _node_deregister,
-    commands.NodePoolUpsert: _node_pool_upsert,
-    commands.NodePoolDelete: _node_pool_delete,
-    commands.ServiceReport: _service_report,
-    commands.ServiceDelete: _service_delete,
-    commands.PoolScalingSet: _pool_scaling_set,
-}

@@ -3,46 +3,45 @@
 from __future__ import annotations
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.handlers import Handlers
 from nomadpy.fsm.packing import unpack
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import allocs, deployments, evals, plan_results
 
 
-def _eval_upsert(tx: Transaction, c: commands.EvalUpsert) -> None:
+def apply_eval_upsert(tx: Transaction, c: commands.EvalUpsert) -> None:
     evals.upsert(tx, c.evals)
 
 
-def _eval_delete(tx: Transaction, c: commands.EvalDelete) -> None:
+def apply_eval_delete(tx: Transaction, c: commands.EvalDelete) -> None:
     evals.delete(tx, c.eval_ids, c.alloc_ids)
 
 
-def _alloc_client_update(tx: Transaction, c: commands.AllocClientUpdate) -> None:
+def apply_alloc_client_update(tx: Transaction, c: commands.AllocClientUpdate) -> None:
     allocs.update_from_clients(tx, c.allocs)
     evals.upsert(tx, c.evaluations)
 
 
-def _alloc_transition(tx: Transaction, c: commands.AllocTransition) -> None:
+def apply_alloc_transition(tx: Transaction, c: commands.AllocTransition) -> None:
     allocs.transition(tx, c.transitions)
     evals.upsert(tx, c.evaluations)
 
 
-def _plan_results(tx: Transaction, c: commands.PlanResults) -> object:
+def apply_plan_results(tx: Transaction, c: commands.PlanResults) -> object:
     return plan_results.upsert(tx, c.plans)
 
 
-def _packed_plans(tx: Transaction, c: commands.PackedPlans) -> object:
+def apply_packed_plans(tx: Transaction, c: commands.PackedPlans) -> object:
     return plan_results.upsert(tx, [unpack(plan) for plan in c.plans])
 
 
-def _deployment_update(tx: Transaction, c: commands.DeploymentUpdate) -> None:
+def apply_deployment_update(tx: Transaction, c: commands.DeploymentUpdate) -> None:
     deployments.set_status(tx, c.deployment_id, c.status, c.description)
     if c.job is not None:
         deployments.roll_back(tx, c.deployment_id, c.job)
     evals.upsert(tx, [] if c.evaluation is None else [c.evaluation])
 
 
-def _deployment_alloc_health(tx: Transaction, c: commands.DeploymentAllocHealth) -> None:
+def apply_deployment_alloc_health(tx: Transaction, c: commands.DeploymentAllocHealth) -> None:
     deployments.set_alloc_health(tx, c.deployment_id, healthy=c.healthy, unhealthy=c.unhealthy)
     if c.status is not None:
         deployments.set_status(tx, c.deployment_id, c.status, c.description)
@@ -51,24 +50,10 @@ def _deployment_alloc_health(tx: Transaction, c: commands.DeploymentAllocHealth)
     evals.upsert(tx, [] if c.evaluation is None else [c.evaluation])
 
 
-def _deployment_promote(tx: Transaction, c: commands.DeploymentPromote) -> None:
+def apply_deployment_promote(tx: Transaction, c: commands.DeploymentPromote) -> None:
     deployments.promote(tx, c.deployment_id, c.groups)
     evals.upsert(tx, [] if c.evaluation is None else [c.evaluation])
 
 
-def _deployment_delete(tx: Transaction, c: commands.DeploymentDelete) -> None:
+def apply_deployment_delete(tx: Transaction, c: commands.DeploymentDelete) -> None:
     deployments.delete(tx, c.ids)
-
-
-HANDLERS: Handlers = {
-    commands.EvalUpsert: _eval_upsert,
-    commands.EvalDelete: _eval_delete,
-    commands.AllocClientUpdate: _alloc_client_update,
-    commands.AllocTransition: _alloc_transition,
-    commands.PlanResults: _plan_results,
-    commands.PackedPlans: _packed_plans,
-    commands.DeploymentUpdate: _deployment_update,
-    commands.DeploymentAllocHealth: _deployment_alloc_health,
-    commands.DeploymentPromote: _deployment_promote,
-    commands.DeploymentDelete: _deployment_delete,
-}

@@ -2,88 +2,15 @@
 
 from __future__ import annotations
 
+import pkgutil
+from importlib import import_module
 from typing import Any
 
 from nomadpy.rpc.method import AnyMethod
-from nomadpy.rpc.methods import (
-    access,
-    acl,
-    allocs,
-    client,
-    csi,
-    deployments,
-    evals,
-    events,
-    faults,
-    frameworks,
-    host_volumes,
-    inspection,
-    job_logs,
-    job_policies,
-    jobs,
-    joining,
-    keyring,
-    logins,
-    namespaces,
-    node_pools,
-    nodes,
-    operator,
-    proxies,
-    quotas,
-    recommendations,
-    regions,
-    scaling,
-    scheduler,
-    search,
-    servers,
-    service_registrations,
-    status,
-    trust,
-    usage,
-    variables,
-)
-
-_SUBJECTS = (
-    access,
-    acl,
-    allocs,
-    client,
-    csi,
-    deployments,
-    evals,
-    events,
-    faults,
-    frameworks,
-    host_volumes,
-    inspection,
-    job_logs,
-    job_policies,
-    jobs,
-    joining,
-    keyring,
-    logins,
-    namespaces,
-    node_pools,
-    nodes,
-    operator,
-    proxies,
-    quotas,
-    recommendations,
-    regions,
-    scaling,
-    scheduler,
-    search,
-    servers,
-    service_registrations,
-    status,
-    trust,
-    usage,
-    variables,
-)
 
 METHODS: dict[str, AnyMethod[Any]] = {
     method.name: method
-    for subject in _SUBJECTS
-    for method in vars(subject).values()
+    for subject in pkgutil.iter_modules(__path__, f"{__name__}.")
+    for method in vars(import_module(subject.name)).values()
     if isinstance(method, AnyMethod)
 }

@@ -8,8 +8,8 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.drain_progress import DrainProgress
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
-from nomadpy.server.draining import remaining, shown
 from nomadpy.server.endpoints.base import Services
+from nomadpy.server.leader.nodes.drain_order import remaining, shown
 from nomadpy.server.reads.query import Found, check_uuid
 from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
 from nomadpy.state.engine.snapshot import Snapshot

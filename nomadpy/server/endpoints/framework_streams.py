@@ -29,7 +29,7 @@ from nomadpy.runtime.errors import (
 from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.endpoints.frameworks import leading, registered
 from nomadpy.server.frameworks.admission import check_data, check_task_ids
-from nomadpy.server.frameworks.outbox import HEARTBEAT_S, Outbox
+from nomadpy.server.frameworks.event_queue import HEARTBEAT_S, Outbox
 from nomadpy.server.identity.authenticate import Authenticator
 
 SILENCE_S = 3 * HEARTBEAT_S

@@ -26,8 +26,8 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, ValidationError
+from nomadpy.server.count_changes import scale_group
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
-from nomadpy.server.group_scaling import scale_group
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
 from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.job_admission.namespace_rules import rule_errors

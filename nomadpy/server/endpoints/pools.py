@@ -19,7 +19,7 @@ from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
-from nomadpy.scheduler.pools.pool_requests import Pool
+from nomadpy.scheduler.node_pool_scaling.requests import Pool
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.job_reads import jobs_of, truth
 from nomadpy.server.endpoints.stubs import node_stub

@@ -19,7 +19,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.capacity.readiness import draining
 from nomadpy.scheduler.capacity.reservations import owner_of
 from nomadpy.server.core import Core
-from nomadpy.server.frameworks.outbox import Outbox
+from nomadpy.server.frameworks.event_queue import Outbox
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import Change, ChangeSet

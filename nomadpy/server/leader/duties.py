@@ -24,7 +24,7 @@ from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
 from nomadpy.server.leader.garbage_collector import Garbage
 from nomadpy.server.leader.key_rotation import KeyRotation, MakeKey
 from nomadpy.server.leader.new_cluster import NewCluster
-from nomadpy.server.leader.nodes.drainer import Drainer
+from nomadpy.server.leader.nodes.drain_loop import Drainer
 from nomadpy.server.leader.nodes.missed_heartbeats import SilentNodes
 from nomadpy.server.leader.periodic import PeriodicJobs
 from nomadpy.server.leader.plans.plan_applier import PlanApplier

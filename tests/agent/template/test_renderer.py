@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from nomadpy.agent.template.messages import RenderRequest, Source
-from nomadpy.agent.template.renderer import MAX_PROCESSES, ProcessRenderer
+from nomadpy.agent.template.worker_client import MAX_PROCESSES, ProcessRenderer
 
 pytestmark = pytest.mark.real_time
 

@@ -16,7 +16,7 @@ from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.services.certificates import Credentials, NoCredentials
 from nomadpy.agent.state.local_state import LocalState, MemoryState
-from nomadpy.agent.template.renderer import DirectRenderer
+from nomadpy.agent.template.worker_client import DirectRenderer
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.envelope import Answer

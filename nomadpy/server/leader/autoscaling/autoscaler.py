@@ -2,7 +2,7 @@
 
 Enabled policies are evaluated concurrently as they come due: server/measures/ collects the
 check values, and scheduler/scaling/decide.py picks the count. Changes take the same path as a
-user's (server/group_scaling.py) and record the reason in a scaling event. Cooldowns are derived
+user's (server/count_changes.py) and record the reason in a scaling event. Cooldowns are derived
 from these events, so they survive a leader change. Earlier evaluation results do not, so a new
 leader does not scale in until it has collected its own.
 """
@@ -28,7 +28,7 @@ from nomadpy.scheduler.scaling.policy import Check, Policy
 from nomadpy.scheduler.scaling.queries import read_query
 from nomadpy.scheduler.scaling.strategies import Measurement
 from nomadpy.server.core import Core
-from nomadpy.server.group_scaling import scale_group
+from nomadpy.server.count_changes import scale_group
 from nomadpy.server.job_admission.scaling_policies import drivers, evaluated, policy_of
 from nomadpy.server.leader.autoscaling.traffic import ServiceKey
 from nomadpy.server.leader.duty import Duty

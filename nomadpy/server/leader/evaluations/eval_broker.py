@@ -1,7 +1,7 @@
 """Queue evaluations for the workers, tracking ready, unacknowledged, delayed and failed ones.
 
 Workers get one evaluation per job at a time, fairly across namespaces and by priority within
-each (fair_queue.py). Unacknowledged evaluations are requeued. See blocked_evals.py for
+each (eval_order.py). Unacknowledged evaluations are requeued. See blocked_evals.py for
 evaluations that wait for capacity, and eval_queue.py for log writes.
 
 Pure: `now` (monotonic seconds) and tokens are arguments. The behavior matches Nomad's
@@ -17,7 +17,7 @@ import msgspec
 
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.server.leader.evaluations.fair_queue import Cost, Entry, FairQueue
+from nomadpy.server.leader.evaluations.eval_order import Cost, Entry, FairQueue
 
 NACK_TIMEOUT_S = 60.0
 DELIVERY_LIMIT = 3

@@ -26,7 +26,7 @@ from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.leader.evaluations.blocked_evals import BlockedEvals
 from nomadpy.server.leader.evaluations.dominant_shares import Shares
 from nomadpy.server.leader.evaluations.eval_broker import DELIVERY_LIMIT, EvalBroker
-from nomadpy.server.leader.evaluations.fair_queue import Cost, weighted
+from nomadpy.server.leader.evaluations.eval_order import Cost, weighted
 from nomadpy.server.leader.evaluations.job_waits import JobWaits
 from nomadpy.server.leader.evaluations.quota_waits import QuotaWaits
 from nomadpy.server.settings import ServerSettings

@@ -15,7 +15,7 @@ from nomadpy.models.calls import JobDeregister, NodeDrainWrite
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import jobs, nodes
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.leader.autoscaling import node_scaler
+from nomadpy.server.leader.autoscaling import node_pool_loop
 from nomadpy.server.settings import AutoscalerSettings
 from tests.server.endpoints.test_quotas import limit
 from tests.server.leader.test_duties import change_leader
@@ -110,7 +110,7 @@ def scaled(monkeypatch):
             heartbeat_failover_ttl_s=12,
         ) as world:
             provider = Provider(world, said.max)
-            monkeypatch.setattr(node_scaler, "run_script", provider.script)
+            monkeypatch.setattr(node_pool_loop, "run_script", provider.script)
             for number in range(present):
                 await provider.join(f"n{number}")
             world.cluster.tasks.start(provider.run(), name="provider")

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.server.leader.evaluations.eval_broker import EvalBroker
-from nomadpy.server.leader.evaluations.fair_queue import FairQueue, weighted
+from nomadpy.server.leader.evaluations.eval_order import FairQueue, weighted
 
 KINDS = ["service", "batch"]
 

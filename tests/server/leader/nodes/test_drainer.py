@@ -27,7 +27,7 @@ from nomadpy.models.nodes.drain_progress import DrainProgress
 from nomadpy.models.nodes.node import DrainSpec, DrainStrategy, Node
 from nomadpy.rpc.methods import nodes as node_methods
 from nomadpy.runtime.errors import ProposalTimeoutError
-from nomadpy.server.draining import decide, remaining, stops_within_ns
+from nomadpy.server.leader.nodes.drain_order import decide, remaining, stops_within_ns
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore

@@ -10,13 +10,13 @@ from nomadpy.models.autoscaling.pool_scaling import NodeAddition, NodeRemoval
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
-from nomadpy.scheduler.pools.node_needs import (
+from nomadpy.scheduler.node_pool_scaling.node_needs import (
     blocked_jobs,
     fits_elsewhere,
     nodes_lacking,
     removable_load,
 )
-from nomadpy.scheduler.pools.pool_requests import (
+from nomadpy.scheduler.node_pool_scaling.requests import (
     Pool,
     Step,
     cancel_drain,

@@ -1,4 +1,4 @@
-"""Advance a request to add or remove nodes through its phases. Pure; pool_decision.py decides when to start one.
+"""Advance a request to add or remove nodes through its phases. Pure; decide.py decides when to start one.
 
 Addition: asking -> joining -> done or failed.
 

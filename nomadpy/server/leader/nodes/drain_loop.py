@@ -1,4 +1,4 @@
-"""Run the drain steps from nomadpy/server/draining.py when allocations or nodes change, and at
+"""Run the drain steps from nomadpy/server/leader/nodes/drain_order.py when allocations or nodes change, and at
 deadlines.
 """
 
@@ -14,9 +14,9 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
-from nomadpy.server.draining import decide
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.leader.nodes.drain_order import decide
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot

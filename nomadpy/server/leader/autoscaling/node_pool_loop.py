@@ -1,4 +1,4 @@
-"""Scale node pools by running the steps from scheduler/pools/pool_decision.py.
+"""Scale node pools by running the steps from scheduler/node_pool_scaling/decide.py.
 
 This server commits a log entry before each script call, so a deposed leader never runs the
 script.
@@ -16,8 +16,14 @@ from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
-from nomadpy.scheduler.pools.pool_decision import Unneeded, decide
-from nomadpy.scheduler.pools.pool_requests import DRAIN_MARK, Pool, PoolRules, Step, after_script
+from nomadpy.scheduler.node_pool_scaling.decide import Unneeded, decide
+from nomadpy.scheduler.node_pool_scaling.requests import (
+    DRAIN_MARK,
+    Pool,
+    PoolRules,
+    Step,
+    after_script,
+)
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
