@@ -272,6 +272,9 @@ def picture(cluster: RealCluster, server: Daemon) -> dict[str, object]:
     for path in ("/v1/jobs", "/v1/allocations", "/v1/evaluations", "/v1/deployments"):
         reply = api.send("GET", path)
         rows = sorted(reply.body, key=lambda r: str(r["ID"]))
+        for row in rows:
+            # If a change of health was not recorded yet, the new leader gives it a new time.
+            row.get("Health", {}).pop("Since", None)
         found[path] = rows
         found[f"index of {path}"] = reply.index
     for row in api.get("/v1/jobs", prefix="t"):
@@ -311,7 +314,10 @@ def test_a_cold_start_of_all_servers_brings_everything_back_and_tasks_go_on(
     for server in cluster.servers:
         after = picture(cluster, server)
         for name, value in before.items():
-            assert after[name] == value, f"{name} on {server.name}"
+            if name == "index of /v1/jobs":
+                assert after[name] >= value, "only recording health may move it, and only forward"
+            else:
+                assert after[name] == value, f"{name} on {server.name}"
     print(f"\n{leader.name} leads {time.monotonic() - began:.1f} s after the start of all servers")
     cluster.wait_nodes(2)
     third = cluster.run(job("third", group(shell("exec sleep 600"), count=4)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models.base import Wire
+from nomadpy.models.jobs.health import JobHealth
 
 
 class GraphNode(Wire, frozen=True, kw_only=True):
@@ -12,6 +13,7 @@ class GraphNode(Wire, frozen=True, kw_only=True):
     job_id: str = ""
     type: str = ""
     state: str = ""
+    health: JobHealth | None = None
 
 
 class GraphEdge(Wire, frozen=True, kw_only=True):

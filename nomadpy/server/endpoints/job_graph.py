@@ -6,9 +6,11 @@ import msgspec
 
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.models.jobs.job_graph import GraphNode
 from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.job_graph import graph_of_job, graph_of_jobs
 from nomadpy.server.reads.query import Found
@@ -25,6 +27,7 @@ class JobGraphs:
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
         self._long_work = services.long_work
+        self._health = services.health
         services.router.register(jobs.GRAPH, self.graph)
 
     async def graph(self, context: CallContext, request: Read) -> Answer:
@@ -53,5 +56,19 @@ class JobGraphs:
         # Block like a read. A large graph is built off the event loop.
         snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
         answer = await self._long_work.do(lambda: gathered(snapshot))
+        if answer.value is not None:
+            nodes = tuple(
+                [self._with_health(snapshot, one) async for one in in_steps(answer.value.nodes)]
+            )
+            answer = Found(
+                index=answer.index, value=msgspec.structs.replace(answer.value, nodes=nodes)
+            )
         options = msgspec.structs.replace(request.options, min_index=0)
         return await self._queries.answer(options, _TABLES, lambda _: answer)
+
+    def _with_health(self, snapshot: Snapshot, node: GraphNode) -> GraphNode:
+        # A job that the caller cannot read has no state.
+        job = snapshot.job(node.namespace, node.job_id) if node.state else None
+        if job is None:
+            return node
+        return msgspec.structs.replace(node, health=self._health.of(snapshot, job))

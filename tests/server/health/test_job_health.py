@@ -102,6 +102,8 @@ async def test_a_blocking_query_wakes_when_only_the_health_changes(log_format: i
         assert waiting.result().index > first.index
         assert body(waiting.result())["Reason"] == EXITED
         assert (await world.get(jobs.LIST))[0]["Health"]["Reason"] == EXITED
+        graph = await world.get(jobs.GRAPH, flags={"job": "web"})
+        assert graph["Nodes"][0]["Health"]["Reason"] == EXITED
         assert len(world.state.rows(schema.JOB_HEALTH)) == (log_format == 10)
 
 

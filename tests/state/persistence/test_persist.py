@@ -21,6 +21,7 @@ from nomadpy.fsm.commands import (
     FrameworkRoleUpsert,
     FrameworkUpsert,
     HostVolumeUpsert,
+    JobHealthUpdate,
     JobPolicyUpsert,
     JobRegister,
     JobScale,
@@ -55,6 +56,7 @@ from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation
 from nomadpy.models.frameworks.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
+from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
 from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
 from nomadpy.models.jobs.service import ServiceRegistration
@@ -115,6 +117,8 @@ def full() -> Snapshot:
     agent = AgentCertificate(id="n1", role="client", key="k", keys={"k": 9})
     m.run(AgentCertificatesUpsert(seen=[agent]))
     m.run(CertificatesRevoke(revocations=[Revocation(id="1f", kind="certificate", serial="1f")]))
+    health = HealthChange(record=HealthRecord(job_id="web"), event_id="e1")
+    m.run(JobHealthUpdate(changes=[health], max_backlog=1))
     m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
     _add_framework(m)
     far = RegionServer(id="s", name="s", datacenter="dc1", rpc="s:4647", version="1")

@@ -72,7 +72,7 @@ def drawn(found: Row) -> list[str]:
         key, depth, edges = ahead.pop()
         name = "/".join(key) if spaces else key[1]
         again = key in printed and bool(dependents.get(key))
-        text = f"{'   ' * (depth - 1)}{'└─ ' if depth else ''}{name}  {nodes[key]['State'] or '?'}"
+        text = f"{'   ' * (depth - 1)}{'└─ ' if depth else ''}{name}  {_state(nodes[key])}"
         notes = [_note(edge) for edge in edges]
         lines.append(one_line(text + (f"  ({'; '.join(notes)})" if notes else "")))
         if again:
@@ -82,6 +82,14 @@ def drawn(found: Row) -> list[str]:
         below_it = sorted(dependents.get(key, {}).items(), reverse=True)
         ahead += [(below, depth + 1, edges) for below, edges in below_it if below in nodes]
     return lines
+
+
+def _state(node: Row) -> str:
+    """Return a job's state, followed by its health if "running" would hide a problem."""
+    health = node.get("Health") or {}
+    if node["State"] == "running" and health.get("State") in ("degraded", "failing", "failed"):
+        return f"running, {health['State']}: {health['Reason']}"
+    return node["State"] or "?"
 
 
 def _note(edge: Row) -> str:

@@ -52,3 +52,9 @@ def test_a_queue_shows_its_key_only_where_there_is_one() -> None:
     rows = [{"JobID": "j1", "Key": "", "Place": 0}, {"JobID": "j2", "Key": "", "Place": 1}]
     assert queue_table(rows).splitlines()[1:] == ["j1  may run", "j2  1"]
     assert "Queue" in queue_table([{"JobID": "j1", "Key": "ann", "Place": 0}])
+
+
+def test_a_running_job_that_does_not_work_shows_why() -> None:
+    found = graph({"db": "running"})
+    found["Nodes"][0]["Health"] = {"State": "failing", "Reason": "out of memory"}
+    assert drawn(found) == ["db  running, failing: out of memory"]
