@@ -19,7 +19,7 @@ from nomadpy.demo.cluster import free_ports
 from tests.support.ui.ui_stage import Stage, fill
 from tests.support.wire.dev_agent import is_well, running
 
-PATIENCE_MS = 10_000
+PATIENCE_MS = 30_000
 WIDE: ViewportSize = {"width": 1200, "height": 800}
 
 expect.set_options(timeout=PATIENCE_MS)

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
+from nomadpy.demo.client import until
 from tests.support.oidc_provider import CLIENT, SECRET, Provider
-from tests.support.real_cluster import group, job, shell
+from tests.support.real_cluster import SECOND, group, job, shell
+from tests.support.ui.accessibility import serious_problems
 from tests.support.ui.ui_pages import PAGES
 from tests.support.ui.ui_stage import HARMLESS, Stage
 
 pytestmark = pytest.mark.real_time
 
-AXE = Path(__file__).parents[2] / "nomadpy/ui/node_modules/axe-core/axe.min.js"
-GRAVE = ("serious", "critical")
-"""Faults of these kinds keep people from using a page."""
 JOB_FILE = """job "typed" {
   group "one" {
     update {
@@ -40,21 +38,7 @@ JOB_FILE = """job "typed" {
 """
 
 
-def _grave_faults(page: Page, scheme: str) -> list[str]:
-    """Between the colour schemes only contrasts differ, so the second one is asked for these alone."""
-    page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
-    rules = {"runOnly": ["color-contrast"]} if scheme == "dark" else {}
-    found = page.evaluate(
-        "more => axe.run(document, {resultTypes: ['violations'], ...more})", rules
-    )
-    return [
-        f"{fault['id']}: {node['html'][:200]} {node['failureSummary'][:300]}"
-        for fault in found["violations"]
-        if fault["impact"] in GRAVE
-        for node in fault["nodes"]
-    ]
-
-
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize("path", PAGES)
 def test_a_page_opens_by_its_address_is_accessible_and_fits_on_a_phone(
     stage: Stage, reader: Page, path: str
@@ -63,9 +47,7 @@ def test_a_page_opens_by_its_address_is_accessible_and_fits_on_a_phone(
     reader.locator("h1").wait_for()
     expect(reader.locator(".loading")).to_have_count(0)
     assert reader.locator(".problem").all_inner_texts() == []
-    reader.evaluate(AXE.read_text(encoding="utf-8"))
-    for scheme in ("light", "dark"):
-        assert _grave_faults(reader, scheme) == [], scheme
+    assert serious_problems(reader) == []
     reader.set_viewport_size({"width": 360, "height": 700})
     assert reader.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
 
@@ -84,7 +66,7 @@ def test_a_crashing_job_shows_its_cause_on_every_page(stage: Stage, page: Page) 
     stage.api.put("/v1/jobs", {"Job": job("crash", group(shell("exit 3"), RestartPolicy=restart))})
     for path in ("/", "/jobs", "/jobs/crash@default"):
         page.goto(stage.at(path))
-        page.get_by_text('task "main" exited with code 3').first.wait_for()
+        page.get_by_text('"main" exited with code 3').first.wait_for()
         page.get_by_text("failing").first.wait_for()
     stage.api.delete("/v1/job/crash", purge="true")
 
@@ -119,7 +101,7 @@ def test_what_users_write_stays_text(stage: Stage, page: Page) -> None:
 
 def test_a_token_or_a_link_that_works_once_signs_in(stage: Stage, stranger: Page) -> None:
     stranger.goto(stage.at("/jobs"))
-    stranger.get_by_role("main").get_by_role("link", name="Sign in").click()
+    stranger.get_by_role("main").get_by_role("link", name="Sign in", exact=True).click()
     stranger.get_by_label("Secret ID").fill("no token")
     stranger.get_by_role("button", name="Sign in").click()
     stranger.get_by_role("alert").wait_for()
@@ -144,9 +126,9 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     page.get_by_role("button", name="Plan").click()
     expect(page.get_by_role("region", name="Plan")).to_contain_text("1 to place")
     page.get_by_role("button", name="Run job").click()
-    running_ones = page.get_by_role("link", name=re.compile(r"typed\.one\[\d\]: running"))
+    running_ones = page.get_by_role("row", name=re.compile(r"typed\.one\[\d\] running"))
     expect(running_ones).to_have_count(1)
-    page.get_by_text("Deployment of version 0").wait_for()
+    page.get_by_role("heading", name="Healthy: 1 of 1 running").wait_for()
 
     page.get_by_role("button", name="Scale up one").click()
     expect(running_ones).to_have_count(2)
@@ -156,6 +138,7 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     editor.fill(JOB_FILE.replace("1000", "2000"))
     page.get_by_role("button", name="Plan").click()
     expect(page.get_by_role("region", name="Plan")).to_contain_text('"1000" → "2000"')
+    expect(page.locator("[data-kind=added]")).to_contain_text(['args    = ["2000"]'])
     page.get_by_role("button", name="Run job").click()
     expect(page).to_have_url(stage.at("/jobs/typed@default"))
     page.get_by_role("link", name="Versions").click()
@@ -178,7 +161,7 @@ def test_a_task_is_followed_and_entered(stage: Stage, page: Page) -> None:
     expect(page.get_by_label("main.stdout.0")).to_contain_text(HARMLESS)
     page.get_by_role("link", name="Terminal").click()
     page.get_by_role("button", name="Open in main").click()
-    page.locator(".xterm-screen").wait_for()
+    # Typing begins before the connection is open.
     page.keyboard.type("echo $((6*7))$NOMAD_JOB_ID\n")
     expect(page.locator(".xterm")).to_contain_text("42web")
     page.keyboard.type("exit 3\n")
@@ -214,3 +197,122 @@ def test_an_identity_provider_signs_in(stage: Stage, stranger: Page) -> None:
         stranger.keyboard.press("Enter")
         stranger.get_by_role("link", name="Signed in").wait_for()
         expect(stranger).to_have_url(f"{site}/ui/")
+
+
+def test_a_failed_deployment_is_diagnosed_and_rolled_back(stage, page):
+    def submit(script):
+        update = {"Canary": 1, "MinHealthyTime": SECOND // 10, "HealthCheck": "task_states"}
+        never = {"Attempts": 0, "Mode": "fail"}
+        crash_once = group(
+            shell(script),
+            RestartPolicy=never,
+            ReschedulePolicy={"Attempts": 0, "Unlimited": False},
+            Update=update,
+        )
+        stage.api.put("/v1/jobs", {"Job": job("shop", crash_once)})
+
+    submit("sleep 1000")
+    until(lambda: stage.api.get("/v1/job/shop")["Stable"], seconds=60, what="a stable version")
+    page.goto(stage.at("/"))
+    submit(f"echo 'no database {HARMLESS}' >&2; exit 7")
+    problem = page.get_by_role("listitem").filter(has_text="exited with code 7")
+    problem.get_by_role("link", name="shop", exact=True).click()
+
+    expect(page.get_by_label("Last error output")).to_have_text(f"no database {HARMLESS}")
+    page.get_by_role("heading", name="Deployment of version 1").wait_for()
+    expect(page.get_by_role("region", name="Old: version 0")).to_contain_text("healthy")
+    expect(page.get_by_role("region", name="New: version 1")).to_contain_text(
+        re.compile("canary.*failed")
+    )
+    expect(page.locator(".loading")).to_have_count(0)
+    assert serious_problems(page) == []
+
+    page.get_by_role("link", name="View logs").click()
+    expect(page.get_by_label("Job logs")).to_contain_text(f"no database {HARMLESS}")
+    page.go_back()
+    page.get_by_role("button", name="Roll back to version 0").click()
+    page.get_by_role("heading", name="Healthy: 1 of 1 running").wait_for()
+    assert stage.api.get("/v1/job/shop")["Version"] == 2
+    stage.api.delete("/v1/job/shop", purge="true")
+
+
+def test_the_logs_of_all_allocations_are_merged_and_searched(stage, page):
+    page.goto(stage.at("/jobs/{job}/logs?period=1h"))
+    lines = page.get_by_label("Job logs").get_by_role("listitem")
+    expect(lines).to_have_count(4)
+    page.get_by_label("Search logs").fill("ALERT(1)")
+    expect(lines).to_have_text([re.compile(re.escape(HARMLESS))] * 2)
+    page.reload()
+    expect(lines).to_have_count(2)
+    assert page.locator("main img").count() == 0
+
+
+def test_job_filters_and_sorting_survive_a_reload(stage, page):
+    stage.api.put("/v1/jobs", {"Job": job("idle", group(shell("true"), count=0))})
+    page.goto(stage.at("/jobs"))
+    page.get_by_role("link", name="idle").wait_for()
+    page.get_by_role("button", name="Unhealthy").click()
+    page.get_by_role("columnheader").get_by_role("button", name="Health").click()
+    page.reload()
+    expect(page.get_by_role("columnheader", name="Health")).to_have_attribute(
+        "aria-sort", "ascending"
+    )
+    expect(page.get_by_role("link", name="behind")).to_be_visible()
+    expect(page.get_by_role("link", name="idle")).to_have_count(0)
+
+
+def test_the_editor_completes_fields_marks_errors_and_has_a_form_for_variables(stage, page):
+    page.goto(stage.at("/jobs/run"))
+    editor = page.get_by_label("Job file")
+    editor.fill(JOB_FILE.replace("driver", "drover"))
+    expect(page.locator(".cm-lintRange-error").first).to_contain_text("drover")
+
+    editor.fill('variable "wait" {}\n' + JOB_FILE.replace('"1000"', "var.wait"))
+    editor.get_by_text("memory =").click()
+    page.keyboard.press("End")
+    page.keyboard.type("\nmemory_m")
+    page.get_by_role("option", name="memory_max").click()
+    page.keyboard.type("64")
+    page.get_by_label("wait (required)").fill('${x} "quoted"')
+    with page.expect_request("**/plan*") as sent:
+        page.get_by_role("button", name="Plan").click()
+    (task,) = sent.value.post_data_json["Job"]["TaskGroups"][0]["Tasks"]
+    assert (task["Config"]["args"], task["Resources"]["MemoryMaxMB"]) == (['${x} "quoted"'], 64)
+
+
+@pytest.mark.parametrize("path", ["/", "/jobs", "/services", "/variables", "/clients", "/waste"])
+def test_a_list_that_is_hidden_from_a_visitor_does_not_look_empty(stage, stranger, path):
+    stranger.goto(stage.at(path))
+    stranger.get_by_role("heading", name="Sign in to view this").first.wait_for()
+    assert stranger.get_by_role("heading", name=re.compile("^No ")).count() == 0
+
+
+def test_another_region_that_is_unreachable_does_not_look_empty(stage, page):
+    page.route("**/v1/regions", lambda route: route.fulfill(json=["global", "mars"]))
+    page.goto(stage.at("/jobs"))
+    page.get_by_role("link", name="behind").wait_for()
+    page.get_by_role("combobox", name="Region").select_option("mars")
+    expect(page.get_by_role("alert")).to_contain_text("region")
+    page.get_by_role("combobox", name="Region").select_option("global")
+    page.get_by_role("link", name="behind").wait_for()
+
+
+def test_sidebar_links_have_no_route_patterns_and_control_characters_are_escaped(stage, page):
+    stage.api.put("/v1/jobs", {"Job": job("bell", group(shell("true"), count=0), Name="a\x07b")})
+    page.goto(stage.at("/jobs"))
+    page.get_by_role("link", name="a\\x07b").wait_for()
+    links = page.get_by_role("navigation", name="Pages").get_by_role("link")
+    addresses = [link.get_attribute("href") for link in links.all()]
+    assert "/ui/servers" in addresses
+    assert [one for one in addresses if ":" in one] == []
+    stage.api.delete("/v1/job/bell", purge="true")
+
+
+@pytest.mark.parametrize("path", ["/", "/jobs", "/jobs/{job}"])
+def test_the_first_load_is_under_100_kb(stage, page, path):
+    page.goto(stage.at(path))
+    page.locator(".status").first.wait_for()
+    sizes = page.evaluate(
+        "performance.getEntries().filter(one => one.name.includes('/ui/')).map(one => one.encodedBodySize)"
+    )
+    assert 20_000 < sum(sizes) < 100_000

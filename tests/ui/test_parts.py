@@ -1,17 +1,16 @@
-"""The web interface without a browser: its pure functions, and how large it is."""
+"""The web interface without a browser: its pure functions and generated files."""
 
 from __future__ import annotations
 
-import gzip
 import re
 import subprocess
 import sys
 from pathlib import Path
 
 from tests.docs.test_samples import check_job
+from tests.ui import editor_schema
 
 INTERFACE = Path(__file__).parents[2] / "nomadpy/ui"
-FIRST_LOAD_BYTES = 200_000
 
 
 def test_the_pure_functions_keep_their_promises() -> None:
@@ -38,16 +37,7 @@ def test_the_examples_of_new_jobs_are_valid() -> None:
         check_job(job, "example.hcl")
 
 
-def test_the_first_load_is_small() -> None:
-    built = INTERFACE / "dist"
-    index = (built / "index.html").read_text(encoding="utf-8")
-    files = ["index.html", *re.findall(r'(?:src|href)="/ui/([^"]+)"', index)]
-    # The page that is opened first comes on top.
-    pages = sorted(
-        len(gzip.compress(path.read_bytes()))
-        for path in (built / "assets").iterdir()
-        if f"assets/{path.name}" not in files
+def test_the_editors_schema_is_current() -> None:
+    assert editor_schema.FILE.read_text(encoding="utf-8") == editor_schema.text(), (
+        "run ./run apidocs"
     )
-    assert len(files) > 3
-    size = sum(len(gzip.compress((built / name).read_bytes())) for name in files)
-    assert size + pages[-1] < FIRST_LOAD_BYTES

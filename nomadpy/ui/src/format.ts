@@ -66,3 +66,8 @@ export const shortId = (id: string): string => id.slice(0, 8);
 export function plural(count: number, one: string, many = `${one}s`): string {
   return `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 }
+
+export const withShortIds = (text: string): string => text.replace(/\b([0-9a-f]{8})(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b/g, "$1");
+
+/** Capitalize a server's description, and shorten its IDs. */
+export const sentence = (text: string): string => withShortIds(text).replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase());

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { diffLines, type JobDiff } from "./job-diff.ts";
+import { diffLines, textDiff, type JobDiff } from "./job-diff.ts";
 
 const field = (Name: string, Old: string, New: string) => ({ Type: "Edited" as const, Name, Old, New });
 
@@ -40,4 +40,10 @@ test("a difference names what changed, where, and what that does", () => {
 
 test("equal versions have no lines", () => {
   assert.deepEqual(diffLines({ Type: "None", ID: "web", Fields: null, Objects: null, TaskGroups: null }), []);
+});
+
+test("a text is compared line by line", () => {
+  const old = "1\n2\n3\n4\n5\n6\n";
+  const shown = textDiff(old, old.replace("6", "six")).map((line) => line.sign + line.text + line.note);
+  assert.deepEqual(shown, [" line 3", " 3", " 4", " 5", "-6", "+six"]);
 });

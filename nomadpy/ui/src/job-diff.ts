@@ -1,4 +1,8 @@
 /** Turn the API's job diff into lines for display. Pure. */
+import { structuredPatch } from "diff";
+
+/** A text with more changed lines than this is shown as replaced, because matching them takes quadratic time. */
+const MAX_CHANGED_LINES = 1000;
 
 type Kind = "Added" | "Deleted" | "Edited" | "None";
 
@@ -62,6 +66,17 @@ export function diffLines(diff: JobDiff): DiffLine[] {
   return lines;
 }
 
+/** The changed lines of a text, with a few lines of context. */
+export function textDiff(old: string, updated: string, depth = 0): DiffLine[] {
+  const patch = structuredPatch("", "", old, updated, "", "", { context: 3, maxEditLength: MAX_CHANGED_LINES });
+  const replaced = () => [...old.split("\n").map((line) => `-${line}`), ...updated.split("\n").map((line) => `+${line}`)];
+  const marked = patch ? patch.hunks.flatMap((hunk) => (hunk.newStart > 1 ? [`@line ${hunk.newStart}`, ...hunk.lines] : hunk.lines)) : replaced();
+  return marked.map((line) => {
+    const [sign, text] = [line[0], line.slice(1)];
+    return sign === "+" || sign === "-" || sign === " " ? { depth, sign, text, note: "" } : { depth, sign: " ", text: "", note: text.trim() };
+  });
+}
+
 /** A plan also shows a group whose allocations change even though its fields do not. */
 const changed = (part: ObjectDiff & { Updates?: Record<string, number> | null }): boolean =>
   part.Type !== "None" || Object.keys(part.Updates ?? {}).some((what) => what !== "ignore");
@@ -70,7 +85,9 @@ function fields(found: FieldDiff[] | null, depth: number, lines: DiffLine[]): vo
   for (const { Type, Name, Old, New, Annotations } of found ?? []) {
     const note = (Annotations ?? []).join(", ");
     const value = Type === "Edited" ? `${quoted(Old)} → ${quoted(New)}` : quoted(Type === "Deleted" ? Old : New);
-    if (Type !== "None") lines.push({ depth, sign: SIGNS[Type], text: `${Name}: ${value}`, note });
+    if (Type === "None") continue;
+    if (!`${Old}${New}`.includes("\n")) lines.push({ depth, sign: SIGNS[Type], text: `${Name}: ${value}`, note });
+    else lines.push({ depth, sign: SIGNS[Type], text: `${Name}:`, note }, ...textDiff(Old, New, depth + 1));
   }
 }
 

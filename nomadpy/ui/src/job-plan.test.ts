@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { effects, fileOf, jobOfJson, offsetOf, placeOf, type Plan } from "./job-plan.ts";
+import { effects, errorsIn, fileOf, jobOfJson, type Plan } from "./job-plan.ts";
 
 test("a plan tells what happens to the allocations of each group", () => {
   const updates = { web: { Place: 2, Ignore: 1, Stop: 0 }, db: { Stop: 0 } };
@@ -17,10 +17,11 @@ test("a job without a file shows what its user may change", () => {
   assert.equal(fileOf({ ID: "web", Version: 3, SubmitTime: 1, Meta: null }), '{\n  "ID": "web",\n  "Meta": null\n}');
 });
 
-test("the place of an error is found in the text", () => {
-  const place = placeOf("Failed to parse job: input.hcl:2,3: no such block");
-  assert.deepEqual(place, { line: 2, column: 3 });
-  assert.equal(offsetOf("ab\ncdef\n", place!), 5);
-  assert.equal(offsetOf("ab", { line: 9, column: 1 }), 2);
-  assert.equal(placeOf("Permission denied"), undefined);
+test("each parse error is located in the text", () => {
+  const failure = "Failed to parse job: input.hcl:2,3-5: No such block\ninput.hcl:1,1-9,2: Unclosed\n<nil>: Unset variable";
+  assert.deepEqual(errorsIn("ab\ncdef\n", failure), [
+    { from: 5, to: 7, message: "No such block" },
+    { from: 0, to: 8, message: "Unclosed" },
+    { from: 0, to: 0, message: "Unset variable" },
+  ]);
 });

@@ -49,14 +49,22 @@ export function jobOfJson(source: string): Record<string, unknown> {
   return outer.Job ?? (found as Record<string, unknown>);
 }
 
-/** The line and column that an error names, from 1: "input.hcl:4,13: ..." */
-export function placeOf(error: string): { line: number; column: number } | undefined {
-  const found = /\.hcl:(\d+),(\d+)/.exec(error);
-  return found ? { line: Number(found[1]), column: Number(found[2]) } : undefined;
+/** Locate each error of a parse failure, such as "input.hcl:4,7-12: ...". An error with no position is put at the start. */
+export function errorsIn(source: string, failure: string): { from: number; to: number; message: string }[] {
+  return failure
+    .replace(/^Failed to parse job: /, "")
+    .split(/\n(?=input\.hcl:|<nil>:)/)
+    .map((error) => {
+      const [, line, column, first, second, message] = /^input\.hcl:(\d+),(\d+)-(\d+)(?:,(\d+))?: (.*)/s.exec(error) ?? [];
+      if (message === undefined) return { from: 0, to: 0, message: error.replace(/^<nil>: /, "") };
+      const from = offsetOf(source, { line: Number(line), column: Number(column) });
+      const to = offsetOf(source, second ? { line: Number(first), column: Number(second) } : { line: Number(line), column: Number(first) });
+      return { from, to: Math.max(from, to), message };
+    });
 }
 
 /** The offset of a line and column, or the end of the text if there is no such line. */
-export function offsetOf(text: string, place: { line: number; column: number }): number {
+function offsetOf(text: string, place: { line: number; column: number }): number {
   let start = 0;
   for (let line = 1; line < place.line; line++) {
     const end = text.indexOf("\n", start);

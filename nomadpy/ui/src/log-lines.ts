@@ -13,7 +13,7 @@ export class LogLines {
 
   /** Append a chunk, which may end mid-line. Colors and other terminal escape sequences are removed. */
   add(piece: string): void {
-    const parts = piece.replace(CONTROL, "").split("\n");
+    const parts = withoutEscapes(piece).split("\n");
     if (this.open) this.lines[this.lines.length - 1] += parts.shift() ?? "";
     this.lines.push(...parts);
     this.open = true;
@@ -32,5 +32,7 @@ export class LogLines {
     return found.join("\n");
   }
 }
+
+export const withoutEscapes = (text: string): string => text.replace(CONTROL, "");
 
 const CONTROL = /\x1b\[[0-9;?]*[ -/]*[@-~]|\r(?=\n)|[\x00-\x08\x0b\x0c\x0e-\x1f]/g;

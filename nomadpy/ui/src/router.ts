@@ -2,6 +2,7 @@
 import { computed, signal } from "@preact/signals";
 
 export const BASE = "/ui";
+export const SIGN_IN = "/settings/tokens";
 
 const place = signal(here());
 

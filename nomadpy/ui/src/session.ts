@@ -1,8 +1,9 @@
-/** Session state: the token, namespace and theme. The token lasts until the tab is closed. */
+/** Session state: the token, region, namespace and theme. The token lasts until the tab is closed. */
 import { signal } from "@preact/signals";
 
 const TOKEN = "nomadpy.token";
 const NAMESPACE = "nomadpy.namespace";
+const REGION = "nomadpy.region";
 const THEME = "nomadpy.theme";
 
 export type Theme = "auto" | "light" | "dark";
@@ -13,6 +14,8 @@ export const EVERY = "*";
 export const session = {
   token: signal(sessionStorage.getItem(TOKEN) ?? ""),
   namespace: signal(sessionStorage.getItem(NAMESPACE) ?? EVERY),
+  /** "" is the region of the agent that serves the UI. Links from Nomad's CLI name another one with ?region=. */
+  region: signal(new URLSearchParams(location.search).get("region") ?? sessionStorage.getItem(REGION) ?? ""),
   theme: signal((localStorage.getItem(THEME) as Theme | null) ?? "auto"),
 };
 
@@ -25,6 +28,11 @@ export function setToken(secret: string): void {
 export function chooseNamespace(name: string): void {
   sessionStorage.setItem(NAMESPACE, name);
   session.namespace.value = name;
+}
+
+export function chooseRegion(name: string): void {
+  sessionStorage.setItem(REGION, name);
+  session.region.value = name;
 }
 
 export function chooseTheme(theme: Theme): void {

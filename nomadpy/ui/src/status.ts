@@ -1,6 +1,6 @@
 /** Map API statuses to a label and a tone, which determines the shape and color. Pure. */
 
-export type Tone = "good" | "progress" | "warning" | "bad" | "ended" | "unknown";
+export type Tone = "good" | "progress" | "warning" | "bad" | "ended" | "neutral" | "unknown";
 
 const TONES: Record<string, Tone> = {
   running: "good",
@@ -15,8 +15,8 @@ const TONES: Record<string, Tone> = {
   cancelled: "ended",
   canceled: "ended",
   pending: "progress",
-  starting: "progress",
   deploying: "progress",
+  starting: "progress",
   waiting: "progress",
   absent: "warning",
   initializing: "progress",

@@ -39,6 +39,9 @@ export function withQuery(where: string, query: Record<string, Value>): string {
   return text ? `${where}${where.includes("?") ? "&" : "?"}${text}` : where;
 }
 
+/** Direct a request to the selected region. Any agent knows the list of regions, even if that one is unreachable. */
+export const inRegion = (url: string): string => (url === "/v1/regions" ? url : withQuery(url, { region: session.region.value }));
+
 export interface Options {
   method?: string;
   body?: unknown;
@@ -62,7 +65,7 @@ export async function fetchRaw(url: string, options: Options = {}): Promise<Resp
   if (options.body !== undefined) headers["Content-Type"] = "application/json";
   let response: Response;
   try {
-    response = await fetch(url, {
+    response = await fetch(inRegion(url), {
       method: options.method ?? "GET",
       headers,
       body: options.body === undefined ? options.file : JSON.stringify(options.body),

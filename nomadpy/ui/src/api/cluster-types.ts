@@ -48,6 +48,7 @@ export interface NodeRow {
 
 export interface Node extends Omit<NodeRow, "Address"> {
   HTTPAddr: string;
+  DrainStrategy: { StartedAt: string } | null;
   Attributes: Record<string, string> | null;
   Meta: Record<string, string> | null;
   NodeResources: NodeResources;
@@ -70,6 +71,20 @@ export interface HeldResources {
 
 export interface PlacedAllocation extends AllocationStub {
   AllocatedResources: HeldResources | null;
+}
+
+export interface AgentStatus {
+  ID: string;
+  Name: string;
+  Version: string;
+  Expiry: { Certificate: string; CA: string } | null;
+}
+
+export interface ClusterStatus {
+  Upgrade: { State: string; WaitingFor: string[] };
+  Servers: AgentStatus[];
+  Clients: AgentStatus[] | null;
+  Backups: { Destination: string; Failing: boolean; LastSuccess: string; LastError: string; MissingOn: string[] }[];
 }
 
 export interface DrainProgress {

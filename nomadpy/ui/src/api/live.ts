@@ -3,7 +3,7 @@
  * If the stream is unavailable (no permission, or events are disabled), up to three components use blocking queries and the
  * rest poll.
  */
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 import { useEffect, useReducer } from "preact/hooks";
 import { session } from "../session.ts";
 import { ApiError, fetchRaw, request, withQuery } from "./client.ts";
@@ -138,7 +138,7 @@ class Feed {
     }, KEPT_MS);
   }
 
-  /** Discard all cached data, because a different token has different permissions. */
+  /** Discard all cached data, after the token or region changes. */
   reset(): void {
     this.refused.clear();
     this.topics = "";
@@ -147,6 +147,7 @@ class Feed {
       if (resource.listeners.size === 0) this.resources.delete(url);
       else {
         resource.data = undefined;
+        resource.index = 0;
         resource.error = undefined;
         void resource.read();
       }
@@ -329,11 +330,10 @@ function pause(ms: number, signal: AbortSignal): Promise<void> {
 /** Start live updates. Called once by main.tsx. */
 export function startFeed(): void {
   document.addEventListener("visibilitychange", () => feed.visibility(document.hidden));
-  let token = session.token.value;
-  session.token.subscribe((now) => {
-    if (now !== token) {
-      token = now;
-      feed.reset();
-    }
+  const scope = computed(() => `${session.region.value} ${session.token.value}`);
+  let previous = scope.value;
+  scope.subscribe((current) => {
+    if (current !== previous) feed.reset();
+    previous = current;
   });
 }

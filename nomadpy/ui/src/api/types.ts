@@ -17,6 +17,7 @@ export interface JobStub {
   Namespace: string;
   Type: string;
   Priority: number;
+  NodePool: string;
   Periodic: boolean;
   ParameterizedJob: boolean;
   Stop: boolean;
@@ -24,8 +25,8 @@ export interface JobStub {
   StatusDescription: string;
   SubmitTime: number;
   JobSummary: JobSummary | null;
-  /** Missing only while an older server answers during an upgrade. */
-  Health?: JobHealth;
+  /** Absent if the servers run an older version. */
+  Health?: JobHealth | null;
 }
 
 export interface JobHealth {
@@ -36,7 +37,7 @@ export interface JobHealth {
   Since: number;
   AllocID: string;
   Task: string;
-  LastRun: { JobID: string; State: string; FinishTime: number } | null;
+  LastRun: { JobID: string; State: string; Reason: string; StartTime: number; FinishTime: number } | null;
 }
 
 export interface JobSummary {

@@ -4,6 +4,7 @@ import type { AllocationStub } from "../api/types.ts";
 import { shortId } from "../format.ts";
 import { allocationLink, jobLink, nodeLink } from "../router.ts";
 import { Time } from "./figures.tsx";
+import { Empty } from "./states.tsx";
 import { Status } from "./status.tsx";
 import { type Column, Table } from "./table.tsx";
 
@@ -16,7 +17,15 @@ const COLUMNS: Column<AllocationStub>[] = [
       </a>
     ),
   },
-  { title: "Name", cell: (alloc) => <span class="wrap">{alloc.Name}</span>, sort: (alloc) => alloc.Name },
+  {
+    title: "Name",
+    cell: (alloc) => (
+      <span class="wrap">
+        {alloc.Name} {alloc.DeploymentStatus?.Canary && <span class="tag">canary</span>}
+      </span>
+    ),
+    sort: (alloc) => alloc.Name,
+  },
   {
     title: "Status",
     cell: (alloc) => {
@@ -31,8 +40,21 @@ const COLUMNS: Column<AllocationStub>[] = [
     sort: (alloc) => alloc.NodeName,
     minor: true,
   },
-  { title: "Version", cell: (alloc) => alloc.JobVersion, sort: (alloc) => alloc.JobVersion, right: true, minor: true },
+  { title: "Version", cell: (alloc) => alloc.JobVersion, sort: (alloc) => alloc.JobVersion, minor: true },
+  { title: "Created", cell: (alloc) => <Time ns={alloc.CreateTime} />, sort: (alloc) => alloc.CreateTime, extra: true },
   { title: "Modified", cell: (alloc) => <Time ns={alloc.ModifyTime} />, sort: (alloc) => alloc.ModifyTime, minor: true },
+  {
+    title: "Open",
+    silent: true,
+    right: true,
+    minor: true,
+    cell: (alloc) => (
+      <span class="row-links">
+        {alloc.ClientStatus === "running" && <a href={`${allocationLink(alloc.ID)}/exec`}>Terminal</a>}
+        <a href={`${allocationLink(alloc.ID)}/logs`}>Logs</a>
+      </span>
+    ),
+  },
 ];
 
 const JOB: Column<AllocationStub> = {
@@ -42,7 +64,7 @@ const JOB: Column<AllocationStub> = {
 };
 
 /** withJob: for lists with allocations of several jobs. */
-export function AllocationTable({ allocs, withJob = false }: { allocs: readonly AllocationStub[]; withJob?: boolean }) {
+export function AllocationTable({ allocs, withJob = false, pageRows = 100 }: { allocs: readonly AllocationStub[]; withJob?: boolean; pageRows?: number }) {
   return (
     <Table
       what="allocation"
@@ -50,7 +72,8 @@ export function AllocationTable({ allocs, withJob = false }: { allocs: readonly 
       columns={withJob ? [...COLUMNS.slice(0, 1), JOB, ...COLUMNS.slice(2)] : COLUMNS}
       rowKey={(alloc) => alloc.ID}
       text={(alloc) => `${alloc.ID} ${alloc.Name} ${alloc.NodeName} ${allocationState(alloc).word}`}
-      pageRows={100}
+      pageRows={pageRows}
+      empty={<Empty certain={!withJob} title="No allocations" />}
     />
   );
 }

@@ -23,7 +23,7 @@ const dismiss = (id: number): void => {
 
 export function Announcements() {
   return (
-    <div class="news" role="status" aria-live="polite">
+    <div class="toasts" role="status" aria-live="polite">
       {news.value.map((one) => (
         <p key={one.id} data-kind={one.kind}>
           <span>{one.text}</span>

@@ -1,61 +1,121 @@
-/** A line chart of a metric's recent values, with the latest value above it. */
+/** A line chart of one metric. The caption shows the latest value, or the one under the pointer. */
+import { useSignal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
+import { latest, type Values } from "../api/usage.ts";
+import { bytes } from "../format.ts";
 
-const SHOWN_S = 300;
+const HEIGHT = 170;
+const POWERS_OF_TWO = Array.from({ length: 54 }, (_, exponent) => 2 ** exponent);
+const DAY_S = 86_400;
+
+export interface Marker {
+  /** Unix seconds. */
+  time: number;
+  label: string;
+}
 
 interface ChartProps {
   title: string;
+  /** Unix seconds. */
   times: number[];
-  values: (number | null)[];
-  /** The upper limit and its label, such as "reserved". Without it, only the latest value is shown. */
-  limit?: number;
-  limitWord?: string;
+  values: Values;
+  /** Drawn as a dashed line. */
+  reserved?: Values;
+  markers?: readonly Marker[];
+  /** The width of the time axis. By default, it fits the data. */
+  spanS?: number;
   show: (value: number) => string;
 }
 
-export function Chart({ title, times, values, limit, limitWord = "reserved", show }: ChartProps) {
+export function Chart({ title, times, values, reserved, markers = [], spanS, show }: ChartProps) {
   const place = useRef<HTMLDivElement>(null);
   const chart = useRef<uPlot>();
+  const marked = useRef(markers);
+  const pointed = useSignal<number | null>(null);
+  marked.current = markers;
   useEffect(() => {
     const element = place.current!;
     const color = (name: string) => () => getComputedStyle(element).getPropertyValue(name);
-    const axis = { stroke: color("--chart-text"), grid: { stroke: color("--chart-line"), width: 1 }, ticks: { show: false } };
-    chart.current = new uPlot(
+    const font = `11px ${getComputedStyle(element).fontFamily}`;
+    const axis = { font, stroke: color("--chart-text"), grid: { stroke: color("--chart-line"), width: 1 }, ticks: { show: false } };
+    const plot = new uPlot(
       {
         width: element.clientWidth || 300,
-        height: 130,
+        height: HEIGHT,
         legend: { show: false },
-        cursor: { show: false },
+        cursor: { y: false, drag: { x: false }, points: { show: false } },
         scales: {
-          x: { range: (_, __, last) => [(last ?? 0) - SHOWN_S, last ?? 0] },
-          y: { range: (_, __, most) => [0, Math.max(most * 1.15, 1)] },
+          x: spanS ? { range: (_, __, last) => [(last ?? 0) - spanS, last ?? 0] } : {},
+          y: { range: (_, __, top) => [0, Math.max(top * 1.15, 1)] },
         },
         axes: [
-          { ...axis, size: 24, values: (_, splits) => splits.map((at) => new Date(at * 1000).toLocaleTimeString()), space: 90 },
-          { ...axis, size: 62, values: (_, splits) => splits.map(show) },
+          { ...axis, size: 24, space: 80, grid: { show: false }, values: (_, splits, __, ___, stepS) => splits.map((at) => clock(at, stepS)) },
+          { ...axis, size: 64, space: 36, incrs: show === bytes ? POWERS_OF_TWO : undefined, values: (_, splits) => splits.map(show) },
         ],
-        series: [{}, { stroke: color("--chart-stroke"), fill: color("--chart-fill"), width: 1.5, points: { show: false } }],
+        series: [
+          {},
+          { stroke: color("--chart-stroke"), fill: color("--chart-fill"), width: 2, points: { show: false } },
+          { stroke: color("--chart-text"), dash: [4, 4], width: 1, points: { show: false } },
+        ],
+        hooks: {
+          setCursor: [(self) => (pointed.value = self.cursor.idx ?? null)],
+          draw: [(self) => drawMarkers(self, marked.current, color("--chart-text")())],
+        },
       },
-      [[], []],
+      [[], [], []],
       element,
     );
-    const sized = new ResizeObserver(() => chart.current?.setSize({ width: element.clientWidth, height: 130 }));
+    chart.current = plot;
+    const sized = new ResizeObserver(() => plot.setSize({ width: element.clientWidth, height: HEIGHT }));
     sized.observe(element);
     return () => {
       sized.disconnect();
-      chart.current?.destroy();
+      plot.destroy();
     };
   }, []);
-  useEffect(() => chart.current?.setData([times, values]), [times, values]);
-  const last = values.at(-1) ?? undefined;
+  useEffect(() => chart.current?.setData([times, values, reserved ?? times.map(() => null)]), [times, values, reserved, markers]);
+  const at = pointed.value;
+  const [value, limit] = [values, reserved ?? []].map((series) => (at === null ? latest(series) : series[at]) ?? undefined);
   return (
     <figure class="chart">
       <figcaption>
-        <b>{title}</b> {last === undefined ? "…" : limit === undefined ? show(last) : `${show(last)} of ${show(limit)} ${limitWord}`}
+        <b>{title}</b>
+        <span>
+          {value === undefined ? "no data" : show(value)}
+          {limit !== undefined && ` of ${show(limit)} reserved (dashed)`}
+          {at !== null && times[at] !== undefined && ` at ${new Date(times[at] * 1000).toLocaleString()}`}
+        </span>
       </figcaption>
       <div ref={place} aria-hidden="true" />
     </figure>
   );
+}
+
+function clock(timeS: number, stepS: number): string {
+  const date = new Date(timeS * 1000);
+  if (stepS >= DAY_S) return date.toLocaleDateString(undefined, { month: "short", day: "numeric" });
+  return date.toLocaleTimeString(undefined, { hour: "2-digit", minute: "2-digit", second: stepS < 60 ? "2-digit" : undefined, hourCycle: "h23" });
+}
+
+function drawMarkers(plot: uPlot, markers: readonly Marker[], color: string): void {
+  const { ctx, bbox } = plot;
+  const scale = devicePixelRatio;
+  ctx.save();
+  ctx.fillStyle = color;
+  ctx.font = `600 ${11 * scale}px sans-serif`;
+  ctx.textAlign = "right";
+  ctx.textBaseline = "bottom";
+  let free = Infinity;
+  for (const { time, label } of [...markers].sort((a, b) => b.time - a.time)) {
+    // A marker in the interval that is in progress is past the last point.
+    const x = Math.min(plot.valToPos(time, "x", true), bbox.left + bbox.width);
+    if (time < (plot.scales["x"]?.min ?? Infinity)) continue;
+    ctx.fillRect(x - scale, bbox.top - 4 * scale, scale, bbox.height + 4 * scale);
+    if (x > free) continue;
+    ctx.fillText(label, x, bbox.top - 4 * scale);
+    free = x - ctx.measureText(label).width - 6 * scale;
+  }
+  ctx.restore();
 }

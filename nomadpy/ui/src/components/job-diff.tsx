@@ -1,10 +1,14 @@
 /** The diff between two job versions. */
-import { diffLines, type JobDiff } from "../job-diff.ts";
+import { type DiffLine, diffLines, type JobDiff } from "../job-diff.ts";
 
 const KINDS = { "+": "added", "-": "removed", "±": "changed", " ": undefined } as const;
 
 export function Diff({ diff, same }: { diff: JobDiff; same: string }) {
-  const lines = diffLines(diff);
+  return <DiffLines lines={diffLines(diff)} same={same} />;
+}
+
+/** `same` is shown if there are no lines. */
+export function DiffLines({ lines, same }: { lines: DiffLine[]; same: string }) {
   if (!lines.length) return <p class="quiet">{same}</p>;
   return (
     <ul class="diff">

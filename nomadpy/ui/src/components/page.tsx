@@ -1,4 +1,5 @@
 /** Page layout components: the header, tabs and panels. */
+import { ChevronLeft, type LucideIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 
@@ -18,6 +19,7 @@ export function Head({ title, above, children, actions }: HeadProps) {
       <div>
         {above && (
           <a class="above" href={above[0]}>
+            <ChevronLeft />
             {above[1]}
           </a>
         )}
@@ -72,5 +74,50 @@ export function Facts({ facts }: { facts: [string, ComponentChildren][] }) {
           </div>
         ))}
     </dl>
+  );
+}
+
+interface TileProps {
+  label: string;
+  value: ComponentChildren;
+  icon?: LucideIcon;
+  href?: string;
+  /** A line of detail below the value. */
+  children?: ComponentChildren;
+}
+
+/** A headline number. Put tiles in a `tiles` grid. */
+export function Tile({ label, value, icon: Icon, href, children }: TileProps) {
+  const Tag = href ? "a" : "div";
+  return (
+    <Tag class="tile" href={href}>
+      <span>
+        {label}
+        {Icon && <Icon />}
+      </span>
+      <b>{value}</b>
+      <span class="hint">{children}</span>
+    </Tag>
+  );
+}
+
+interface SegmentsProps {
+  label: string;
+  /** Pairs of value and label. */
+  options: readonly (readonly [string, ComponentChildren])[];
+  value: string;
+  choose: (value: string) => void;
+}
+
+/** A row of buttons that selects one option. */
+export function Segments({ label, options, value, choose }: SegmentsProps) {
+  return (
+    <div class="segments" role="group" aria-label={label}>
+      {options.map(([option, text]) => (
+        <button key={option} type="button" aria-pressed={option === value} onClick={() => choose(option)}>
+          {text}
+        </button>
+      ))}
+    </div>
   );
 }

@@ -1,5 +1,6 @@
 /** The search button and its Ctrl-K shortcut. The search code is loaded on first use. */
 import { useSignal } from "@preact/signals";
+import { Search as SearchIcon } from "lucide-preact";
 import type { ComponentType } from "preact";
 import { useEffect } from "preact/hooks";
 import { announce } from "./announce.tsx";
@@ -31,7 +32,9 @@ export function Search() {
   return (
     <>
       <button type="button" class="search-button" aria-keyshortcuts={isMac ? "Meta+K" : "Control+K"} onClick={() => void open()}>
-        Search<kbd aria-hidden="true">{isMac ? "⌘K" : "Ctrl K"}</kbd>
+        <SearchIcon />
+        <span class="wide-only">Search</span>
+        <kbd aria-hidden="true">{isMac ? "⌘K" : "Ctrl K"}</kbd>
       </button>
       {Palette && <Palette close={() => (palette.value = undefined)} />}
     </>

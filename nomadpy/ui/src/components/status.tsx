@@ -8,6 +8,7 @@ const SHAPES: Record<Tone, ComponentChildren> = {
   warning: <path d="M6 1 11.3 10.5H.7z" fill="currentColor" />,
   bad: <path d="M2 2l8 8M10 2l-8 8" stroke="currentColor" stroke-width="2.4" stroke-linecap="round" />,
   ended: <rect x="2" y="2" width="8" height="8" rx="1" fill="none" stroke="currentColor" stroke-width="1.6" />,
+  neutral: <circle cx="6" cy="6" r="2.5" fill="currentColor" />,
   unknown: <circle cx="6" cy="6" r="4" fill="none" stroke="currentColor" stroke-width="1.6" stroke-dasharray="2.2 2" />,
 };
 

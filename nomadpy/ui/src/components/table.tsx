@@ -1,7 +1,8 @@
 /** A table that sorts, filters and shows one page of rows at a time, so that 10,000 rows cost no more than 50. */
 import { useSignal } from "@preact/signals";
-import type { ComponentChildren } from "preact";
+import { type ComponentChildren, type ComponentType } from "preact";
 import { plural } from "../format.ts";
+import { currentQuery, setQuery } from "../router.ts";
 import { filtered, paged, type Sortable, sorted } from "../rows.ts";
 import { Empty } from "./states.tsx";
 
@@ -16,6 +17,8 @@ export interface Column<T> {
   right?: boolean;
   /** Left out on narrow screens. */
   minor?: boolean;
+  /** Shown only on wide screens. */
+  extra?: boolean;
   /** A title for screen readers only, such as for a column of buttons. */
   silent?: boolean;
 }
@@ -35,21 +38,33 @@ interface TableProps<T> {
   /** The empty state. */
   empty?: ComponentChildren;
   pageRows?: number;
+  /** Keep the filter, sort order and page in the URL. At most one table on a page may do so. */
+  inUrl?: boolean;
+  /** Wraps the table to load more data for just the visible rows. */
+  provider?: ComponentType<{ rows: readonly T[]; children: ComponentChildren }>;
+}
+
+/** A value that is kept either in a query parameter or in the component. */
+function useSetting(name: string, initial: string, inUrl = false): [string, (value: string) => void] {
+  const local = useSignal(initial);
+  if (!inUrl) return [local.value, (value) => (local.value = value)];
+  return [currentQuery.value.get(name) ?? initial, (value) => setQuery({ [name]: value === initial ? "" : value })];
 }
 
 export function Table<T>(props: TableProps<T>) {
   const { what, rows, columns, text } = props;
-  const order = useSignal(props.order ?? "");
-  const words = useSignal("");
-  const page = useSignal(0);
-  const descending = order.value.startsWith("-");
-  const by = columns.find((column) => column.title === order.value.replace(/^-/, ""));
-  const found = text ? filtered(rows, words.value, text) : rows;
-  const shown = paged(by?.sort ? sorted(found, by.sort, descending) : found, page.value, props.pageRows ?? PAGE_ROWS);
-  const hasTools = props.tools !== undefined || (text !== undefined && rows.length > 5);
+  const [order, setOrder] = useSetting("sort", props.order ?? "", props.inUrl);
+  const [words, setWords] = useSetting("q", "", props.inUrl);
+  const [page, setPage] = useSetting("page", "1", props.inUrl);
+  const Provider = props.provider ?? Unwrapped;
+  const descending = order.startsWith("-");
+  const by = columns.find((column) => column.title === order.replace(/^-/, ""));
+  const found = text ? filtered(rows, words, text) : rows;
+  const shown = paged(by?.sort ? sorted(found, by.sort, descending) : found, (Number.parseInt(page) || 1) - 1, props.pageRows ?? PAGE_ROWS);
+  const hasTools = props.tools !== undefined || (text !== undefined && (rows.length > 5 || words !== ""));
   const sortBy = (column: Column<T>) => {
-    order.value = column === by && !descending ? `-${column.title}` : column.title;
-    page.value = 0;
+    setOrder(column === by && !descending ? `-${column.title}` : column.title);
+    setPage("1");
   };
   return (
     <div class="table">
@@ -60,10 +75,10 @@ export function Table<T>(props: TableProps<T>) {
               type="search"
               placeholder={`Filter ${what}s`}
               aria-label={`Filter ${what}s`}
-              value={words.value}
+              value={words}
               onInput={(event) => {
-                words.value = event.currentTarget.value;
-                page.value = 0;
+                setWords(event.currentTarget.value);
+                setPage("1");
               }}
             />
           )}
@@ -73,8 +88,8 @@ export function Table<T>(props: TableProps<T>) {
       {rows.length === 0 ? (
         (props.empty ?? <Empty title={`No ${what}s`} />)
       ) : found.length === 0 ? (
-        <Empty title={`No ${what}s match "${words.value}"`}>
-          <button type="button" onClick={() => (words.value = "")}>
+        <Empty certain title={`No ${what}s match "${words}"`}>
+          <button type="button" onClick={() => setWords("")}>
             Show all {rows.length}
           </button>
         </Empty>
@@ -102,28 +117,30 @@ export function Table<T>(props: TableProps<T>) {
               </tr>
             </thead>
             <tbody>
-              {shown.rows.map((row) => (
-                <tr key={props.rowKey(row)}>
-                  {columns.map((column) => (
-                    <td key={column.title} class={classOf(column)}>
-                      {column.cell(row)}
-                    </td>
-                  ))}
-                </tr>
-              ))}
+              <Provider rows={shown.rows}>
+                {shown.rows.map((row) => (
+                  <tr key={props.rowKey(row)}>
+                    {columns.map((column) => (
+                      <td key={column.title} class={classOf(column)}>
+                        {column.cell(row)}
+                      </td>
+                    ))}
+                  </tr>
+                ))}
+              </Provider>
             </tbody>
           </table>
         </div>
       )}
       {shown.pages > 1 && (
         <div class="pages">
-          <button type="button" disabled={shown.page === 0} onClick={() => (page.value = shown.page - 1)}>
+          <button type="button" disabled={shown.page === 0} onClick={() => setPage(String(shown.page))}>
             Previous
           </button>
           <span>
             Page {shown.page + 1} of {shown.pages}, {plural(found.length, what)}
           </span>
-          <button type="button" disabled={shown.page >= shown.pages - 1} onClick={() => (page.value = shown.page + 1)}>
+          <button type="button" disabled={shown.page >= shown.pages - 1} onClick={() => setPage(String(shown.page + 2))}>
             Next
           </button>
         </div>
@@ -132,6 +149,8 @@ export function Table<T>(props: TableProps<T>) {
   );
 }
 
+const Unwrapped = ({ children }: { children: ComponentChildren }) => <>{children}</>;
+
 function classOf<T>(column: Column<T>): string | undefined {
-  return [column.right && "right", column.minor && "minor"].filter(Boolean).join(" ") || undefined;
+  return [column.right && "right", column.minor && "minor", column.extra && "extra"].filter(Boolean).join(" ") || undefined;
 }

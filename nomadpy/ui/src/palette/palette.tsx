@@ -4,7 +4,7 @@ import { useEffect, useId, useRef } from "preact/hooks";
 import { ApiError, get, put, withQuery } from "../api/client.ts";
 import { announce } from "../components/announce.tsx";
 import { Dialog } from "../components/dialog.tsx";
-import { pages } from "../pages.ts";
+import { pages, pathOf } from "../pages.ts";
 import { allocationLink, BASE, go, jobLink, nodeLink, serviceLink, variableLink } from "../router.ts";
 import { chooseTheme, session, setToken } from "../session.ts";
 import { fitting, type Matches, type Result, resultsOf, type Target } from "./found.ts";
@@ -24,7 +24,7 @@ const to = (address: string) => () => go(BASE + address);
 function known(): Row[] {
   const dark = document.documentElement.style.colorScheme === "dark";
   return [
-    ...pages.filter((page) => page.section).map((page) => ({ label: page.title, about: "page", run: to(page.path.replace(/\/:.*/, "")) })),
+    ...pages.filter((page) => page.section).map((page) => ({ label: page.title, about: "page", run: to(pathOf(page)) })),
     { label: "New job", about: "action", run: to("/jobs/run") },
     { label: "New variable", about: "action", run: to("/variables/new") },
     { label: "Save a snapshot", about: "page", run: to("/servers/snapshots") },

@@ -24,7 +24,7 @@ export default function Access({ params }: PageProps) {
     <>
       <Head title="Access" />
       {access === "open" ? (
-        <Empty title="ACLs are disabled">
+        <Empty certain title="ACLs are disabled">
           Anyone who can reach this cluster has full access. Set <code>acl {"{ enabled = true }"}</code> in every server's configuration to restrict it.
         </Empty>
       ) : (

@@ -71,7 +71,7 @@ function Directory({ id, place }: { id: string; place: string }) {
           rowKey={(entry) => entry.Name}
           order="Name"
           text={(entry) => entry.Name}
-          empty={<Empty title="This directory is empty" />}
+          empty={<Empty certain title="This directory is empty" />}
           columns={[
             {
               title: "Name",
@@ -138,7 +138,7 @@ function File({ id, place, entry }: { id: string; place: string; entry: Entry })
         </span>
       </div>
       {failure.value &&
-        (failure.value.status ? <Refusal error={failure.value} /> : <Empty title={failure.value.message} />)}
+        (failure.value.status ? <Refusal error={failure.value} /> : <Empty certain title={failure.value.message} />)}
       {text.value !== undefined && <Code text={text.value} label={entry.Name} />}
     </>
   );

@@ -3,12 +3,12 @@ import type { Allocation, TaskState } from "../../api/types.ts";
 import { Time } from "../../components/figures.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Empty } from "../../components/states.tsx";
+import { UsageCharts } from "../../components/usage-history.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { bytes, mebibytes, megahertz, plural, shortId } from "../../format.ts";
 import { allocationLink } from "../../router.ts";
 import { toneOf } from "../../status.ts";
 import type { AllocationPartProps } from "./props.ts";
-import { Usage } from "./usage.tsx";
 
 export function Overview({ alloc }: AllocationPartProps) {
   const ports = alloc.AllocatedResources?.Shared?.Ports ?? [];
@@ -23,9 +23,13 @@ export function Overview({ alloc }: AllocationPartProps) {
           </span>
         </p>
       )}
-      {alloc.ClientStatus === "running" && <Usage alloc={alloc} />}
+      <UsageCharts
+        key={alloc.ID}
+        query={{ by: "task", namespace: alloc.Namespace, job: alloc.Job?.ParentID || alloc.JobID, node_id: alloc.NodeID }}
+        only={(series) => series.AllocID === alloc.ID}
+      />
       {states.length === 0 && (
-        <Empty title="No tasks have started">The node has not reported anything yet. {alloc.ClientDescription}</Empty>
+        <Empty certain title="No tasks have started">The node has not reported anything yet. {alloc.ClientDescription}</Empty>
       )}
       {states.map(([name, state]) => (
         <TaskBox key={name} name={name} state={state} alloc={alloc} />

@@ -29,14 +29,17 @@ export function openShell({ element, url, token, aliveMs, ended }: ShellOptions)
   terminal.focus();
 
   const socket = new WebSocket(url);
+  const queued: object[] = [];
   const send = (frame: object) => {
-    if (socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(frame));
+    if (socket.readyState === WebSocket.CONNECTING) queued.push(frame);
+    else if (socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(frame));
   };
   const size = () => send({ tty_size: { height: terminal.rows, width: terminal.cols } });
   let exit = "";
   socket.onopen = () => {
     send({ version: 1, auth_token: token });
     size();
+    queued.splice(0).forEach(send);
   };
   socket.onmessage = (message: MessageEvent<string>) => {
     const frame = JSON.parse(message.data) as Frame;

@@ -1,10 +1,12 @@
-/** The terminal tab. xterm.js is loaded on first use. */
+/** The terminal tab. A session can be opened only after xterm.js has loaded, so that no keystroke is lost. */
 import { useSignal } from "@preact/signals";
-import { useEffect, useRef } from "preact/hooks";
-import { path, withQuery } from "../../api/client.ts";
+import { useLayoutEffect, useRef } from "preact/hooks";
+import { inRegion, path, withQuery } from "../../api/client.ts";
+import { useModule } from "../../components/lazy.tsx";
 import { Empty } from "../../components/states.tsx";
 import { session } from "../../session.ts";
 import type { AllocationPartProps } from "./props.ts";
+import type { openShell } from "./shell.ts";
 
 const SHELLS = ["/bin/sh", "/bin/bash"];
 const ALIVE_MS = 10_000;
@@ -12,11 +14,13 @@ const ALIVE_MS = 10_000;
 export function Terminal({ alloc, task }: AllocationPartProps) {
   const command = useSignal(SHELLS[0]!);
   const opened = useSignal("");
+  const { module, failure } = useModule(() => import("./shell.ts"));
+  if (failure) return failure;
   if (alloc.TaskStates?.[task]?.State !== "running") {
-    return <Empty title={`${task || "This task"} is not running`}>You can open a terminal only in a running task.</Empty>;
+    return <Empty certain title={`${task || "This task"} is not running`}>You can open a terminal only in a running task.</Empty>;
   }
-  if (opened.value) {
-    return <Shell key={task} id={alloc.ID} task={task} command={opened.value} close={() => (opened.value = "")} />;
+  if (opened.value && module) {
+    return <Shell open={module.openShell} key={task} id={alloc.ID} task={task} command={opened.value} close={() => (opened.value = "")} />;
   }
   return (
     <form
@@ -38,7 +42,7 @@ export function Terminal({ alloc, task }: AllocationPartProps) {
           <option key={shell} value={shell} />
         ))}
       </datalist>
-      <button type="submit" class="primary">
+      <button type="submit" class="primary" disabled={!module}>
         Open in {task}
       </button>
     </form>
@@ -46,34 +50,26 @@ export function Terminal({ alloc, task }: AllocationPartProps) {
 }
 
 interface ShellProps {
+  open: typeof openShell;
   id: string;
   task: string;
   command: string;
   close: () => void;
 }
 
-function Shell({ id, task, command, close }: ShellProps) {
+function Shell({ open, id, task, command, close }: ShellProps) {
   const place = useRef<HTMLDivElement>(null);
   const ended = useSignal("");
-  useEffect(() => {
-    let stop = () => {};
-    let gone = false;
-    void import("./shell.ts").then(({ openShell }) => {
-      if (gone || !place.current) return;
-      const query = { task, command: JSON.stringify(command.split(/\s+/)), tty: true, ws_handshake: true };
-      const url = withQuery(path`/v1/client/allocation/${id}/exec`, query);
-      stop = openShell({
-        element: place.current,
-        url: `${location.origin.replace(/^http/, "ws")}${url}`,
-        token: session.token.value,
-        aliveMs: ALIVE_MS,
-        ended: (why) => (ended.value = why),
-      });
+  useLayoutEffect(() => {
+    const query = { task, command: JSON.stringify(command.split(/\s+/)), tty: true, ws_handshake: true };
+    const url = inRegion(withQuery(path`/v1/client/allocation/${id}/exec`, query));
+    return open({
+      element: place.current!,
+      url: `${location.origin.replace(/^http/, "ws")}${url}`,
+      token: session.token.value,
+      aliveMs: ALIVE_MS,
+      ended: (why) => (ended.value = why),
     });
-    return () => {
-      gone = true;
-      stop();
-    };
   }, []);
   return (
     <>

@@ -1,4 +1,5 @@
 /** The job dependency graph. */
+import { Workflow } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Box, Head } from "../../components/page.tsx";
@@ -34,7 +35,7 @@ export default function Dependencies() {
               </Box>
             </>
           ) : (
-            <Empty title="No job dependencies">
+            <Empty icon={Workflow} title="No job dependencies">
               A <code>depends_on</code> block makes a job or group wait until another job is complete, healthy or running. You can see jobs in namespaces where your token has <code>read-job</code>.
             </Empty>
           )

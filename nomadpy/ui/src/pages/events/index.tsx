@@ -58,7 +58,7 @@ export default function Events() {
       )}
       {error && <Refusal error={error} />}
       {!error && !found.length && (
-        <Empty title={events.length ? `No matches in the last ${plural(events.length, "event")}` : "No recent events"}>
+        <Empty certain={events.length > 0} title={events.length ? `No matches in the last ${plural(events.length, "event")}` : "No recent events"}>
           New events will appear here.
         </Empty>
       )}

@@ -1,4 +1,5 @@
 /** The list of active injected faults, each with a stop button. */
+import { Zap } from "lucide-preact";
 import { path, remove } from "../../api/client.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Head } from "../../components/page.tsx";
@@ -35,7 +36,7 @@ export default function Faults() {
               ]}
             />
           ) : (
-            <Empty title="No active faults">
+            <Empty icon={Zap} certain title="No active faults">
               <code>nomadpy chaos</code> injects temporary faults into nodes and measures how your service handles them.
             </Empty>
           )

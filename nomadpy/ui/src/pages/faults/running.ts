@@ -1,6 +1,6 @@
 /** The active faults. They produce no events, so the list is polled. */
 import { type Live, useLive } from "../../api/live.ts";
-import { useEvery } from "../servers/every.ts";
+import { useEvery } from "../../api/every.ts";
 
 export interface Fault {
   ID: string;

@@ -1,6 +1,6 @@
 /** Job-level actions. */
 import { useSignal } from "@preact/signals";
-import { get, path, put, remove, request, withQuery } from "../../api/client.ts";
+import { ApiError, get, path, put, remove, request, withQuery } from "../../api/client.ts";
 import type { Allocation, AllocationStub, Job } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
 import { where } from "../../filter.ts";
@@ -19,7 +19,10 @@ export function JobActions({ job }: { job: Job }) {
           primary
           ask={`Start ${job.Name} again?`}
           run={async () => {
-            await put(withQuery("/v1/jobs", { namespace }), { Job: { ...job, Stop: false } });
+            const submission = await get(withQuery(path`/v1/job/${id}/submission`, { namespace, version: job.Version })).catch((cause) => {
+              if (!(cause instanceof ApiError && cause.status === 404)) throw cause;
+            });
+            await put(withQuery("/v1/jobs", { namespace }), { Job: { ...job, Stop: false }, Submission: submission });
             return `Starting ${job.Name}`;
           }}
         >
@@ -119,8 +122,8 @@ function Dispatch({ job }: { job: Job }) {
     const bytes = new TextEncoder().encode(payload.value);
     const body = { Meta: given, Payload: payload.value ? btoa(String.fromCharCode(...bytes)) : undefined };
     const url = withQuery(path`/v1/job/${job.ID}/dispatch`, { namespace: job.Namespace });
-    const made = await put<{ DispatchedJobID: string }>(url, body);
-    go(jobLink(made.DispatchedJobID, job.Namespace));
+    const created = await put<{ DispatchedJobID: string }>(url, body);
+    go(jobLink(created.DispatchedJobID, job.Namespace));
     return "Dispatched";
   };
   return (
@@ -133,6 +136,7 @@ function Dispatch({ job }: { job: Job }) {
               {required.includes(name) ? "" : " (optional)"}
             </span>
             <input
+              required={required.includes(name)}
               value={meta.value[name] ?? ""}
               onInput={(event) => (meta.value = { ...meta.value, [name]: event.currentTarget.value })}
             />
@@ -141,7 +145,7 @@ function Dispatch({ job }: { job: Job }) {
         {payloads !== "forbidden" && (
           <label>
             <span>Payload{payloads === "required" ? "" : " (optional)"}</span>
-            <textarea rows={4} value={payload.value} onInput={(event) => (payload.value = event.currentTarget.value)} />
+            <textarea required={payloads === "required"} rows={4} value={payload.value} onInput={(event) => (payload.value = event.currentTarget.value)} />
           </label>
         )}
       </div>

@@ -3,10 +3,13 @@ import { useSignal } from "@preact/signals";
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
-import { Code } from "../../components/code.tsx";
-import { JobEditor } from "../../components/job-editor.tsx";
+import { useModule } from "../../components/lazy.tsx";
+import { Segments } from "../../components/page.tsx";
+import { Refusal } from "../../components/states.tsx";
 import { fileOf } from "../../job-plan.ts";
 import type { JobPartProps } from "./props.ts";
+
+const FORMATS = [["file", "Job file"], ["json", "Full definition"]] as const;
 
 interface Submission {
   Source: string;
@@ -24,9 +27,14 @@ function variablesOf(submission: Submission | undefined): string {
 
 export function Definition({ job }: JobPartProps) {
   const editing = useSignal(false);
+  const format = useSignal("file");
   const query = { namespace: job.Namespace, version: job.Version };
   const live = useLive<Submission>(withQuery(path`/v1/job/${job.ID}/submission`, query), [topicOf("Job", job.ID)]);
-  if (!live.data && !live.error) return <p class="quiet loading">Loading…</p>;
+  const { module, failure } = useModule(() => import("../../editor/job-editor.tsx"));
+  if (failure) return failure;
+  if (live.error && live.error.status !== 404) return <Refusal error={live.error} retry={live.reload} />;
+  if (!module || (!live.data && !live.error)) return <p class="quiet loading">Loading…</p>;
+  const { CodeEditor, JobEditor } = module;
   // A job submitted through the API has no source, so show its JSON instead.
   const source = live.data?.Source || fileOf(job);
   if (editing.value) {
@@ -39,15 +47,17 @@ export function Definition({ job }: JobPartProps) {
       />
     );
   }
+  const shown = format.value === "json" ? fileOf(job) : source;
   return (
     <>
       <div class="table-tools">
         <button type="button" class="primary" onClick={() => (editing.value = true)}>
           Edit
         </button>
+        {live.data?.Source && <Segments label="Format" options={FORMATS} value={format.value} choose={(value) => (format.value = value)} />}
         {!live.data?.Source && <span class="hint">This job was submitted without a job file, so its JSON is shown instead.</span>}
       </div>
-      <Code text={source} label="Job file" />
+      <CodeEditor key={shown} source={shown} label="Job file" />
     </>
   );
 }

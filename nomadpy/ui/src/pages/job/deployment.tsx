@@ -1,47 +1,82 @@
-/** A deployment's progress, what it is waiting for, and its actions. */
+/** A deployment's progress and actions, with the old and new allocations side by side. */
+import { ArrowRight } from "lucide-preact";
+import { allocationState } from "../../allocation-state.ts";
 import { path, put } from "../../api/client.ts";
-import type { Deployment, DeploymentGroup } from "../../api/types.ts";
+import type { AllocationStub, Deployment } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
-import { Time } from "../../components/figures.tsx";
+import { Bar, Time } from "../../components/figures.tsx";
 import { Box } from "../../components/page.tsx";
 import { Status } from "../../components/status.tsx";
-import { shortId } from "../../format.ts";
+import { isActive, waitsForPromotion } from "../../deployment-state.ts";
+import { plural, sentence, shortId } from "../../format.ts";
+import { allocationLink, jobLink } from "../../router.ts";
 
-const ACTIVE = ["running", "paused", "pending", "blocked", "unblocking", "initializing"];
+const MAX_LISTED = 8;
 
-export const isActive = (deployment: Deployment): boolean => ACTIVE.includes(deployment.Status);
-
-export const waitsForPromotion = (group: DeploymentGroup): boolean =>
-  group.DesiredCanaries > 0 && !group.Promoted && group.HealthyAllocs >= group.DesiredCanaries;
-
-export function DeploymentBox({ deployment }: { deployment: Deployment }) {
-  const groups = Object.entries(deployment.TaskGroups ?? {});
+/** `allocs` are the job's current allocations. */
+export function DeploymentBox({ deployment, allocs }: { deployment: Deployment; allocs: readonly AllocationStub[] }) {
+  const { JobVersion: version } = deployment;
   const active = isActive(deployment);
+  const old = allocs.filter((alloc) => alloc.JobVersion !== version);
+  const oldVersions = [...new Set(old.map((alloc) => alloc.JobVersion))].sort((a, b) => a - b);
   return (
-    <Box
-      title={active ? `Deploying version ${deployment.JobVersion}` : `Deployment of version ${deployment.JobVersion}`}
-      tools={active && <Decisions deployment={deployment} />}
-    >
+    <Box title={active ? `Deploying version ${version}` : `Deployment of version ${version}`} tools={active && <Decisions deployment={deployment} />}>
       <p class="facts">
-        <Status status={deployment.Status} />
-        <span>{deployment.StatusDescription}</span>
+        <Status status={deployment.Status} tone={deployment.Status === "running" ? "progress" : undefined} />
+        <span>{sentence(deployment.StatusDescription)}</span>
         <span>
           updated <Time ns={deployment.ModifyTime} />
         </span>
+        {version > 0 && <a href={`${jobLink(deployment.JobID, deployment.Namespace)}/versions`}>What changed</a>}
       </p>
-      {active && (
-        <ul class="progress">
-          {groups.map(([name, group]) => (
-            <li key={name}>
-              <label for={`progress-${name}`}>{name}</label>
-              <progress id={`progress-${name}`} max={group.DesiredTotal || 1} value={group.HealthyAllocs} />
-              <span>{deployment.WaitsFor?.[name] ?? `${group.HealthyAllocs} of ${group.DesiredTotal} healthy`}</span>
-              {group.UnhealthyAllocs > 0 && <span class="bad">{group.UnhealthyAllocs} unhealthy</span>}
-            </li>
-          ))}
-        </ul>
+      <ul class="rows">
+        {Object.entries(deployment.TaskGroups ?? {}).map(([name, group]) => (
+          <li key={name}>
+            <span class="strong">{name}</span>
+            <span class="grow" data-tone={active ? "progress" : "bad"}>
+              <Bar part={group.HealthyAllocs / group.DesiredTotal} />
+            </span>
+            <span>
+              {group.HealthyAllocs} of {group.DesiredTotal} healthy
+            </span>
+            {group.UnhealthyAllocs > 0 && <span class="bad">{group.UnhealthyAllocs} unhealthy</span>}
+            {active && deployment.WaitsFor?.[name] && <span class="full hint">{deployment.WaitsFor[name]}</span>}
+          </li>
+        ))}
+      </ul>
+      {version > 0 && (
+        <div class="versions">
+          <Side title={old.length ? `Old: version ${oldVersions.join(", ")}` : "Old version"} allocs={old} />
+          <ArrowRight />
+          <Side title={`New: version ${version}`} allocs={allocs.filter((alloc) => alloc.JobVersion === version)} />
+        </div>
       )}
     </Box>
+  );
+}
+
+function Side({ title, allocs }: { title: string; allocs: readonly AllocationStub[] }) {
+  return (
+    <section aria-label={title}>
+      <h3>
+        {title} <span class="hint">{plural(allocs.length, "allocation")}</span>
+      </h3>
+      <ul class="rows">
+        {allocs.slice(0, MAX_LISTED).map((alloc) => {
+          const state = allocationState(alloc);
+          const healthy = state.word === "running" && alloc.DeploymentStatus?.Healthy;
+          return (
+            <li key={alloc.ID}>
+              <a href={allocationLink(alloc.ID)}>{alloc.Name}</a>
+              {alloc.DeploymentStatus?.Canary && <span class="tag">canary</span>}
+              <span class="grow hint">{alloc.NodeName}</span>
+              <Status status={healthy ? "healthy" : state.word} tone={state.tone} />
+            </li>
+          );
+        })}
+        {allocs.length > MAX_LISTED && <li class="hint">and {allocs.length - MAX_LISTED} more</li>}
+      </ul>
+    </section>
   );
 }
 
@@ -51,7 +86,7 @@ function Decisions({ deployment }: { deployment: Deployment }) {
   const paused = deployment.Status === "paused";
   return (
     <div class="buttons">
-      {groups.some((group) => group.DesiredCanaries > 0 && !group.Promoted) && (
+      {groups.some((group) => group.DesiredCanaries > 0 && !group.Promoted && !group.AutoPromote) && (
         <Action
           label="Promote"
           primary

@@ -7,15 +7,17 @@ import type { Job, JobHealth, JobSummary } from "../../api/types.ts";
 import { Time } from "../../components/figures.tsx";
 import { Head, Tabs } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
-import { Mark, Status } from "../../components/status.tsx";
+import { Status } from "../../components/status.tsx";
 import { FRAMEWORK } from "../../filter.ts";
+import { kindOf } from "../../health.ts";
 import { jobOf } from "../../match.ts";
-import { allocationLink, BASE, jobLink, to, type PageProps } from "../../router.ts";
+import { BASE, jobLink, to, type PageProps } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
-import { toneOf } from "../../status.ts";
 import { JobActions } from "./actions.tsx";
 import { Allocations } from "./allocations.tsx";
 import { Definition } from "./definition.tsx";
+import { History } from "./history.tsx";
+import { Logs } from "./logs.tsx";
 import { Overview } from "./overview.tsx";
 import { Placement } from "./placement.tsx";
 import { Versions } from "./versions.tsx";
@@ -23,16 +25,18 @@ import type { JobPartProps } from "./props.ts";
 
 const PARTS: [string, string, ComponentType<JobPartProps>][] = [
   ["", "Overview", Overview],
+  ["logs", "Logs", Logs],
   ["allocations", "Allocations", Allocations],
   ["placement", "Placement", Placement],
   ["versions", "Versions", Versions],
+  ["history", "History", History],
   ["definition", "Definition", Definition],
 ];
 
 export default function JobPage({ params }: PageProps) {
-  const { id, namespace: said, part: wanted } = jobOf(params);
+  const { id, namespace: given, part: wanted } = jobOf(params);
   const chosen = session.namespace.value;
-  const namespace = said || (chosen === EVERY ? "default" : chosen);
+  const namespace = given || (chosen === EVERY ? "default" : chosen);
   const own = topicOf("Job", id);
   const live = useLive<Job>(withQuery(path`/v1/job/${id}`, { namespace }), [own]);
   const summary = useLive<JobSummary>(withQuery(path`/v1/job/${id}/summary`, { namespace }), [
@@ -42,8 +46,7 @@ export default function JobPage({ params }: PageProps) {
   ]);
   const health = useLive<JobHealth>(withQuery(path`/v1/job/${id}/health`, { namespace }), [
     own,
-    topicOf("JobHealth", id),
-    topicOf("Allocation", id),
+    ...["JobHealth", "Allocation", "Deployment"].map((topic) => topicOf(topic, id)),
   ]);
   const [part, , Part] = PARTS.find(([name]) => name === wanted) ?? PARTS[0]!;
   const base = jobLink(id, namespace);
@@ -58,7 +61,7 @@ export default function JobPage({ params }: PageProps) {
         {live.data && (
           <>
             {health.data && <Status status={health.data.State} />}
-            <span>{live.data.Type}</span>
+            <span>{kindOf({ ...live.data, Periodic: Boolean(live.data.Periodic), ParameterizedJob: Boolean(live.data.ParameterizedJob) && !live.data.Dispatched })}</span>
             <span>
               namespace <a href={to`/jobs`}>{live.data.Namespace}</a>
             </span>
@@ -69,25 +72,8 @@ export default function JobPage({ params }: PageProps) {
           </>
         )}
       </Head>
-      {live.data && health.data && <Problem health={health.data} namespace={namespace} />}
       <Tabs tabs={tabs} current={part ? `${base}/${part}` : base} />
-      <Loaded live={live}>{(job) => <Part job={job} summary={summary} />}</Loaded>
+      <Loaded live={live}>{(job) => <Part key={base} job={job} summary={summary} health={health} />}</Loaded>
     </>
-  );
-}
-
-function Problem({ health, namespace }: { health: JobHealth; namespace: string }) {
-  const tone = toneOf(health.State);
-  if (tone !== "bad" && tone !== "warning") return null;
-  // A finished run's allocation is garbage collected, but its result is kept.
-  const run = health.Reason.startsWith("last run") ? health.LastRun : null;
-  return (
-    <p class="notice">
-      <Mark tone={tone} />
-      <span class="wrap">
-        {health.Reason} (<Time ns={run?.FinishTime ?? health.Since} />){" "}
-        {run ? <a href={jobLink(run.JobID, namespace)}>View run</a> : health.AllocID && <a href={allocationLink(health.AllocID)}>View allocation</a>}
-      </span>
-    </p>
   );
 }

@@ -1,8 +1,9 @@
 /** What each tab of the job page receives. */
 import type { Live } from "../../api/live.ts";
-import type { Job, JobSummary } from "../../api/types.ts";
+import type { Job, JobHealth, JobSummary } from "../../api/types.ts";
 
 export interface JobPartProps {
   job: Job;
   summary: Live<JobSummary>;
+  health: Live<JobHealth>;
 }

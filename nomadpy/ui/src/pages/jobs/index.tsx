@@ -1,78 +1,137 @@
-/** The job list for the selected namespace. */
+/** The job list for the selected namespace. Its filters and sort order are kept in the URL. */
+import { Boxes, Plus } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import type { JobStub } from "../../api/types.ts";
-import { Time } from "../../components/figures.tsx";
-import { Head } from "../../components/page.tsx";
+import { Bar, Time } from "../../components/figures.tsx";
+import { Head, Segments } from "../../components/page.tsx";
+import { QuerySelect, selected } from "../../components/query-select.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { NO_RUNS } from "../../filter.ts";
-import { stateOf } from "../../job-state.ts";
-import { BASE, jobLink } from "../../router.ts";
+import { isUnhealthy, kindOf, severity, stateOf } from "../../health.ts";
+import { BASE, jobLink, setQuery } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
+import { Trend, TrendProvider } from "./trend.tsx";
+
+const FILTERS: [string, string, (state: string) => boolean][] = [
+  ["", "All", () => true],
+  ["unhealthy", "Unhealthy", isUnhealthy],
+  ["deploying", "Deploying", (state) => state === "deploying"],
+  ["healthy", "Healthy", (state) => state === "healthy" || state === "succeeded"],
+  ["stopped", "Stopped", (state) => state === "stopped"],
+];
 
 const COLUMNS: Column<JobStub>[] = [
   {
     title: "Name",
     cell: (job) => (
-      <a class="strong wrap" href={jobLink(job.ID, job.Namespace)}>
-        {job.Name}
-      </a>
+      <>
+        <a class="strong wrap" href={jobLink(job.ID, job.Namespace)}>
+          {job.Name}
+        </a>
+        {isUnhealthy(stateOf(job)) && <span class="reason">{job.Health?.Reason}</span>}
+      </>
     ),
     sort: (job) => job.Name,
   },
-  { title: "Status", cell: (job) => <Status status={stateOf(job)} />, sort: stateOf },
-  {
-    title: "Running",
-    cell: (job) => job.Health && `${job.Health.Running}/${job.Health.Desired}`,
-    sort: (job) => job.Health?.Running ?? 0,
-    right: true,
-  },
-  { title: "Reason", cell: (job) => <span class="wrap">{job.Health?.Reason}</span>, minor: true },
-  { title: "Type", cell: (job) => job.Type, sort: (job) => job.Type, minor: true },
-  { title: "Priority", cell: (job) => job.Priority, sort: (job) => job.Priority, right: true, minor: true },
-  { title: "Submitted", cell: (job) => <Time ns={job.SubmitTime} />, sort: (job) => job.SubmitTime, minor: true },
+  { title: "Health", cell: (job) => <Status status={stateOf(job)} />, sort: (job) => severity(stateOf(job)) },
+  { title: "Running", cell: (job) => <Running job={job} />, sort: (job) => job.Health?.Running },
+  { title: "Recent CPU", cell: (job) => <Trend job={job} />, minor: true },
+  { title: "Last run", cell: (job) => <LastRun job={job} />, sort: (job) => job.Health?.LastRun?.FinishTime, minor: true },
+  { title: "Type", cell: kindOf, sort: kindOf, minor: true },
+  { title: "Namespace", cell: (job) => job.Namespace, sort: (job) => job.Namespace, extra: true },
+  { title: "Node pool", cell: (job) => job.NodePool, sort: (job) => job.NodePool, extra: true },
+  { title: "Priority", cell: (job) => job.Priority, sort: (job) => job.Priority, right: true, extra: true },
+  { title: "Submitted", cell: (job) => <Time ns={job.SubmitTime} />, sort: (job) => job.SubmitTime, right: true, extra: true },
 ];
-
-const NAMESPACE: Column<JobStub> = {
-  title: "Namespace",
-  cell: (job) => job.Namespace,
-  sort: (job) => job.Namespace,
-  minor: true,
-};
 
 export default function Jobs() {
   const namespace = session.namespace.value;
   const live = useLive<JobStub[]>(withQuery("/v1/jobs", { namespace, filter: NO_RUNS }), ["Job", "JobHealth", "Allocation"]);
-  const columns = namespace === EVERY ? [...COLUMNS.slice(0, 1), NAMESPACE, ...COLUMNS.slice(1)] : COLUMNS;
   return (
     <>
       <Head
         title="Jobs"
         actions={
           <a class="button primary" href={`${BASE}/jobs/run`}>
+            <Plus />
             New job
           </a>
         }
       />
-      <Loaded live={live}>
-        {(jobs) => (
-          <Table
-            what="job"
-            rows={jobs}
-            columns={columns}
-            rowKey={(job) => `${job.Namespace}/${job.ID}`}
-            text={(job) => `${job.ID} ${job.Name} ${job.Type} ${job.Namespace} ${stateOf(job)}`}
-            order="Name"
-            empty={
-              <Empty title="No jobs yet">
-                <a href={`${BASE}/jobs/run`}>Create a job</a>, or run <code>nomadpy job run FILE</code>.
-              </Empty>
-            }
-          />
-        )}
-      </Loaded>
+      <Loaded live={live}>{(jobs) => <JobTable jobs={jobs} />}</Loaded>
     </>
+  );
+}
+
+function JobTable({ jobs }: { jobs: JobStub[] }) {
+  const [health, type, pool] = [selected("health"), selected("type"), selected("pool")];
+  const typed = jobs.filter((job) => (!type || kindOf(job) === type) && (!pool || job.NodePool === pool));
+  const matching = (value: string) => {
+    const test = FILTERS.find(([name]) => name === value)?.[2] ?? ((state: string) => state === value);
+    return typed.filter((job) => test(stateOf(job)));
+  };
+  const spansNamespaces = session.namespace.value === EVERY && jobs.some((job) => job.Namespace !== jobs[0]?.Namespace);
+  const tools = (
+    <>
+      <Segments
+        label="Health"
+        options={FILTERS.map(([value, label]) => [value, `${label} ${matching(value).length.toLocaleString("en")}`])}
+        value={health}
+        choose={(value) => setQuery({ health: value, page: "" })}
+      />
+      <QuerySelect label="Type" name="type" all="All types" values={jobs.map(kindOf)} />
+      <QuerySelect label="Node pool" name="pool" all="All node pools" values={jobs.map((job) => job.NodePool)} />
+    </>
+  );
+  return (
+    <Table
+      what="job"
+      inUrl
+      rows={matching(health)}
+      // Jobs in different namespaces can have the same name.
+      columns={COLUMNS.map((column) => (column.title === "Namespace" && spansNamespaces ? { ...column, extra: false, minor: true } : column))}
+      rowKey={(job) => `${job.Namespace}/${job.ID}`}
+      text={(job) => `${job.ID} ${job.Name} ${kindOf(job)} ${job.Namespace} ${stateOf(job)}`}
+      order="Name"
+      provider={TrendProvider}
+      tools={jobs.length ? tools : undefined}
+      empty={
+        jobs.length ? (
+          <Empty certain title="No jobs match these filters" />
+        ) : (
+          <Empty icon={Boxes} title="No jobs yet">
+            <a href={`${BASE}/jobs/run`}>Create a job</a>, or run <code>nomadpy job run FILE</code>.
+          </Empty>
+        )
+      }
+    />
+  );
+}
+
+function Running({ job: { Health: health } }: { job: JobStub }) {
+  if (!health?.Desired && !health?.Running) return <span class="quiet">–</span>;
+  return (
+    <span class="trend">
+      <span>
+        {health.Running}/{health.Desired}
+      </span>
+      <span class="minor" data-tone={health.Running >= health.Desired ? "good" : "warning"}>
+        <Bar part={health.Running / Math.max(1, health.Desired)} />
+      </span>
+    </span>
+  );
+}
+
+function LastRun({ job }: { job: JobStub }) {
+  const run = job.Health?.LastRun;
+  if (!run) return <span class="quiet">–</span>;
+  return (
+    <span class="trend">
+      <Status status={run.State} />
+      <Time ns={run.FinishTime} />
+    </span>
   );
 }

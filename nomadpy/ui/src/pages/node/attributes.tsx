@@ -43,7 +43,7 @@ function Pairs({ what, prefix, values, empty }: PairsProps) {
       rowKey={([name]) => name}
       text={([name, value]) => `${name} ${value}`}
       pageRows={200}
-      empty={<Empty title={`No ${what}s`}>{empty}</Empty>}
+      empty={<Empty certain title={`No ${what}s`}>{empty}</Empty>}
       columns={[
         { title: "Constraint attribute", cell: ([name]) => <code class="wrap">{`\${${prefix}.${name}}`}</code> },
         { title: "Value", cell: ([, value]) => <span class="wrap">{value}</span> },

@@ -4,27 +4,35 @@ import type { DrainProgress, Node } from "../../api/cluster-types.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
 import { now } from "../../clock.ts";
+import { Meter } from "../../components/figures.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import { duration, plural } from "../../format.ts";
 import { allocationLink } from "../../router.ts";
+import { useAllocationsOf } from "./allocations.tsx";
 import { remaining } from "./remaining.ts";
 
 export function DrainState({ node }: { node: Node }) {
   const live = useLive<DrainProgress>(path`/v1/node/${node.ID}/drain`, [topicOf("Node", node.ID), "Allocation"]);
+  const startedNs = Date.parse(node.DrainStrategy?.StartedAt ?? "") * 1e6;
+  const moved = (useAllocationsOf(node.ID).data ?? []).filter(
+    (alloc) => alloc.DesiredStatus !== "run" && !["running", "pending"].includes(alloc.ClientStatus) && alloc.ModifyTime >= startedNs,
+  );
   return (
     <Box title="Drain">
       <Loaded live={live}>
         {(progress) => {
           const left = remaining(progress.Deadline, now.value);
+          const remainingCount = (progress.Allocations ?? []).length + progress.Hidden;
           return (
             <>
               <p class="notice">
-                <Status status={plural((progress.Allocations ?? []).length + progress.Hidden, "allocation")} tone="progress" /> remaining
+                <Status status={plural(remainingCount, "allocation")} tone="progress" /> remaining
                 {left === undefined ? ", with no deadline." : left > 0 ? `; they will be force-stopped in ${duration(left)}.` : "; force-stopping them now."}
               </p>
+              <Meter label="Allocations gone" used={moved.length} total={moved.length + remainingCount} show={String} />
               <Table
                 what="allocation"
                 rows={progress.Allocations ?? []}
@@ -43,9 +51,9 @@ export function DrainState({ node }: { node: Node }) {
                   {
                     title: "Stops within",
                     cell: (alloc) => {
-                      const told = remaining(alloc.ToldBy, now.value);
+                      const signaledIn = remaining(alloc.ToldBy, now.value);
                       const stops = alloc.StopsWithin / 1e9;
-                      return told === undefined ? `${duration(stops)} after it is signaled` : duration(Math.max(0, told) + stops);
+                      return signaledIn === undefined ? `${duration(stops)} after it is signaled` : duration(Math.max(0, signaledIn) + stops);
                     },
                     right: true,
                   },

@@ -4,6 +4,7 @@ import { path } from "../../api/client.ts";
 import type { Node } from "../../api/cluster-types.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
+import { Doctor } from "../../components/doctor.tsx";
 import { Head, Tabs } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
@@ -21,6 +22,7 @@ const PARTS: [string, string, ComponentType<NodePartProps>][] = [
   ["", "Overview", Overview],
   ["allocations", "Allocations", Allocations],
   ["attributes", "Attributes", Attributes],
+  ["doctor", "Doctor", ({ node }) => <Doctor query={{ node_id: node.ID }} />],
   ["monitor", "Agent log", Monitor],
 ];
 

@@ -1,15 +1,14 @@
 /** A node's allocated and used resources, drain status, drivers, devices and events. */
 import type { DeviceGroup, DriverInfo, Node } from "../../api/cluster-types.ts";
-import { held, room } from "../../capacity.ts";
-import { Meter, Time } from "../../components/figures.tsx";
-import { Box } from "../../components/page.tsx";
+import { held, holds, room } from "../../capacity.ts";
+import { Expiry, Meter, Time } from "../../components/figures.tsx";
+import { Box, Facts } from "../../components/page.tsx";
 import { Status } from "../../components/status.tsx";
+import { UsageCharts } from "../../components/usage-history.tsx";
 import { mebibytes, megahertz, plural } from "../../format.ts";
-import { holds } from "../../capacity.ts";
 import { useAllocationsOf } from "./allocations.tsx";
 import { DrainState } from "./drain.tsx";
 import type { NodePartProps } from "./props.ts";
-import { NodeUsage } from "./usage.tsx";
 
 export function Overview({ node }: NodePartProps) {
   const events = [...(node.Events ?? [])].reverse();
@@ -23,14 +22,11 @@ export function Overview({ node }: NodePartProps) {
         </p>
       )}
       {node.Drain && <DrainState node={node} />}
+      <UsageCharts query={{ by: "node", node_id: node.ID }} />
       <div class="columns wide">
         <div>
           <Held node={node} />
-          {node.Status === "ready" && (
-            <Box title="Usage">
-              <NodeUsage node={node} />
-            </Box>
-          )}
+          <AgentDetails node={node} />
         </div>
         <div>
           <Drivers drivers={node.Drivers ?? {}} />
@@ -63,6 +59,22 @@ function Held({ node }: { node: Node }) {
       <Meter label="CPU" used={taken.cpu} total={has.cpu} show={megahertz} />
       <Meter label="Memory" used={taken.memory} total={has.memory} show={mebibytes} />
       <Meter label="Disk" used={taken.disk} total={has.disk} show={mebibytes} />
+    </Box>
+  );
+}
+
+function AgentDetails({ node }: { node: Node }) {
+  const attributes = node.Attributes ?? {};
+  return (
+    <Box title="Agent">
+      <Facts
+        facts={[
+          ["Version", attributes["nomadpy.version"]],
+          ["Certificate expires", <Expiry time={attributes["unique.nomadpy.certificate_expiry"]} />],
+          ["Operating system", [attributes["os.name"], attributes["os.version"]].filter(Boolean).join(" ")],
+          ["Kernel", attributes["kernel.version"]],
+        ]}
+      />
     </Box>
   );
 }

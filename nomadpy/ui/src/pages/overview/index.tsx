@@ -1,35 +1,27 @@
-/** The overview page: problems, cluster capacity and recent activity. */
-import { useEffect } from "preact/hooks";
+/** The overview page: problems and their causes, active deployments, capacity and recent changes. */
+import { Boxes, CircleCheck, Container, Cpu, Server } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
+import { useEvery } from "../../api/every.ts";
 import { type Live, useLive } from "../../api/live.ts";
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
 import { now } from "../../clock.ts";
-import { Meter, Time } from "../../components/figures.tsx";
-import { Box, Head } from "../../components/page.tsx";
+import { Bar, Time } from "../../components/figures.tsx";
+import { Box, Head, Tile } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
-import { Mark } from "../../components/status.tsx";
+import { Mark, Status } from "../../components/status.tsx";
+import { isActive, progressOf } from "../../deployment-state.ts";
 import { NO_RUNS, where } from "../../filter.ts";
-import { mebibytes, megahertz, plural } from "../../format.ts";
-import { countsOf } from "../../job-state.ts";
+import { plural, sentence, withShortIds } from "../../format.ts";
+import { isUnhealthy, stateOf } from "../../health.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
 import { session } from "../../session.ts";
 import { FaultNotice } from "../faults/notice.tsx";
+import { CapacityBox } from "./capacity.tsx";
 import { attention, lately, type News, type NodeStub, type ServerHealth } from "./news.ts";
 
-const SHOWN = 25;
+const MAX_PROBLEMS = 12;
+const MAX_CHANGES = 10;
 const HEALTH_MS = 15_000;
-
-interface Capacity {
-  Nodes: number;
-  Ready: number;
-  Eligible: number;
-  Draining: number;
-  Allocations: number;
-  CPU: number;
-  CPUAllocated: number;
-  MemoryMB: number;
-  MemoryAllocatedMB: number;
-}
 
 export default function Overview() {
   const namespace = session.namespace.value;
@@ -41,37 +33,44 @@ export default function Overview() {
     ["Allocation"],
   );
   const nodes = useLive<NodeStub[]>("/v1/nodes", ["Node"]);
-  const capacity = useLive<Capacity>("/v1/operator/capacity", ["Node", "Allocation"]);
-  const health = useLive<ServerHealth>("/v1/operator/autopilot/health", []);
-  useEffect(() => {
-    const timer = setInterval(health.reload, HEALTH_MS);
-    return () => clearInterval(timer);
-  }, [health.data === undefined]);
+  const servers = withUnhealthy(useLive<ServerHealth>("/v1/operator/autopilot/health", []));
+  useEvery(servers, HEALTH_MS);
+  const unchecked = Object.entries({ deployments, nodes, servers }).filter(([, live]) => live.error);
   return (
     <>
       <Head title="Overview" />
       <FaultNotice />
       <Loaded live={jobs}>
         {(found) => {
-          const wrong = attention(found, deployments.data ?? [], nodes.data, healthOf(health));
-          const happened = lately(found, deployments.data ?? [], failed.data ?? [], now.value * 1e6);
+          const problems = attention(found, deployments.data ?? [], nodes.data, servers.data);
+          const changes = lately(found, deployments.data ?? [], failed.data ?? [], now.value * 1e6);
           return (
-            <div class="columns wide">
-              <div>
-                <Box title="Needs attention">
-                  {wrong.length ? <Lines lines={wrong} /> : <AllWell jobs={found.length} />}
-                </Box>
-                <Box title="Last hour">
-                  {happened.length ? <Lines lines={happened} /> : <p class="quiet">No recent activity.</p>}
-                </Box>
+            <>
+              <Box title="Needs attention">
+                {problems.length ? <Entries entries={problems} limit={MAX_PROBLEMS} /> : <NoProblems jobs={found.length} />}
+                {unchecked.map(([name, live]) => (
+                  <p key={name} class="hint">
+                    Could not check {name}: {live.error?.message}
+                  </p>
+                ))}
+              </Box>
+              <Totals jobs={found} nodes={nodes.data} servers={servers.data} />
+              <div class="columns wide">
+                <div>
+                  {found.length > 0 && (
+                    <Box title="Active deployments">
+                      <Loaded live={deployments}>{(all) => <Deployments deployments={all.filter(isActive)} />}</Loaded>
+                    </Box>
+                  )}
+                  <CapacityBox />
+                </div>
+                {found.length > 0 && (
+                  <Box title="Recent changes">
+                    {changes.length ? <Entries entries={changes} limit={MAX_CHANGES} /> : <p class="quiet">Nothing changed in the last hour.</p>}
+                  </Box>
+                )}
               </div>
-              <div>
-                {capacity.data && <Room capacity={capacity.data} />}
-                <Box title="Jobs">
-                  <Totals jobs={found} />
-                </Box>
-              </div>
-            </div>
+            </>
           );
         }}
       </Loaded>
@@ -80,85 +79,114 @@ export default function Overview() {
 }
 
 /** If a server is unhealthy, the route returns an error whose body is the health report. */
-function healthOf(live: Live<ServerHealth>): ServerHealth | undefined {
-  return live.error?.status === 429 ? (JSON.parse(live.error.message) as ServerHealth) : live.data;
+function withUnhealthy(live: Live<ServerHealth>): Live<ServerHealth> {
+  return live.error?.status === 429 ? { ...live, error: undefined, data: JSON.parse(live.error.message) as ServerHealth } : live;
 }
 
-function AllWell({ jobs }: { jobs: number }) {
+function NoProblems({ jobs }: { jobs: number }) {
   if (!jobs) {
     return (
-      <Empty title="No jobs yet">
+      <Empty icon={Boxes} title="No jobs yet">
         <a href={`${BASE}/jobs/run`}>Run your first job</a>
       </Empty>
     );
   }
   return (
-    <p class="notice">
-      <Mark tone="good" />
-      <span>No problems found.</span>
+    <p class="all-clear">
+      <CircleCheck />
+      No problems found in {plural(jobs, "job")}.
     </p>
   );
 }
 
-function Lines({ lines }: { lines: News[] }) {
+function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] | undefined; servers: ServerHealth | undefined }) {
+  const unhealthy = jobs.filter((job) => isUnhealthy(stateOf(job))).length;
+  const services = jobs.filter((job) => !job.Periodic && !job.ParameterizedJob);
+  const sum = (name: "Running" | "Desired") => services.reduce((sum, job) => sum + (job.Health?.[name] ?? 0), 0).toLocaleString("en");
+  const peers = servers?.Servers ?? [];
   return (
-    <>
-      <ul class="news-lines">
-        {lines.slice(0, SHOWN).map((one) => (
-          <li key={`${one.text}${one.timeNs ?? ""}`}>
-            <Mark tone={one.tone} />
-            {one.to ? <a href={addressOf(one.to)}>{one.text}</a> : <span>{one.text}</span>}
-            {one.timeNs !== undefined && <Time ns={one.timeNs} />}
+    <div class="tiles">
+      {jobs.length > 0 && (
+        <>
+          <Tile label="Jobs" icon={Boxes} value={jobs.length.toLocaleString("en")} href={`${BASE}/jobs${unhealthy ? "?health=unhealthy" : ""}`}>
+            {unhealthy ? <span class="bad">{unhealthy} unhealthy</span> : "none unhealthy"}
+          </Tile>
+          <Tile label="Allocations" icon={Container} value={sum("Running")} href={`${BASE}/topology`}>
+            running, of {sum("Desired")} desired
+          </Tile>
+        </>
+      )}
+      {nodes && (
+        <Tile label="Nodes" icon={Cpu} value={`${nodes.filter((node) => node.Status === "ready").length}/${nodes.length}`} href={`${BASE}/clients`}>
+          ready, {nodes.filter((node) => node.Drain).length} draining
+        </Tile>
+      )}
+      {servers && (
+        <Tile label="Servers" icon={Server} value={`${peers.filter((one) => one.Healthy).length}/${peers.length}`} href={`${BASE}/servers`}>
+          healthy, {servers.FailureTolerance} can fail
+        </Tile>
+      )}
+    </div>
+  );
+}
+
+function Deployments({ deployments }: { deployments: Deployment[] }) {
+  if (!deployments.length) return <p class="quiet">No deployment is in progress.</p>;
+  return (
+    <ul class="rows">
+      {deployments.slice(0, MAX_CHANGES).map((one) => {
+        const { healthy, desired } = progressOf(one);
+        return (
+          <li key={one.ID}>
+            <a class="strong" href={jobLink(one.JobID, one.Namespace)}>
+              {one.JobID}
+            </a>
+            <span class="quiet">version {one.JobVersion}</span>
+            <span class="grow" data-tone="progress">
+              <Bar part={healthy / desired} />
+            </span>
+            <span>
+              {healthy}/{desired} healthy
+            </span>
+            <span class="full hint">{one.StatusDescription}</span>
           </li>
-        ))}
-      </ul>
-      {lines.length > SHOWN && <p class="hint">and {lines.length - SHOWN} more</p>}
-    </>
+        );
+      })}
+      {deployments.length > MAX_CHANGES && (
+        <li>
+          <a href={`${BASE}/jobs?health=deploying`}>and {deployments.length - MAX_CHANGES} more</a>
+        </li>
+      )}
+    </ul>
+  );
+}
+
+function Entries({ entries, limit }: { entries: News[]; limit: number }) {
+  return (
+    <ul class="rows">
+      {entries.slice(0, limit).map((one) => (
+        <li key={`${one.text}${one.state ?? ""}${one.timeNs ?? ""}`}>
+          {one.state ? (
+            <span class="badge-column">
+              <Status status={one.state} tone={one.tone} />
+            </span>
+          ) : (
+            <Mark tone={one.tone} />
+          )}
+          <a class={one.state ? "strong" : "grow plain"} href={one.to && addressOf(one.to)}>
+            {one.state ? one.text : withShortIds(one.text)}
+          </a>
+          {one.detail && <span class="grow">{sentence(one.detail)}</span>}
+          {one.timeNs !== undefined && <Time ns={one.timeNs} />}
+        </li>
+      ))}
+      {entries.length > limit && <li class="hint">and {entries.length - limit} more</li>}
+    </ul>
   );
 }
 
 function addressOf(to: NonNullable<News["to"]>): string {
-  if (to.kind === "job") return jobLink(to.id, to.namespace) + (to.part ? `/${to.part}` : "");
+  if (to.kind === "servers") return `${BASE}/servers`;
+  if (to.kind === "job") return jobLink(to.id, to.namespace);
   return to.kind === "node" ? nodeLink(to.id) : allocationLink(to.id);
-}
-
-function Room({ capacity }: { capacity: Capacity }) {
-  const { Nodes: nodes, Ready: ready, Draining: draining, Eligible: eligible } = capacity;
-  const aside = [draining && `${draining} draining`, ready - eligible && `${ready - eligible} ineligible`].filter(Boolean);
-  return (
-    <Box title="Capacity">
-      <p class="facts">
-        <span>
-          {ready === nodes ? plural(nodes, "node") : `${ready} of ${plural(nodes, "node")} ready`}
-          {aside.length > 0 && `, ${aside.join(", ")}`}
-        </span>
-        <span>{plural(capacity.Allocations, "allocation")}</span>
-      </p>
-      <Meter label="CPU" used={capacity.CPUAllocated} total={capacity.CPU} show={megahertz} />
-      <Meter label="Memory" used={capacity.MemoryAllocatedMB} total={capacity.MemoryMB} show={mebibytes} />
-    </Box>
-  );
-}
-
-function Totals({ jobs }: { jobs: JobStub[] }) {
-  const running = jobs.reduce((sum, job) => sum + countsOf(job).Running, 0);
-  const types = new Map<string, number>();
-  for (const job of jobs) {
-    const kind = job.Periodic ? "periodic" : job.ParameterizedJob ? "parameterized" : job.Type;
-    if (!job.Stop && job.Status !== "dead") types.set(kind, (types.get(kind) ?? 0) + 1);
-  }
-  return (
-    <dl class="pairs">
-      {[...types].map(([kind, count]) => (
-        <div key={kind}>
-          <dt>{kind}</dt>
-          <dd>{count}</dd>
-        </div>
-      ))}
-      <div>
-        <dt>running allocations</dt>
-        <dd>{running.toLocaleString("en")}</dd>
-      </div>
-    </dl>
-  );
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { AllocationStub, Deployment, JobHealth, JobStub } from "../../api/types.ts";
+import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
 import { attention, lately } from "./news.ts";
 
 const NOW = 1e18;
@@ -9,21 +9,14 @@ const MINUTE = 60e9;
 const job = (ID: string, more: Partial<JobStub> = {}): JobStub =>
   ({ ID, Name: ID, Namespace: "default", Type: "service", Status: "running", SubmitTime: NOW - 2 * 60 * MINUTE, ParentID: "", ...more }) as JobStub;
 
-const health = (State: string, Reason = "", LastRun: JobHealth["LastRun"] = null) => ({
-  Health: { State, Reason, LastRun, Running: 0, Desired: 1, Since: NOW, AllocID: "", Task: "" },
-});
+const health = (State: string, Reason = "") => ({ Health: { State, Reason } }) as Partial<JobStub>;
 
-test("the worst comes first, and a batch that failed is no lasting trouble", () => {
-  const jobs = [
-    job("web", health("healthy")),
-    job("big", health("blocked", "no node fits")),
-    job("gone", health("failing")),
-    job("import", { Type: "batch", ...health("failed") }),
-    job("backup", { Type: "batch", ...health("failed", "last run: disk full", { JobID: "backup/1", State: "failed", FinishTime: NOW }) }),
-  ];
+test("the worst comes first, with the cause that the servers report", () => {
+  const jobs = [job("web", health("healthy")), job("big", health("blocked", "not enough memory")), job("loop", health("failing", "exit code 1"))];
   const nodes = [{ ID: "n1", Name: "a", Status: "disconnected", SchedulingEligibility: "eligible", Drain: false }];
   const found = attention(jobs, [], nodes, { Healthy: false, FailureTolerance: 0, Servers: [{ Name: "s1", Healthy: false }] });
-  assert.deepEqual(found.map((one) => one.text), ["Unhealthy servers: s1", "gone is failing", "backup failed: last run: disk full", "Node a is disconnected", "big is blocked: no node fits"]);
+  assert.deepEqual(found.map((one) => one.text), ["Servers: s1", "loop", "Node a", "big"]);
+  assert.equal(found[1]?.detail, "exit code 1");
 });
 
 test("one server alone is no warning", () => {
@@ -35,5 +28,5 @@ test("failures of a group are one line, and an hour ends", () => {
     ({ ID, Name: `web.g[${ID}]`, JobID: "web", TaskGroup: "g", Namespace: "default", ClientStatus: "failed", ModifyTime: NOW - ago * MINUTE }) as AllocationStub;
   const deployment = { JobID: "db", JobVersion: 2, Namespace: "default", Status: "successful", ModifyTime: NOW - 5 * MINUTE } as Deployment;
   const found = lately([job("old"), job("new", { SubmitTime: NOW - MINUTE })], [deployment], [alloc("1", 3), alloc("2", 2), alloc("3", 61)], NOW);
-  assert.deepEqual(found.map((one) => one.text), ["new was registered", "2 allocations of web.g failed", "db version 2: deployed"]);
+  assert.deepEqual(found.map((one) => one.text), ["new was submitted", "2 allocations of web.g failed", "db version 2: deployed"]);
 });

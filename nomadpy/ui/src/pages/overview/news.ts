@@ -1,6 +1,8 @@
 /** Derive the overview's problem list and recent activity. Pure. */
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
+import { waitsForPromotion } from "../../deployment-state.ts";
 import { plural } from "../../format.ts";
+import { isUnhealthy, stateOf } from "../../health.ts";
 import { type Tone, toneOf } from "../../status.ts";
 
 export interface NodeStub {
@@ -17,11 +19,15 @@ export interface ServerHealth {
   Servers: { Name: string; Healthy: boolean }[] | null;
 }
 
-/** One list entry. key identifies the job, node or allocation that it links to. */
+/** One list entry. `to` identifies the job, node or allocation that it links to. */
 export interface News {
   tone: Tone;
+  /** The label of its badge. */
+  state?: string;
   text: string;
-  to?: { kind: "job"; id: string; namespace: string; part?: string } | { kind: "node" | "allocation"; id: string };
+  /** The cause. */
+  detail?: string;
+  to?: { kind: "job"; id: string; namespace: string } | { kind: "node" | "allocation"; id: string } | { kind: "servers" };
   timeNs?: number;
 }
 
@@ -36,30 +42,26 @@ export function attention(
 ): News[] {
   const found: News[] = [];
   const sick = (servers?.Servers ?? []).filter((one) => !one.Healthy);
-  if (sick.length) found.push({ tone: "bad", text: `Unhealthy servers: ${sick.map((one) => one.Name).join(", ")}` });
+  if (sick.length) found.push({ tone: "bad", state: "unhealthy", text: `Servers: ${sick.map((one) => one.Name).join(", ")}`, to: { kind: "servers" } });
   else if (servers && servers.FailureTolerance < 1 && (servers.Servers ?? []).length > 1) {
-    found.push({ tone: "warning", text: "Losing one more server would cause a loss of quorum" });
+    found.push({ tone: "warning", state: "at risk", text: "Servers", detail: "Losing one more would cause a loss of quorum", to: { kind: "servers" } });
   }
   for (const node of nodes ?? []) {
+    if (node.Status !== "down" && node.Status !== "disconnected") continue;
     const to = { kind: "node", id: node.ID } as const;
-    if (node.Status === "down") found.push({ tone: "bad", text: `Node ${node.Name} is down`, to });
-    else if (node.Status === "disconnected") found.push({ tone: "warning", text: `Node ${node.Name} is disconnected`, to });
+    found.push({ tone: toneOf(node.Status), state: node.Status, text: `Node ${node.Name}`, detail: "It has stopped sending heartbeats", to });
   }
   for (const job of jobs) {
+    const state = stateOf(job);
+    if (!isUnhealthy(state)) continue;
     const to = { kind: "job", id: job.ID, namespace: job.Namespace } as const;
-    const health = job.Health;
-    const tone = toneOf(health?.State ?? "");
-    if (!health || (tone !== "bad" && tone !== "warning")) continue;
-    // A one-off batch job that failed is finished, so it is listed under recent activity instead.
-    if (health.State === "failed" && job.Type.includes("batch") && !health.LastRun) continue;
-    const text = `${job.Name} ${health.State === "failed" ? "failed" : `is ${health.State}`}${health.Reason && `: ${health.Reason}`}`;
-    found.push({ tone, text, to: health.State === "blocked" && !health.AllocID ? { ...to, part: "placement" } : to });
+    found.push({ tone: toneOf(state), state, text: job.Name, detail: job.Health?.Reason, timeNs: job.Health?.Since, to });
   }
   for (const one of deployments) {
-    const waits = Object.values(one.TaskGroups ?? {}).some((group) => group.DesiredCanaries > 0 && !group.Promoted);
-    if (one.Status === "running" && waits && one.StatusDescription.includes("promotion")) {
+    const waits = Object.values(one.TaskGroups ?? {}).some(waitsForPromotion);
+    if (one.Status === "running" && waits) {
       const to = { kind: "job", id: one.JobID, namespace: one.Namespace } as const;
-      found.push({ tone: "progress", text: `${one.JobID} is waiting for promotion`, to });
+      found.push({ tone: "progress", state: "waiting", text: one.JobID, detail: `The canaries of version ${one.JobVersion} need to be promoted`, to });
     }
   }
   const order: Tone[] = ["bad", "warning", "progress"];
@@ -76,8 +78,8 @@ export function lately(
   const found: News[] = [];
   for (const job of jobs) {
     const to = { kind: "job", id: job.ID, namespace: job.Namespace } as const;
-    const text = `${job.Name} was ${job.Stop ? "stopped" : "registered"}`;
-    found.push({ tone: job.Stop ? "ended" : "good", text, to, timeNs: job.SubmitTime });
+    const text = `${job.Name} was ${job.Stop ? "stopped" : "submitted"}`;
+    found.push({ tone: job.Stop ? "ended" : "neutral", text, to, timeNs: job.SubmitTime });
   }
   for (const one of deployments) {
     if (one.Status === "running") continue;

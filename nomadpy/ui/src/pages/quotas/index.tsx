@@ -1,4 +1,5 @@
 /** Quota limits and usage. */
+import { Gauge } from "lucide-preact";
 import { useSignal } from "@preact/signals";
 import { get, path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -37,7 +38,7 @@ export default function Quotas() {
               ))}
             </div>
           ) : (
-            <Empty title="No quotas">A quota limits the resources that one or more namespaces can use.</Empty>
+            <Empty icon={Gauge} title="No quotas">A quota limits the resources that one or more namespaces can use.</Empty>
           )
         }
       </Loaded>

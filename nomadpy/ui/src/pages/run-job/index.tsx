@@ -1,25 +1,43 @@
-/** The new job page: pick a template, plan it and run it. */
+/** The new job page: pick a template or a file, plan it and run it. */
 import { useSignal } from "@preact/signals";
-import { JobEditor } from "../../components/job-editor.tsx";
-import { Head } from "../../components/page.tsx";
+import { Upload } from "lucide-preact";
+import { announce } from "../../components/announce.tsx";
+import { Head, Segments } from "../../components/page.tsx";
+import { JobEditor } from "../../editor/job-editor.tsx";
 import { BASE } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
 import { EXAMPLES } from "./examples.ts";
 
+const MAX_FILE_BYTES = 2 ** 20;
+
 export default function RunJob() {
-  const chosen = useSignal(0);
+  const chosen = useSignal(EXAMPLES[0]!);
+  const [name, source] = chosen.value;
   const namespace = session.namespace.value === EVERY ? "default" : session.namespace.value;
+  const open = async (file: File | undefined) => {
+    if (!file) return;
+    if (file.size > MAX_FILE_BYTES) return announce(`${file.name} is larger than 1 MiB. Submit it with nomadpy job run`, "bad");
+    const bytes = new Uint8Array(await file.arrayBuffer());
+    const encoding = bytes[0] === 0xff ? "utf-16le" : bytes[0] === 0xfe ? "utf-16be" : "utf-8";
+    chosen.value = [`${file.name} ${Date.now()}`, new TextDecoder(encoding).decode(bytes).replaceAll("\r\n", "\n")];
+  };
   return (
     <>
       <Head title="New job" above={[`${BASE}/jobs`, "Jobs"]} />
-      <div class="table-tools" role="group" aria-label="Template">
-        {EXAMPLES.map(([label], at) => (
-          <button key={label} type="button" aria-pressed={at === chosen.value} onClick={() => (chosen.value = at)}>
-            {label}
-          </button>
-        ))}
+      <div class="table-tools">
+        <Segments
+          label="Template"
+          options={EXAMPLES.map(([label]) => [label, label])}
+          value={name}
+          choose={(value) => (chosen.value = EXAMPLES.find(([label]) => label === value)!)}
+        />
+        <label class="button">
+          <Upload />
+          Open a file
+          <input type="file" class="hidden" onChange={(event) => void open(event.currentTarget.files?.[0])} />
+        </label>
       </div>
-      <JobEditor key={chosen.value} source={EXAMPLES[chosen.value]?.[1] ?? ""} namespace={namespace} />
+      <JobEditor key={name} source={source} namespace={namespace} />
     </>
   );
 }

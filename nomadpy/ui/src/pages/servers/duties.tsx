@@ -5,7 +5,7 @@ import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import type { Tone } from "../../status.ts";
-import { useEvery } from "./every.ts";
+import { useEvery } from "../../api/every.ts";
 
 interface Loop {
   Name: string;

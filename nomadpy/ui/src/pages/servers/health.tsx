@@ -1,12 +1,15 @@
 /** Raft and Autopilot status for the region's servers. */
 import { put, remove, withQuery } from "../../api/client.ts";
+import type { AgentStatus, ClusterStatus } from "../../api/cluster-types.ts";
 import { type Live, useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
+import { Expiry } from "../../components/figures.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
-import { useEvery } from "./every.ts";
+import { useEvery } from "../../api/every.ts";
+import { Lifecycle } from "./lifecycle.tsx";
 
 interface Server {
   ID: string;
@@ -45,11 +48,14 @@ export function Health() {
   useEvery(live, EVERY_MS);
   const autopilot = useLive<Autopilot>("/v1/operator/autopilot/configuration", ["Operator"]);
   const scheduler = useLive<Scheduler>("/v1/operator/scheduler/configuration", ["Operator"]);
+  const status = useLive<ClusterStatus>("/v1/cluster/status", []);
+  useEvery(status, EVERY_MS * 6);
   const rules = scheduler.data?.SchedulerConfig;
   return (
     <>
-      <Loaded live={withSick(live)}>{(report) => <Peers report={report} done={live.reload} />}</Loaded>
-      <div class="columns">
+      <Loaded live={withSick(live)}>{(report) => <Peers report={report} agents={status.data?.Servers ?? []} done={live.reload} />}</Loaded>
+      <div class="columns wide">
+        {live.error?.status !== 403 && <Lifecycle live={status} />}
         {autopilot.data && (
           <Box title="Autopilot">
             <Facts
@@ -84,8 +90,9 @@ function withSick(live: Live<Report>): Live<Report> {
   return live.error?.status === 429 ? { ...live, error: undefined, data: JSON.parse(live.error.message) as Report } : live;
 }
 
-function Peers({ report, done }: { report: Report; done: () => void }) {
+function Peers({ report, agents, done }: { report: Report; agents: AgentStatus[]; done: () => void }) {
   const servers = report.Servers ?? [];
+  const agentOf = (server: Server) => agents.find((one) => one.ID === server.ID);
   const spare = report.FailureTolerance;
   return (
     <>
@@ -114,9 +121,10 @@ function Peers({ report, done }: { report: Report; done: () => void }) {
           },
           { title: "Role", cell: (server) => (server.Leader ? "leader" : server.Voter ? "follower" : "non-voter"), sort: (server) => Number(server.Leader) },
           { title: "Address", cell: (server) => <code>{server.Address}</code>, minor: true },
-          { title: "Version", cell: (server) => server.Version, sort: (server) => server.Version, minor: true },
-          { title: "Last contact", cell: (server) => (server.Leader ? "–" : server.LastContact), right: true, minor: true },
-          { title: "Last index", cell: (server) => server.LastIndex.toLocaleString("en"), sort: (server) => server.LastIndex, right: true, minor: true },
+          { title: "Version", cell: (server) => agentOf(server)?.Version ?? server.Version, minor: true },
+          { title: "Certificate expires", cell: (server) => agentOf(server) && <Expiry time={agentOf(server)?.Expiry?.Certificate} />, minor: true },
+          { title: "Last contact", cell: (server) => (server.Leader ? "–" : server.LastContact), right: true, extra: true },
+          { title: "Last index", cell: (server) => server.LastIndex.toLocaleString("en"), sort: (server) => server.LastIndex, right: true, extra: true },
           {
             title: "Actions",
             silent: true,
@@ -125,7 +133,6 @@ function Peers({ report, done }: { report: Report; done: () => void }) {
           },
         ]}
       />
-      <p class="after" />
     </>
   );
 }

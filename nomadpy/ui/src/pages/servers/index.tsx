@@ -2,6 +2,7 @@
 import type { ComponentType } from "preact";
 import { Head, Tabs } from "../../components/page.tsx";
 import { BASE, type PageProps } from "../../router.ts";
+import { ServerDoctor } from "./doctor.tsx";
 import { Duties } from "./duties.tsx";
 import { Health } from "./health.tsx";
 import { Metrics } from "./metrics.tsx";
@@ -10,6 +11,7 @@ import { Snapshots } from "./snapshots.tsx";
 
 const PARTS: [string, string, ComponentType][] = [
   ["", "Servers", Health],
+  ["doctor", "Doctor", ServerDoctor],
   ["duties", "Leader loops", Duties],
   ["metrics", "Metrics", Metrics],
   ["snapshots", "Snapshots", Snapshots],

@@ -7,7 +7,7 @@ import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
 import { bytes } from "../../format.ts";
-import { useEvery } from "./every.ts";
+import { useEvery } from "../../api/every.ts";
 import { type Figure, figuresOf, grown, type Metrics as Answer, type Series } from "./series.ts";
 
 /** The agent measures every 10 seconds. */
@@ -49,7 +49,7 @@ export function Metrics() {
           <div class="columns">
             {charts.map(
               ([one, title]) =>
-                one && <Chart key={one.key} title={title || one.key} times={times} values={values[one.key] ?? []} show={showAs(one.name)} />,
+                one && <Chart spanS={300} key={one.key} title={title || one.key} times={times} values={values[one.key] ?? []} show={showAs(one.name)} />,
             )}
           </div>
           <Box title="All metrics for this agent">

@@ -52,7 +52,7 @@ function Instances({ instances }: { instances: Registration[] }) {
       rowKey={(one) => one.ID}
       text={(one) => `${one.Address}:${one.Port} ${one.AllocID} ${one.JobID} ${(one.Tags ?? []).join(" ")} ${instanceState(one).word}`}
       pageRows={25}
-      empty={<Empty title="No running instances">Instances appear when an allocation with this service starts.</Empty>}
+      empty={<Empty certain title="No running instances">Instances appear when an allocation with this service starts.</Empty>}
       columns={[
         {
           title: "Address",

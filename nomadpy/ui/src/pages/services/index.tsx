@@ -1,4 +1,5 @@
 /** The service list, with healthy instance counts. */
+import { Waypoints } from "lucide-preact";
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -59,7 +60,7 @@ export default function Services() {
             order="Name"
             pageRows={PAGE_ROWS}
             empty={
-              <Empty title="No services">
+              <Empty icon={Waypoints} title="No services">
                 A <code>service</code> block with <code>provider = "nomad"</code> in a group or task registers one. You can see services in namespaces where your token has <code>read-job</code>.
               </Empty>
             }

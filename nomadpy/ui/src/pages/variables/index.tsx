@@ -1,4 +1,5 @@
 /** Browse variables by path. Items are fetched only when a variable is opened. */
+import { KeyRound } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Time } from "../../components/figures.tsx";
@@ -66,7 +67,7 @@ export default function Variables() {
               text={(row) => ("folder" in row ? row.folder.name : row.name)}
               columns={namespace === EVERY ? [...COLUMNS.slice(0, 1), NAMESPACE, ...COLUMNS.slice(1)] : COLUMNS}
               empty={
-                <Empty title={folder ? "No variables under this path" : "No variables"}>
+                <Empty icon={KeyRound} title={folder ? "No variables under this path" : "No variables"}>
                   Variables store configuration and secrets for jobs. You can see the paths where your token has <code>list</code>.
                 </Empty>
               }

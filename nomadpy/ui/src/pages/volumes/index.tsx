@@ -1,4 +1,5 @@
 /** The host volume list. */
+import { HardDrive } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Time } from "../../components/figures.tsx";
@@ -63,7 +64,7 @@ export default function Volumes() {
             columns={namespace === EVERY ? [...COLUMNS.slice(0, 1), NAMESPACE, ...COLUMNS.slice(1)] : COLUMNS}
             order="Name"
             empty={
-              <Empty title="No volumes">
+              <Empty icon={HardDrive} title="No volumes">
                 Run <code>nomadpy volume init</code> to write a sample specification, then <code>nomadpy volume create FILE</code> to create the volume. You can see volumes in namespaces where your token has <code>host-volume-read</code>.
               </Empty>
             }

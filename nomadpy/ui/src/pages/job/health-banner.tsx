@@ -1,0 +1,120 @@
+/** A job's health, its cause, the failing task's last error output, and a way to roll back. */
+import { useSignal } from "@preact/signals";
+import { CircleCheck, CircleStop, CircleX, LoaderCircle, type LucideIcon, TriangleAlert } from "lucide-preact";
+import { useEffect } from "preact/hooks";
+import { fetchRaw, path, put, withQuery } from "../../api/client.ts";
+import { useLive } from "../../api/live.ts";
+import { topicOf } from "../../api/topics.ts";
+import type { Deployment, Job, JobHealth } from "../../api/types.ts";
+import { Action } from "../../components/dialog.tsx";
+import { Time } from "../../components/figures.tsx";
+import { sentence, shortId } from "../../format.ts";
+import { isUnhealthy } from "../../health.ts";
+import { withoutEscapes } from "../../log-lines.ts";
+import { allocationLink, jobLink } from "../../router.ts";
+import { type Tone, toneOf } from "../../status.ts";
+
+const TAIL_BYTES = 4096;
+const TAIL_LINES = 8;
+const ICONS: Record<Tone, LucideIcon> = {
+  good: CircleCheck,
+  progress: LoaderCircle,
+  warning: TriangleAlert,
+  bad: CircleX,
+  ended: CircleStop,
+  neutral: CircleStop,
+  unknown: CircleStop,
+};
+
+export function HealthBanner({ job, health, deployment }: { job: Job; health: JobHealth; deployment: Deployment | undefined }) {
+  const tone = toneOf(health.State);
+  const Icon = ICONS[tone];
+  const base = jobLink(job.ID, job.Namespace);
+  const unhealthy = isUnhealthy(health.State);
+  return (
+    <section class="banner" data-tone={tone} aria-label="Health">
+      <header>
+        <Icon />
+        <div>
+          <h2>
+            {health.State.replace(/^./, (letter) => letter.toUpperCase())}
+            {(health.Desired > 0 || health.Running > 0) && `: ${health.Running} of ${health.Desired} running`}
+          </h2>
+          <p>
+            {sentence(health.Reason)}
+            {health.Since > 0 && (
+              <span class="hint">
+                {health.Reason && " · "}
+                since <Time ns={health.Since} />
+              </span>
+            )}
+          </p>
+        </div>
+        <div class="buttons">
+          {health.State === "blocked" && (
+            <a class="button" href={`${base}/placement`}>
+              See why
+            </a>
+          )}
+          {unhealthy && health.AllocID && (
+            <a class="button" href={`${base}/logs`}>
+              View logs
+            </a>
+          )}
+          {!job.Stop && (unhealthy || deployment?.Status === "failed") && !job.Stable && <RollBack job={job} />}
+        </div>
+      </header>
+      {unhealthy && health.AllocID && health.Task && <ErrorOutput key={health.AllocID + health.Task} health={health} />}
+    </section>
+  );
+}
+
+function RollBack({ job }: { job: Job }) {
+  const { ID: id, Namespace: namespace } = job;
+  const live = useLive<{ Versions: Job[] }>(withQuery(path`/v1/job/${id}/versions`, { namespace }), [topicOf("Job", id)]);
+  const stable = live.data?.Versions.find((one) => one.Stable && !one.Stop && one.Version < job.Version);
+  if (!stable) return null;
+  const run = async () => {
+    // Enforce the version that the user sees, so that a concurrent change is not overwritten.
+    const body = { JobID: id, JobVersion: stable.Version, EnforcePriorVersion: job.Version };
+    await put(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
+    return `Rolling back ${job.Name} to version ${stable.Version}`;
+  };
+  return <Action primary label={`Roll back to version ${stable.Version}`} run={run} />;
+}
+
+function ErrorOutput({ health }: { health: JobHealth }) {
+  const text = useSignal("");
+  const failure = useSignal("");
+  useEffect(() => {
+    const control = new AbortController();
+    const query = { task: health.Task, type: "stderr", origin: "end", offset: TAIL_BYTES, plain: true };
+    fetchRaw(withQuery(path`/v1/client/fs/logs/${health.AllocID}`, query), { signal: control.signal })
+      .then((response) => response.text())
+      .then(
+        (output) => ([text.value, failure.value] = [withoutEscapes(output).trimEnd().split("\n").slice(-TAIL_LINES).join("\n"), ""]),
+        (cause: Error) => control.signal.aborted || (failure.value = cause.message),
+      );
+    return () => control.abort();
+  }, [health]);
+  const source = (
+    <>
+      task {health.Task} in allocation <a href={allocationLink(health.AllocID)}>{shortId(health.AllocID)}</a>
+    </>
+  );
+  if (text.value) {
+    return (
+      <div>
+        <p class="hint">Last error output of {source}:</p>
+        <pre class="block" tabIndex={0} role="region" aria-label="Last error output">
+          {text.value}
+        </pre>
+      </div>
+    );
+  }
+  return (
+    <p class="hint">
+      See {source}. {failure.value && `Its error output is unavailable: ${failure.value}`}
+    </p>
+  );
+}

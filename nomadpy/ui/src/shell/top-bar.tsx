@@ -1,0 +1,110 @@
+/** The top bar: the logo, search, connection state, and the region, namespace and account selectors. */
+import { CircleUserRound, Menu } from "lucide-preact";
+import { useAccess } from "../access.ts";
+import { connection, useLive } from "../api/live.ts";
+import { Search } from "../components/search.tsx";
+import logo from "../icon.svg";
+import { BASE, currentPath, go, SIGN_IN } from "../router.ts";
+import { chooseNamespace, chooseRegion, EVERY, session } from "../session.ts";
+
+export function TopBar({ menuOpen, toggleMenu }: { menuOpen: boolean; toggleMenu: () => void }) {
+  return (
+    <header class="top">
+      <button type="button" class="menu" aria-label="Menu" aria-expanded={menuOpen} aria-controls="navigation" onClick={toggleMenu}>
+        <Menu />
+      </button>
+      <a class="brand" href={`${BASE}/`}>
+        <img src={logo} alt="" width={28} height={28} />
+        <span class="wide-only">nomadpy</span>
+      </a>
+      <Search />
+      <Label />
+      <Connection />
+      <Regions />
+      <Namespaces />
+      <Account />
+    </header>
+  );
+}
+
+function Regions() {
+  const regions = useLive<string[]>("/v1/regions", []).data ?? [];
+  const chosen = session.region.value;
+  if (regions.length < 2 && !chosen) return null;
+  const choose = (region: string) => {
+    chooseRegion(region);
+    // IDs belong to one region, so a detail page has nothing to show in another.
+    if (/^\/(allocations|clients)\/./.test(currentPath.value)) go(`${BASE}/`);
+  };
+  return (
+    <label class="scope">
+      <span class="hidden">Region</span>
+      <select value={chosen} onChange={(event) => choose(event.currentTarget.value)}>
+        <option value="">Local region</option>
+        {[...new Set([...regions, chosen])].filter(Boolean).map((name) => (
+          <option key={name} value={name}>
+            {name}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
+}
+
+/** The cluster label from the agent's configuration, such as "production". */
+function Label() {
+  const meta = document.querySelector<HTMLMetaElement>('meta[name="label"]');
+  if (!meta) return null;
+  return (
+    <span class="label" style={{ background: meta.dataset["ground"], color: meta.dataset["color"] }}>
+      {meta.content}
+    </span>
+  );
+}
+
+const CONNECTION = {
+  stream: ["Live", "Updating in real time"],
+  polling: ["Polling", "Your token cannot read events, so updates are delayed"],
+  offline: ["Offline", "The agent is not responding. Retrying automatically"],
+} as const;
+
+function Connection() {
+  const [label, title] = CONNECTION[connection.value];
+  return (
+    <span class="connection" data-state={connection.value} title={title}>
+      {label}
+    </span>
+  );
+}
+
+function Namespaces() {
+  const { data } = useLive<{ Name: string }[]>("/v1/namespaces", []);
+  const names = (data ?? []).map((one) => one.Name);
+  const chosen = session.namespace.value;
+  const known = names.includes(chosen) || chosen === EVERY ? names : [chosen, ...names];
+  if (known.length < 2) return null;
+  return (
+    <label class="scope">
+      <span class="hidden">Namespace</span>
+      <select value={chosen} onChange={(event) => chooseNamespace(event.currentTarget.value)}>
+        <option value={EVERY}>All namespaces</option>
+        {known.map((name) => (
+          <option key={name} value={name}>
+            {name}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
+}
+
+function Account() {
+  const { access, token } = useAccess();
+  if (access === "open" || access === "unknown") return null;
+  return (
+    <a class="account" href={BASE + SIGN_IN} title={token?.Name}>
+      <CircleUserRound />
+      <span class="wide-only">{access === "signed-in" ? "Signed in" : "Sign in"}</span>
+    </a>
+  );
+}
