@@ -48,8 +48,8 @@ def processes_of(folder: Path) -> list[int]:
             identity += b"\0" + os.fsencode((entry / "cwd").readlink())
             # A container's root may be under the directory, in which case its processes see different paths.
             inside = any(
-                mount.point == b"/" and mount.device == device and _is_within(mount.root, place)
-                for mount in _mounts(entry / "mountinfo")
+                mount.device == device and _is_within(mount.root, place)
+                for mount in _mounts(entry / "mountinfo", point=b"/")
             )
         except OSError:
             continue
@@ -66,9 +66,14 @@ class _Mount(NamedTuple):
     point: bytes
 
 
-def _mounts(table: Path) -> list[_Mount]:
-    lines = [line.split(b" ") for line in table.read_bytes().splitlines()]
-    return [_Mount(fields[2], _plain(fields[3]), _plain(fields[4])) for fields in lines]
+def _mounts(table: Path, *, point: bytes = b"") -> list[_Mount]:
+    """Return all mounts, or only those at `point`. Decoding every mount of every process takes seconds on a busy host."""
+    lines = (line.split(b" ", 5) for line in table.read_bytes().splitlines())
+    return [
+        _Mount(fields[2], _plain(fields[3]), _plain(fields[4]))
+        for fields in lines
+        if not point or fields[4] == point
+    ]
 
 
 def _plain(path: bytes) -> bytes:

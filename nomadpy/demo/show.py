@@ -1,53 +1,67 @@
-"""`nomadpy demo`: runs three servers, three clients, a web service, and the web UI on this machine until Ctrl-C."""
+"""`nomadpy demo`: runs three servers, three clients, a small shop, and the web UI on this machine until Ctrl-C."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
-import sys
-import urllib.request
-from typing import Any
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
 
-from nomadpy.demo.client import ApiClient, ApiError, until
-from nomadpy.demo.cluster import HOST, LocalCluster, free_ports, is_free
+from nomadpy.demo import application
+from nomadpy.demo.application import Ports
+from nomadpy.demo.client import ApiClient, until
+from nomadpy.demo.cluster import HOST, Daemon, LocalCluster, free_ports, is_free
 from nomadpy.demo.forked import import_daemon
-from nomadpy.demo.temporary import folder_of_demo, until_interrupted
+from nomadpy.demo.leftovers import end_processes_of, remove_folder
+from nomadpy.demo.temporary import folder_of_demo, stop_jobs, until_interrupted
 from nomadpy.runtime.clock import SystemClock
 
 USUAL_HTTP = 4646
-USUAL_PROXY = 8080
+USUAL_PROXY = Ports().web
 INSTANCES = 3
-_S = 1_000_000_000
+"""The count in shop/jobs/web.hcl."""
 _ACCESS_CONTROL = "acl {\n  enabled = true\n}\n"
 # Tasks listen on loopback, so the demo is not exposed to other machines.
 _ONLY_HERE = 'client {\n  network_interface = "lo"\n}\n'
-_SERVE = (
-    "mkdir -p local/www && cd local/www && "
-    'echo "Hello from instance $NOMAD_ALLOC_INDEX of $NOMAD_JOB_NAME" > index.html && '
-    f'exec "{sys.executable}" -m http.server --bind {HOST} "$NOMAD_PORT_http"'
-)
+
+
+class Demo(NamedTuple):
+    """A running demo. `address` is the URL of the API and the UI, and `token` is a management token."""
+
+    address: str
+    token: str
+    ports: Ports
+    cluster: LocalCluster
+
+
+@contextlib.contextmanager
+def running_demo(*, forked: bool = False) -> Iterator[Demo]:
+    """Run the demo for a script. It yields once every job is up, and removes everything on exit.
+
+    `forked` starts the agents faster, but requires that this process has no other threads yet. Raises ApiError, RuntimeError
+    and TimeoutError if the demo does not start.
+    """
+    with contextlib.ExitStack() as cleanup:
+        folder = Path(tempfile.mkdtemp(prefix="nomadpy-demo-"))
+        cleanup.callback(remove_folder, folder)
+        cleanup.callback(end_processes_of, folder)
+        cluster = cleanup.enter_context(_new_cluster(folder, forked=forked))
+        cleanup.callback(stop_jobs, cluster)
+        _start_cluster(cluster)
+        api, ports = cluster.api(cluster.clients[0]), _proxy_ports()
+        application.start_storefront(api, ports)
+        application.start_other_jobs(api, ports)
+        application.wait_for_all_jobs(api)
+        yield Demo(f"http://{api.address}", cluster.token, ports, cluster)
 
 
 def web_service(port: int) -> dict[str, Any]:
     """Return a web server job that each node's proxy exposes on the same port."""
-    check = {"Type": "http", "Path": "/", "Interval": _S, "Timeout": _S}
-    service = {"Name": "web", "PortLabel": "http", "Proxy": {"Port": port}, "Checks": [check]}
-    task = {
-        "Name": "server",
-        "Driver": "raw_exec",
-        "Config": {"command": "/bin/sh", "args": ["-c", _SERVE]},
-        "KillTimeout": 2 * _S,
-        "Resources": {"CPU": 50, "MemoryMB": 32},
-    }
-    group = {
-        "Name": "web",
-        "Count": INSTANCES,
-        "Networks": [{"DynamicPorts": [{"Label": "http"}]}],
-        "Services": [service],
-        "Tasks": [task],
-        "Update": {"MinHealthyTime": _S // 2, "MaxParallel": 1, "AutoRevert": True},
-    }
-    return {"ID": "web", "Name": "web", "Type": "service", "TaskGroups": [group]}
+    job: dict[str, Any] = application.registration("web", Ports(web=port))["Job"]
+    return job
 
 
 def show(*, once: bool = False) -> int:
@@ -59,59 +73,55 @@ def show(*, once: bool = False) -> int:
     def say(text: str) -> None:
         print(f"[{clock.monotonic() - began:4.1f} s] {text}", flush=True)
 
-    http = USUAL_HTTP if is_free(USUAL_HTTP) else free_ports(1)[0]
-    port = USUAL_PROXY if is_free(USUAL_PROXY) else free_ports(1)[0]
     with folder_of_demo() as (folder, outcome):
         say("Starting 3 servers and 3 clients with TLS certificates")
-        import_daemon()
-        cluster = LocalCluster(
-            folder,
-            plain_http=http,
-            forked=True,
-            server_extra=_ACCESS_CONTROL,
-            client_extra=_ACCESS_CONTROL + _ONLY_HERE,
-        )
+        cluster = _new_cluster(folder, forked=True)
         with until_interrupted(cluster):
-            cluster.prepare()
-            cluster.start()
-            leader = cluster.wait_leader()
-            api = cluster.api(cluster.servers[0])
-            cluster.token = until(lambda: _first_token(api), seconds=20, what="the bootstrap token")
-            cluster.wait_nodes(len(cluster.clients))
-            say("The cluster is up. Starting a web service with 3 instances")
-            api = cluster.api(cluster.clients[0])
-            api.put("/v1/jobs", {"Job": web_service(port)})
-            until(lambda: _answers(port), seconds=60, what="a response from the web service")
-            until(lambda: _healthy(api), seconds=60, what="3 healthy instances")
+            leader = _start_cluster(cluster)
+            say(f"The cluster is up. Starting a web service with {INSTANCES} instances")
+            api, ports = cluster.api(cluster.clients[0]), _proxy_ports()
+            application.start_storefront(api, ports)
             say("Ready\n")
-            print(_farewell(cluster, api, port, leader.pid), flush=True)
+            print(_next_steps(cluster, api, ports.web, leader.pid), flush=True)
             if not once:
+                application.start_other_jobs(api, ports)
                 signal.pause()
     if once and not outcome.failed:
         print("Stopped the demo and removed its files.", flush=True)
     return 1 if outcome.failed else 0
 
 
-def _first_token(api: ApiClient) -> str:
-    return str(api.put("/v1/acl/bootstrap")["SecretID"])
+def _new_cluster(folder: Path, *, forked: bool) -> LocalCluster:
+    if forked:
+        import_daemon()
+    return LocalCluster(
+        folder,
+        plain_http=USUAL_HTTP if is_free(USUAL_HTTP) else free_ports(1)[0],
+        forked=forked,
+        server_extra=_ACCESS_CONTROL,
+        client_extra=_ACCESS_CONTROL + _ONLY_HERE,
+    )
 
 
-def _answers(port: int) -> bool:
-    try:
-        with urllib.request.urlopen(f"http://{HOST}:{port}/", timeout=10) as answer:
-            return bool(answer.read())
-    except OSError:
-        return False
+def _start_cluster(cluster: LocalCluster) -> Daemon:
+    """Start the agents, bootstrap ACLs, and return the leader."""
+    cluster.prepare()
+    cluster.start()
+    leader = cluster.wait_leader(seconds=application.TIMEOUT_S)
+    api = cluster.api(cluster.servers[0])
+    token = until(lambda: api.put("/v1/acl/bootstrap"), seconds=20, what="the bootstrap token")
+    cluster.token = token["SecretID"]
+    cluster.wait_nodes(len(cluster.clients), seconds=application.TIMEOUT_S)
+    return leader
 
 
-def _healthy(api: ApiClient) -> bool:
-    found = api.get("/v1/job/web/deployment")
-    if found["Status"] == "failed":
-        raise ApiError(f"the web service did not start: {found['StatusDescription']}")
-    return bool(found["Status"] == "successful")
+def _proxy_ports() -> Ports:
+    """Return the default ports, replacing any that are in use."""
+    choices = zip(Ports(), free_ports(len(Ports())), strict=True)
+    return Ports(*(usual if is_free(usual) else spare for usual, spare in choices))
 
 
-def _farewell(cluster: LocalCluster, api: ApiClient, port: int, leader: int) -> str:
+def _next_steps(cluster: LocalCluster, api: ApiClient, port: int, leader: int) -> str:
     """Describe the running demo and suggest commands to try."""
     ticket = api.put("/v1/acl/token/onetime")["OneTimeToken"]["OneTimeSecretID"]
     address = f"http://{cluster.clients[0].http}"
@@ -125,10 +135,12 @@ def _farewell(cluster: LocalCluster, api: ApiClient, port: int, leader: int) -> 
         f"Web UI       {address}/ui/?ott={ticket}\n"
         "             (one-time sign-in link, valid for 10 minutes)\n"
         f"Web service  http://{HOST}:{port}/   (load balanced across its instances)\n\n"
+        "The rest of the shop starts next: an API, a cache, a worker, two batch jobs, and simulated traffic.\n\n"
         "In another terminal:\n"
         f"{exports}\n"
         "  nomadpy job status web\n"
         "  nomadpy job scale web 6\n"
+        "  nomadpy job dispatch -meta email=you@example.com send-invoice\n"
         "  nomadpy top\n"
         f"  kill -9 {leader}    # kill the leader; another server takes over and the service stays up\n\n"
         "Press Ctrl-C to stop the demo and remove its files."

@@ -50,24 +50,30 @@ def until_interrupted(cluster: LocalCluster) -> Iterator[None]:
         except KeyboardInterrupt:
             print("Stopping.", flush=True)
         finally:
-            with contextlib.suppress(ApiError, TimeoutError):
-                _stop_jobs(cluster)
+            stop_jobs(cluster)
 
 
-def _stop_jobs(cluster: LocalCluster) -> None:
-    """Stop all jobs so that nothing outlives the demo. Clients leave their tasks running when they shut down."""
+def stop_jobs(cluster: LocalCluster) -> None:
+    """Stop all jobs, because clients leave their tasks running when they shut down.
+
+    If the cluster does not respond, this gives up and leaves the tasks to `end_processes_of`.
+    """
     server = next((d for d in cluster.running() if d.role == "server"), None)
     if server is None:
         return
     api = cluster.api(server)
-    for job in api.get("/v1/jobs"):
-        api.delete(f"/v1/job/{job['ID']}")
 
-    def ended() -> bool:
-        allocs = api.get("/v1/allocations")
-        return all(a["ClientStatus"] in CLIENT_TERMINAL for a in allocs)
+    def stopped() -> bool:
+        # Listed every time, because a periodic job can launch a run until it is stopped.
+        for job in api.get("/v1/jobs"):
+            if not job["Stop"] and job["Status"] != "dead":
+                api.delete(f"/v1/job/{job['ID']}")
+        return all(a["ClientStatus"] in CLIENT_TERMINAL for a in api.get("/v1/allocations"))
 
-    until(ended, seconds=30, what="the tasks to stop")
+    with contextlib.suppress(ApiError, TimeoutError):
+        # The first attempt fails immediately if the cluster never came up.
+        if not stopped():
+            until(stopped, seconds=30, what="the tasks to stop")
 
 
 def _interrupt(*_: object) -> None:

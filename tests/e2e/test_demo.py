@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import shutil
@@ -16,11 +17,13 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.demo import application
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.dockerd import Docker
 from nomadpy.demo.leftovers import end_processes_of, processes_of, remove_folder
+from nomadpy.demo.show import running_demo
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(3)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(4)]
 
 LIMIT_S = 120
 
@@ -131,12 +134,60 @@ def test_the_command_demo_offers_a_service_and_a_login_and_survives_the_loss_of_
     assert api.put("/v1/acl/token/onetime/exchange", ticket)["Token"]["SecretID"] == shown["token"]
     os.kill(int(shown["leader"]), signal.SIGKILL)
     answers = set()
-    for _ in range(30):
+
+    def every_instance_answered() -> bool:
         with urllib.request.urlopen(shown["service"], timeout=20) as answer:
             answers.add(answer.read().decode())
+        return len(answers) == 3
+
+    until(every_instance_answered, seconds=LIMIT_S, what="three different responses")
     assert answers == {f"Hello from instance {i} of web\n" for i in range(3)}
+    # The leader was killed while the other jobs were being submitted.
+    application.wait_for_all_jobs(ApiClient(shown["api"], token=shown["token"]))
     process.send_signal(signal.SIGINT)
     rest, _ = process.communicate(timeout=LIMIT_S)
     assert process.returncode == 0, rest
     assert list(place.iterdir()) == []
     assert processes_of(place) == []
+
+
+def job_logs(api: ApiClient, job: str, stream: str) -> str:
+    """The output of a job's tasks, including those of its periodic and dispatched runs."""
+    return "".join(
+        str(api.get(f"/v1/client/fs/logs/{alloc['ID']}", task=task, type=stream, plain="true"))
+        for alloc in api.get("/v1/allocations")
+        if alloc["JobID"].partition("/")[0] == job
+        for task in alloc["TaskStates"] or ()
+    )
+
+
+def test_a_script_gets_a_running_shop_whose_services_call_each_other() -> None:
+    with running_demo() as shop:
+        api = ApiClient(shop.address.removeprefix("http://"), token=shop.token)
+        assert api.get("/v1/acl/token/self")["Type"] == "management"
+        for name in application.JOBS:
+            assert f'job "{name}"' in api.get(f"/v1/job/{name}/submission", version="0")["Source"]
+        storefront = ApiClient(f"127.0.0.1:{shop.ports.web}")
+        assert storefront.get("/products/ceramic-mug")["price"] == 12
+        assert storefront.send("GET", "/missing").status == 404
+        assert storefront.send("POST", "/checkout", {"sku": ["x"]}).status == 400
+
+        def place_order():
+            reply = storefront.send("POST", "/checkout", {"sku": "ceramic-mug"})
+            return reply.status == 201 and reply.body
+
+        order = until(place_order, seconds=LIMIT_S, what="a payment that is not declined")
+
+        def logged(job: str, stream: str, text: str) -> bool:
+            return text in job_logs(api, job, stream)
+
+        for expected in (
+            ("worker", "stdout", f"order shipped order={order['id']}"),
+            ("web", "stderr", "no such page path=/missing"),
+            ("loadgen", "stdout", "traffic rate="),
+            ("sales-report", "stdout", "report complete"),
+            ("send-invoice", "stdout", "invoice sent to=ada@example.com"),
+        ):
+            until(functools.partial(logged, *expected), seconds=LIMIT_S, what=str(expected))
+    assert not shop.cluster.folder.exists()
+    assert processes_of(shop.cluster.folder) == []

@@ -91,6 +91,7 @@ def test_an_installed_package_runs_a_node_and_a_job(source: str, folder: Path) -
         one.name for one in packages.iterdir() if one.name in ("agent", "tests", "bench")
     }
     assert names == {"nomadpy"}
+    assert (packages / "nomadpy/demo/shop/jobs/web.hcl").is_file()
 
     program = place / "bin" / "nomadpy"
     commit = run("git", "rev-parse", "HEAD", cwd=home)[:8]

@@ -8,9 +8,10 @@ from nomadpy.cli.core.flags import Flag
 
 @command(
     "demo [options]",
-    "Run three servers, three clients, and a web service on this machine until you press Ctrl-C. "
+    "Run three servers, three clients, and a small shop on this machine until you press Ctrl-C. "
+    "The shop has web, API, cache, and worker services, a periodic job, a parameterized job, and simulated traffic. "
     "Does not require root or Docker.",
-    flags=(Flag("once", "Clean up and exit as soon as the demo is running."),),
+    flags=(Flag("once", "Clean up and exit as soon as the web service is running."),),
     general=False,
 )
 def demo(call: Call) -> int:
