@@ -118,7 +118,7 @@ def ready() -> Machine:
         {"metric_at": [7, 7]},
         {"scored": [99] * 10},
         {"scored": [0] * 9},
-        {"told": [5, 4]},
+        {"score_counts": [5, 4]},
         {"names": []},
     ],
     ids=lambda damage: next(iter(damage)),
