@@ -35,10 +35,11 @@ def folder_of_demo() -> Iterator[tuple[Path, Outcome]]:
     except (ApiError, RuntimeError, TimeoutError) as error:
         outcome.failed = True
         print(f"The demo failed: {error}\nThe logs are kept in {folder}", file=sys.stderr)
-    # The supervisors of stopped tasks would exit on their own, but only after several seconds.
-    end_processes_of(folder)
-    if not outcome.failed:
-        remove_folder(folder)
+    finally:
+        # The supervisors of stopped tasks would exit on their own, but only after several seconds.
+        end_processes_of(folder)
+        if not outcome.failed:
+            remove_folder(folder)
 
 
 @contextlib.contextmanager
