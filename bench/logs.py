@@ -6,7 +6,7 @@ checkout. All are measured in the same run, so compare only the ratios.
 - write: a raw_exec task writes 100-byte lines, paced at 20 MB/s and unpaced. Rounds alternate between the clients.
 - quiet: each client runs `--tasks` sleeping tasks at the same time. CPU time and proportional set size (PSS) cover
   the agent and its supervisors. The `shipping` client also has a syslog receiver configured.
-- search: a task writes `--search-mb` of logs, which are searched before and after garbage collection. Meanwhile, other
+- search: a task writes `--search-mb` of logs, which are searched before and after garbage collection. During that, other
   processes time heartbeats to the server and requests to the client, which share an event loop with its heartbeats.
 """
 

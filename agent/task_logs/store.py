@@ -53,7 +53,7 @@ class LogStore:
         self.directory = directory
         self.live = live
         self.on_discard: list[Callable[[Source, FileEnds, int], None]] = []
-        """Called for logs that are deleted for good, with their archive's `retained_ns`, or 0 if they had none."""
+        """Called for logs that are permanently deleted, with their archive's `retained_ns`, or 0 if they had none."""
         self.evicted = 0
         self.failures = 0
         self._retention = retention

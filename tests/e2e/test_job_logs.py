@@ -69,6 +69,9 @@ def test_logs_of_tasks_that_died_before_an_agent_restart_and_a_system_gc_are_fou
         data = cluster.shared(alloc) / "data"
         (data / "go").write_text("")
         until((data / "done").exists, seconds=30, what="the task's last words")
+        if alloc["TaskGroup"] != "docker":
+            stderr = cluster.shared(alloc) / "logs" / "main.stderr.0"
+            until(stderr.read_text, seconds=30, what="the supervisor to store them")
     restarted = subprocess.check_output(["date", "-u", "+%FT%T.%6NZ"], text=True).strip()
     agent.start()
     cluster.wait_allocs("doomed", "failed", 3)
