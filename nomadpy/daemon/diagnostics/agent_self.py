@@ -150,7 +150,9 @@ def without_secrets(value: Any, name: str = "") -> Any:
     if isinstance(value, list):
         return [without_secrets(inner, name) for inner in value]
     if isinstance(value, str) and value:
-        return REDACTED if _SECRET_NAME.search(name) else _URL_USER.sub(REDACTED + "@", value)
+        # A cloud auto-join address has credentials among its arguments.
+        secret = _SECRET_NAME.search(name) or "provider=" in value
+        return REDACTED if secret else _URL_USER.sub(REDACTED + "@", value)
     return value
 
 

@@ -140,3 +140,10 @@ def test_nothing_under_a_secret_name_is_shown_however_deep(
     assert "SECRET" not in json.dumps(found)
     assert found["enabled"] is True
     assert found["count"] == 3
+
+
+def test_the_credentials_of_an_auto_join_address_are_hidden():
+    addresses = ["10.0.0.1", "provider=aws secret_access_key=hunter2"]
+    shown = without_secrets({"RetryJoin": addresses})["RetryJoin"]
+    assert shown[0] == "10.0.0.1"
+    assert "hunter2" not in shown[1]
