@@ -41,7 +41,8 @@ class Resource {
   readonly listeners = new Set<() => void>();
   private readonly url: string;
   readonly topics: string[];
-  private readMs = 0;
+  /** The durations of the last two fetches. One slow fetch, such as while the page loads, does not delay updates. */
+  private readsMs = [0, 0];
   private endedMs = -Infinity;
   private reading: AbortController | undefined;
   private again = false;
@@ -57,7 +58,7 @@ class Resource {
   refresh(asked = false): void {
     if (this.error?.status === 403 && !asked) return;
     if (this.reading) this.again = true;
-    else this.timer ??= setTimeout(() => void this.read(), pauseMs(this.readMs, performance.now() - this.endedMs));
+    else this.timer ??= setTimeout(() => void this.read(), pauseMs(Math.min(...this.readsMs), performance.now() - this.endedMs));
   }
 
   /** Fetch now. With waitS, use a blocking query that returns when the data changes. */
@@ -82,7 +83,7 @@ class Resource {
       this.error = cause instanceof ApiError ? cause : new ApiError(0, String(cause));
     }
     this.endedMs = performance.now();
-    if (!waitS) this.readMs = this.endedMs - began;
+    if (!waitS) this.readsMs = [this.readsMs[1]!, this.endedMs - began];
     this.reading = undefined;
     this.listeners.forEach((tell) => tell());
     if (this.again) this.refresh();

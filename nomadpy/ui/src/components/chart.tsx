@@ -84,7 +84,7 @@ export function Chart({ title, times, values, reserved, markers = [], spanS, sho
         <b>{title}</b>
         <span>
           {value === undefined ? "no data" : show(value)}
-          {limit !== undefined && ` of ${show(limit)} reserved (dashed)`}
+          {limit !== undefined && ` used, ${show(limit)} reserved (dashed)`}
           {at !== null && times[at] !== undefined && ` at ${new Date(times[at] * 1000).toLocaleString()}`}
         </span>
       </figcaption>

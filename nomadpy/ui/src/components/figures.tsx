@@ -3,12 +3,14 @@ import { now } from "../clock.ts";
 import { ago, percent } from "../format.ts";
 import { Status } from "./status.tsx";
 
+const FULL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+
 /** A Unix time in nanoseconds, shown as a relative time with the full timestamp on hover. */
 export function Time({ ns }: { ns: number | null | undefined }) {
   if (!ns || ns < 0) return <span class="quiet">–</span>;
   const date = new Date(ns / 1e6);
   return (
-    <time dateTime={date.toISOString()} title={date.toLocaleString()}>
+    <time dateTime={date.toISOString()} title={FULL_TIME.format(date)}>
       {ago(ns, Math.max(now.value, Date.now()))}
     </time>
   );

@@ -1,6 +1,7 @@
 /** A table that sorts, filters and shows one page of rows at a time, so that 10,000 rows cost no more than 50. */
 import { useSignal } from "@preact/signals";
 import { type ComponentChildren, type ComponentType } from "preact";
+import { useMemo } from "preact/hooks";
 import { plural } from "../format.ts";
 import { currentQuery, setQuery } from "../router.ts";
 import { filtered, paged, type Sortable, sorted } from "../rows.ts";
@@ -59,8 +60,10 @@ export function Table<T>(props: TableProps<T>) {
   const Provider = props.provider ?? Unwrapped;
   const descending = order.startsWith("-");
   const by = columns.find((column) => column.title === order.replace(/^-/, ""));
-  const found = text ? filtered(rows, words, text) : rows;
-  const shown = paged(by?.sort ? sorted(found, by.sort, descending) : found, (Number.parseInt(page) || 1) - 1, props.pageRows ?? PAGE_ROWS);
+  // Sorting is the expensive step, so paging and filtering reuse it.
+  const ordered = useMemo(() => (by?.sort ? sorted(rows, by.sort, descending) : rows), [rows, order]);
+  const found = text ? filtered(ordered, words, text) : ordered;
+  const shown = paged(found, (Number.parseInt(page) || 1) - 1, props.pageRows ?? PAGE_ROWS);
   const hasTools = props.tools !== undefined || (text !== undefined && (rows.length > 5 || words !== ""));
   const sortBy = (column: Column<T>) => {
     setOrder(column === by && !descending ? `-${column.title}` : column.title);

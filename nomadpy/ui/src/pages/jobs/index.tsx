@@ -1,5 +1,6 @@
 /** The job list for the selected namespace. Its filters and sort order are kept in the URL. */
 import { Boxes, Plus } from "lucide-preact";
+import { useMemo } from "preact/hooks";
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import type { JobStub } from "../../api/types.ts";
@@ -40,7 +41,7 @@ const COLUMNS: Column<JobStub>[] = [
   { title: "Running", cell: (job) => <Running job={job} />, sort: (job) => job.Health?.Running },
   { title: "Recent CPU", cell: (job) => <Trend job={job} />, minor: true },
   { title: "Last run", cell: (job) => <LastRun job={job} />, sort: (job) => job.Health?.LastRun?.FinishTime, minor: true },
-  { title: "Type", cell: kindOf, sort: kindOf, minor: true },
+  { title: "Type", cell: kindOf, sort: kindOf, extra: true },
   { title: "Namespace", cell: (job) => job.Namespace, sort: (job) => job.Namespace, extra: true },
   { title: "Node pool", cell: (job) => job.NodePool, sort: (job) => job.NodePool, extra: true },
   { title: "Priority", cell: (job) => job.Priority, sort: (job) => job.Priority, right: true, extra: true },
@@ -68,11 +69,11 @@ export default function Jobs() {
 
 function JobTable({ jobs }: { jobs: JobStub[] }) {
   const [health, type, pool] = [selected("health"), selected("type"), selected("pool")];
-  const typed = jobs.filter((job) => (!type || kindOf(job) === type) && (!pool || job.NodePool === pool));
-  const matching = (value: string) => {
-    const test = FILTERS.find(([name]) => name === value)?.[2] ?? ((state: string) => state === value);
-    return typed.filter((job) => test(stateOf(job)));
-  };
+  const byHealth = useMemo(() => {
+    const typed = jobs.filter((job) => (!type || kindOf(job) === type) && (!pool || job.NodePool === pool));
+    return new Map(FILTERS.map(([name, , test]) => [name, typed.filter((job) => test(stateOf(job)))]));
+  }, [jobs, type, pool]);
+  const matching = (name: string) => byHealth.get(name) ?? [];
   const spansNamespaces = session.namespace.value === EVERY && jobs.some((job) => job.Namespace !== jobs[0]?.Namespace);
   const tools = (
     <>
@@ -118,7 +119,7 @@ function Running({ job: { Health: health } }: { job: JobStub }) {
       <span>
         {health.Running}/{health.Desired}
       </span>
-      <span class="minor" data-tone={health.Running >= health.Desired ? "good" : "warning"}>
+      <span class="extra" data-tone={health.Running >= health.Desired ? "good" : "warning"}>
         <Bar part={health.Running / Math.max(1, health.Desired)} />
       </span>
     </span>

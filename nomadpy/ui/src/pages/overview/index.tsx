@@ -176,7 +176,7 @@ function Entries({ entries, limit }: { entries: News[]; limit: number }) {
           <a class={one.state ? "strong" : "grow plain"} href={one.to && addressOf(one.to)}>
             {one.state ? one.text : withShortIds(one.text)}
           </a>
-          {one.detail && <span class="grow">{sentence(one.detail)}</span>}
+          {one.detail && <span class="grow detail">{sentence(one.detail)}</span>}
           {one.timeNs !== undefined && <Time ns={one.timeNs} />}
         </li>
       ))}

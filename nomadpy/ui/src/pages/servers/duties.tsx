@@ -25,7 +25,7 @@ const ns = (time: string): number => Math.max(0, Date.parse(time) * 1e6);
 function stateOf(loop: Loop): [string, Tone] {
   if (!loop.Running) return ["stopped", "bad"];
   if (loop.LastError && ns(loop.LastErrorTime) >= ns(loop.LastStart)) return ["last run failed", "bad"];
-  return loop.Working ? ["running", "progress"] : ["waits", "good"];
+  return loop.Working ? ["running", "progress"] : ["idle", "good"];
 }
 
 export function Duties() {

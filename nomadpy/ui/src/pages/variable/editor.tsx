@@ -58,7 +58,7 @@ export function Editor({ variable, saved, cancel, readAgain }: EditorProps) {
   };
   return (
     <form
-      class="editor"
+      class="box variable-editor"
       onSubmit={(event) => {
         event.preventDefault();
         void save();

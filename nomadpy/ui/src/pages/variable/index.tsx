@@ -78,7 +78,7 @@ function Items({ items }: { items: Record<string, string> }) {
   const all = Object.keys(items);
   const every = shown.value.length === all.length;
   return (
-    <>
+    <div class="box">
       <div class="table-tools">
         <button type="button" aria-pressed={every} onClick={() => (shown.value = every ? [] : all)}>
           {every ? "Hide all values" : "Show all values"}
@@ -102,6 +102,6 @@ function Items({ items }: { items: Record<string, string> }) {
           );
         })}
       </ul>
-    </>
+    </div>
   );
 }
