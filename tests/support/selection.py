@@ -46,6 +46,8 @@ EXTENDED = {
     "e2e/test_proxy.py": "agent/proxy/test_proxy_process.py",
     "ui/test_cluster_pages.py": "ui/test_interface.py",
     "e2e/test_variables.py": "server/endpoints/test_variables.py",
+    "e2e/test_health_webhook.py": "server/health/test_webhook.py",
+    "e2e/test_usage_and_traces.py": "server/endpoints/test_usage.py",
     "e2e/test_scaling.py": "server/leader/autoscaling/test_autoscaler.py",
 }
 """Files whose real-process tests are too slow for the fixed set, each with a file in that set that covers the same feature.
