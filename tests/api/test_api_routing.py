@@ -62,7 +62,7 @@ def test_any_path_is_answered(path: str) -> None:
 @pytest.mark.real_time
 @pytest.mark.parametrize("job_id", AWKWARD)
 async def test_a_job_is_read_planned_and_stopped_by_its_escaped_id(job_id: str) -> None:
-    replies = ("Job__Get", "Job__Summary", "Job__Plan", "Job__Deregister")
+    replies = ("Job__Get", "Job__Health", "Job__Summary", "Job__Plan", "Job__Deregister")
     caller = FakeCaller(**{name: answer({}) for name in replies})
     # Browsers and curl resolve dots in a path, so these travel escaped as well.
     path = "/v1/job/" + quote(job_id, safe="").replace(".", "%2E")

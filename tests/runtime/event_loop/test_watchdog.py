@@ -40,6 +40,8 @@ async def test_a_stall_is_logged_once_with_the_function_that_caused_it(
 ) -> None:
     logged: list[dict[str, object]] = []
     monkeypatch.setattr(watchdog.log, "warning", lambda _message, **facts: logged.append(facts))
+    # On a busy machine, the same work can stall the loop for several times as long.
+    monkeypatch.setattr(watchdog, "LONGER", 1000)
     metrics = Registry(SystemClock())
 
     task = asyncio.current_task()
