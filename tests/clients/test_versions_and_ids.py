@@ -42,6 +42,21 @@ EOT
 """
 GOOD = JOB.format(comment="works", command="/bin/sleep", port=80)
 BAD = JOB.format(comment="broken", command="/no/such/program", port=8080)
+FAILS_ON_STDOUT = """job "report" {
+  type = "batch"
+  group "report" {
+    restart { attempts = 0 }
+    reschedule { attempts = 0 }
+    task "report" {
+      driver = "raw_exec"
+      config {
+        command = "/bin/sh"
+        args    = ["-c", "echo no database; exit 1"]
+      }
+    }
+  }
+}
+"""
 VOLUME = """type = "host"
 name = "data"
 plugin_id = "mkdir"
@@ -97,7 +112,14 @@ def test_a_failed_version_is_shown_and_reverted_with_its_source(nomadpy, dev_age
     assert "Reverting to version 0" in nomadpy("job revert -detach site")
     assert dev_agent.get("/v1/job/site")["Version"] == 2
     assert nomadpy("job inspect -hcl site") == GOOD
+    assert "identical to the current one" in nomadpy("job revert -detach site 0")
     nomadpy("job stop -purge -detach site")
+
+
+def test_an_error_on_stdout_is_shown_if_stderr_is_empty(nomadpy):
+    output = nomadpy("job run -wait -", FAILS_ON_STDOUT, status=1)
+    assert re.search(r'Last stdout lines of task "report" .*:\n +\| no database\n', output), output
+    nomadpy("job stop -purge -detach report")
 
 
 def test_volume_commands_accept_the_short_ids_that_they_print(nomadpy, dev_agent):

@@ -130,6 +130,12 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     expect(running_ones).to_have_count(1)
     page.get_by_role("heading", name="Healthy: 1 of 1 running").wait_for()
 
+    page.goto(stage.at("/jobs/run"))
+    editor.fill(JOB_FILE)
+    page.get_by_role("button", name="Plan").click()
+    page.get_by_text("Job typed already exists").wait_for()
+    page.go_back()
+
     page.get_by_role("button", name="Scale up one").click()
     expect(running_ones).to_have_count(2)
 

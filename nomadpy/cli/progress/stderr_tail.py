@@ -19,34 +19,42 @@ _COLOR = re.compile(r"\x1b\[[0-9;:]{0,64}m")
 
 
 def stderr_tail(client: Client, alloc_id: str, task: str) -> list[str]:
-    """Return a heading and the last lines, or one line that explains why they are missing. Empty stderr returns nothing.
+    """Return a heading and the last lines, or one line that explains why they are missing.
 
-    Control characters are escaped, and each line is prefixed so that a task cannot imitate the CLI's own output.
+    Falls back to stdout if stderr is empty, and returns nothing if both are. Control characters are escaped, and each
+    line is prefixed so that a task cannot imitate the CLI's own output.
     """
+    return _tail(client, alloc_id, task, "stderr") or _tail(client, alloc_id, task, "stdout")
+
+
+def _tail(client: Client, alloc_id: str, task: str, stream: str) -> list[str]:
     source = one_line(f'task "{task}" (allocation {short(alloc_id)})')
-    query = {"task": task, "type": "stderr", "origin": "end", "offset": TAIL_BYTES, "plain": True}
+    query = {"task": task, "type": stream, "origin": "end", "offset": TAIL_BYTES, "plain": True}
     reader = Client(client.settings, answer_s=TIMEOUT_S)
     try:
         response = reader.raw("GET", f"/v1/client/fs/logs/{alloc_id}", query=query)
     except CliError:
-        return [f"Cannot show the stderr of {source}: the node did not respond"]
+        return [f"Cannot show the {stream} of {source}: the node did not respond"]
     finally:
         reader.close()
     text = response.body.decode("utf-8", "backslashreplace")
     if response.status == 403:
-        return [f"Cannot show the stderr of {source}: your token needs the read-logs capability"]
+        return [f"Cannot show the {stream} of {source}: your token needs the read-logs capability"]
     if text.startswith("Unknown allocation") and response.status != 200:
         return [
-            f"The stderr of {source} was garbage collected. Search the archive with `nomadpy job logs`."
+            f"The {stream} of {source} was garbage collected. Search the archive with `nomadpy job logs`."
         ]
     if response.status != 200:
-        return [f"Cannot show the stderr of {source}: {_clipped(text.strip())}"]
+        return [f"Cannot show the {stream} of {source}: {_clipped(text.strip())}"]
     lines = [line for line in re.split(r"[\r\n]", _COLOR.sub("", text)) if line.strip()]
     if len(response.body) >= TAIL_BYTES and len(lines) > 1:
         del lines[0]  # The read began in the middle of this line.
     if not lines:
         return []
-    return [f"Last stderr lines of {source}:", *(f"  | {_clipped(one)}" for one in lines[-LINES:])]
+    return [
+        f"Last {stream} lines of {source}:",
+        *(f"  | {_clipped(one)}" for one in lines[-LINES:]),
+    ]
 
 
 def _clipped(line: str) -> str:

@@ -116,7 +116,7 @@ async def test_a_snapshot_that_does_not_read_back_leaves_no_file(tmp_path: Path)
         assert not list(tmp_path.iterdir())
         path = folder.write(meta, 1_795_393_293_000_000_000, chunks)
         assert path.name == f"nomad-20261123T002133.000Z-{snapshot.index}.snap"
-        assert folder.newest_ms() == 1_795_393_293_000
+        assert folder.newest() == (1_795_393_293_000, path)
 
 
 def test_only_the_prefixs_own_files_make_room(tmp_path: Path) -> None:
@@ -157,7 +157,7 @@ def test_a_file_whose_name_has_an_impossible_date_is_left_alone(tmp_path: Path) 
     stranger = tmp_path / "nomad-20269999T999999.000Z-1.snap"
     stranger.touch()
     folder = SnapshotFolder(str(tmp_path), "nomad")
-    assert folder.newest_ms() is None
+    assert folder.newest() is None
     assert folder.keep(0) == []
     assert stranger.exists()
 

@@ -258,6 +258,8 @@ def revert(call: Call) -> int:
             raise
         raise CliError(f"{error}\nTo list the job's versions, run: {see}") from error
     _show_warnings(answer)
+    if (index := answer.get("JobModifyIndex")) and index == stub.get("JobModifyIndex"):
+        warn("That version is identical to the current one, so the job did not change")
     return _follow(call, answer.get("EvalID", ""), "Job reverted")
 
 

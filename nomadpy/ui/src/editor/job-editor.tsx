@@ -6,6 +6,7 @@ import { useMemo } from "preact/hooks";
 import { ApiError, put, withQuery } from "../api/client.ts";
 import { announce } from "../components/announce.tsx";
 import { Empty } from "../components/states.tsx";
+import { Mark } from "../components/status.tsx";
 import { errorsIn, isJson } from "../job-plan.ts";
 import { go, jobLink } from "../router.ts";
 import { CodeEditor } from "./code-editor.tsx";
@@ -86,7 +87,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
         />
         {failure.value && (
           <p class="failure" role="alert">
-            {failure.value}
+            {failure.value.replaceAll("<nil>: ", "")}
           </p>
         )}
         <div class="buttons">
@@ -108,6 +109,12 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
       </div>
       <div>
         {declared.length > 0 && <VariablesForm variables={declared} values={values.value} change={(next) => (values.value = next)} />}
+        {found && !cancel && found.plan.JobModifyIndex > 0 && (
+          <p class="notice">
+            <Mark tone="warning" />
+            <span>Job {String(found.job["ID"])} already exists. Running this file updates it.</span>
+          </p>
+        )}
         {found ? (
           <PlanView planned={found} />
         ) : (

@@ -88,11 +88,15 @@ function ErrorOutput({ health }: { health: JobHealth }) {
   const failure = useSignal("");
   useEffect(() => {
     const control = new AbortController();
-    const query = { task: health.Task, type: "stderr", origin: "end", offset: TAIL_BYTES, plain: true };
-    fetchRaw(withQuery(path`/v1/client/fs/logs/${health.AllocID}`, query), { signal: control.signal })
-      .then((response) => response.text())
+    const tail = async (type: string) => {
+      const query = { task: health.Task, type, origin: "end", offset: TAIL_BYTES, plain: true };
+      const response = await fetchRaw(withQuery(path`/v1/client/fs/logs/${health.AllocID}`, query), { signal: control.signal });
+      return withoutEscapes(await response.text()).trimEnd().split("\n").slice(-TAIL_LINES).join("\n");
+    };
+    tail("stderr")
+      .then((output) => output || tail("stdout"))
       .then(
-        (output) => ([text.value, failure.value] = [withoutEscapes(output).trimEnd().split("\n").slice(-TAIL_LINES).join("\n"), ""]),
+        (output) => ([text.value, failure.value] = [output, ""]),
         (cause: Error) => control.signal.aborted || (failure.value = cause.message),
       );
     return () => control.abort();
@@ -111,6 +115,9 @@ function ErrorOutput({ health }: { health: JobHealth }) {
         </pre>
       </div>
     );
+  }
+  if (failure.value.startsWith("Unknown allocation")) {
+    return <p class="hint">Allocation {shortId(health.AllocID)} was garbage collected. Its node may still have the output; select View logs.</p>;
   }
   return (
     <p class="hint">

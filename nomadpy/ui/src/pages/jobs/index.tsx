@@ -13,7 +13,7 @@ import { type Column, Table } from "../../components/table.tsx";
 import { NO_RUNS } from "../../filter.ts";
 import { isUnhealthy, kindOf, severity, stateOf } from "../../health.ts";
 import { BASE, jobLink, setQuery } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
+import { session } from "../../session.ts";
 import { Trend, TrendProvider } from "./trend.tsx";
 
 const FILTERS: [string, string, (state: string) => boolean][] = [
@@ -32,7 +32,7 @@ const COLUMNS: Column<JobStub>[] = [
         <a class="strong wrap" href={jobLink(job.ID, job.Namespace)}>
           {job.Name}
         </a>
-        {isUnhealthy(stateOf(job)) && <span class="reason">{job.Health?.Reason}</span>}
+        {(isUnhealthy(stateOf(job)) || stateOf(job) === "deploying") && <span class="reason">{job.Health?.Reason}</span>}
       </>
     ),
     sort: (job) => job.Name,
@@ -42,7 +42,7 @@ const COLUMNS: Column<JobStub>[] = [
   { title: "Recent CPU", cell: (job) => <Trend job={job} />, minor: true },
   { title: "Last run", cell: (job) => <LastRun job={job} />, sort: (job) => job.Health?.LastRun?.FinishTime, minor: true },
   { title: "Type", cell: kindOf, sort: kindOf, extra: true },
-  { title: "Namespace", cell: (job) => job.Namespace, sort: (job) => job.Namespace, extra: true },
+  { title: "Namespace", cell: (job) => job.Namespace, sort: (job) => job.Namespace, minor: true },
   { title: "Node pool", cell: (job) => job.NodePool, sort: (job) => job.NodePool, extra: true },
   { title: "Priority", cell: (job) => job.Priority, sort: (job) => job.Priority, right: true, extra: true },
   { title: "Submitted", cell: (job) => <Time ns={job.SubmitTime} />, sort: (job) => job.SubmitTime, right: true, extra: true },
@@ -74,7 +74,13 @@ function JobTable({ jobs }: { jobs: JobStub[] }) {
     return new Map(FILTERS.map(([name, , test]) => [name, typed.filter((job) => test(stateOf(job)))]));
   }, [jobs, type, pool]);
   const matching = (name: string) => byHealth.get(name) ?? [];
-  const spansNamespaces = session.namespace.value === EVERY && jobs.some((job) => job.Namespace !== jobs[0]?.Namespace);
+  // Leave out the namespace and the node pool while every job is in the default one.
+  const columns = useMemo(() => {
+    const redundant = (title: string) =>
+      (title === "Namespace" && jobs.every((job) => job.Namespace === "default")) ||
+      (title === "Node pool" && jobs.every((job) => job.NodePool === "default"));
+    return COLUMNS.filter(({ title }) => !redundant(title));
+  }, [jobs]);
   const tools = (
     <>
       <Segments
@@ -92,8 +98,7 @@ function JobTable({ jobs }: { jobs: JobStub[] }) {
       what="job"
       inUrl
       rows={matching(health)}
-      // Jobs in different namespaces can have the same name.
-      columns={COLUMNS.map((column) => (column.title === "Namespace" && spansNamespaces ? { ...column, extra: false, minor: true } : column))}
+      columns={columns}
       rowKey={(job) => `${job.Namespace}/${job.ID}`}
       text={(job) => `${job.ID} ${job.Name} ${kindOf(job)} ${job.Namespace} ${stateOf(job)}`}
       order="Name"
@@ -119,7 +124,7 @@ function Running({ job: { Health: health } }: { job: JobStub }) {
       <span>
         {health.Running}/{health.Desired}
       </span>
-      <span class="extra" data-tone={health.Running >= health.Desired ? "good" : "warning"}>
+      <span class="extra" data-tone={health.State === "deploying" ? "progress" : isUnhealthy(health.State) ? "warning" : "good"}>
         <Bar part={health.Running / Math.max(1, health.Desired)} />
       </span>
     </span>
