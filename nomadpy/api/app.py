@@ -11,7 +11,7 @@ from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
 from nomadpy.api.cross_site import CORS_HEADERS, pages_may_use
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
 from nomadpy.api.local import LocalNode
-from nomadpy.api.messages import Request
+from nomadpy.api.messages import Request, UntypedResponse
 from nomadpy.api.process_metrics import process_gauges
 from nomadpy.api.routes import (
     acl,
@@ -115,6 +115,8 @@ def create_app(
     app.router.add_route("*", ANY_PATH, entry.from_aiohttp)
 
     async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
+        if isinstance(response, UntypedResponse):
+            response.headers.popall("Content-Type", None)
         response.headers.extend(config.response_headers)
         if pages_may_use(api, request) and CORS_HEADERS[0][0] not in response.headers:
             response.headers.extend(CORS_HEADERS)

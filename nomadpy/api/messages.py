@@ -46,7 +46,7 @@ class Request(Protocol):
 
 
 class Reply:
-    """A complete response. `headers` must have a Content-Type if there is a body. `body` is immutable and can be shared."""
+    """A complete response. No Content-Type is added if `headers` has none. `body` is immutable and can be shared."""
 
     __slots__ = ("body", "headers", "status")
 
@@ -56,6 +56,11 @@ class Reply:
         self.body = body
 
 
+class UntypedResponse(web.Response):
+    """A response from which the application removes aiohttp's default Content-Type."""
+
+
 def to_aiohttp(reply: Reply) -> web.Response:
     """The same answer for aiohttp to send."""
-    return web.Response(status=reply.status, headers=reply.headers, body=reply.body)
+    kind = UntypedResponse if reply.body and "Content-Type" not in reply.headers else web.Response
+    return kind(status=reply.status, headers=reply.headers, body=reply.body)

@@ -202,6 +202,8 @@ def test_what_exists_is_shown_as_documented(
             continue
         path = {name: names[name] for name in re.findall(r"{(\w+)}", facts.path)}
         query = {"version": 0} if "version:int!" in facts.query else {}
+        if facts.path == "/v1/jobs/logs":
+            query["job"] = names["job"]
         case = schema[facts.path][method].Case(path_parameters=path, query=query)
         answer = case.call(agent.address, agent.session, timeout=ANSWER_S)
         assert answer.status_code in (200, 204), f"{facts.path}: {answer.content!r}"
