@@ -33,6 +33,8 @@ async function handle({ Type, Offer, Status, Data, Message }) {
   const [runner, ...tasks] = await call("reconcile", { TaskIDs: ["executor", ...numbers] });
   const missing = tasks.filter((task) => task.State === "unknown").slice(0, 100);
   if (tasks.every((task) => task.State === "finished")) {
+    // Reconciliation can be ahead of the stream. Exit only on a result's event, so that earlier messages are printed.
+    if (tasks.length && Status?.State !== "finished") return;
     for (const task of tasks) console.log(`${task.TaskID} squared is ${task.Message}`);
     await send("DELETE", `framework/${name}`);
     process.exit(0);

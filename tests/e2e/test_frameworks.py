@@ -130,9 +130,11 @@ def test_the_shell_framework_runs_every_task_and_repeats_one_that_fails(
 
 def test_the_javascript_framework_gets_results_from_its_executor(user: User) -> None:
     printed = user.run(NODE, "framework.mjs", "squares", "3", "12")
-    # The example exits once reconciliation shows every result, which can be before it reads the executor's message.
-    results = printed.removeprefix("the executor says: ready\n")
-    assert results.splitlines() == ["3 squared is 9", "12 squared is 144"]
+    assert printed.splitlines() == [
+        "the executor says: ready",
+        "3 squared is 9",
+        "12 squared is 144",
+    ]
 
 
 def test_an_executor_gets_messages_and_the_kill_that_was_sent_before_it_subscribed(
