@@ -78,22 +78,22 @@ def noting(monkeypatch, owner, name):
     return calls
 
 
-async def test_a_crowd_connects_asks_and_leaves_a_few_at_a_time(monkeypatch) -> None:
+async def test_a_burst_connects_asks_and_leaves_a_few_at_a_time(monkeypatch) -> None:
     came, asked, left = (
         noting(monkeypatch, Connection, name)
         for name in ("connection_made", "data_received", "connection_lost")
     )
     async with serving(caller(), max_connections_per_client=0) as api:
         with contextlib.ExitStack() as stack:
-            crowd = [
+            burst = [
                 stack.enter_context(socket.create_connection(api.host_port, timeout=10))
                 for _ in range(100)
             ]
-            assert await per_iteration(came, len(crowd)) <= TrafficClass.CLIENTS.value + 1
-            for one in crowd:
+            assert await per_iteration(came, len(burst)) <= TrafficClass.CLIENTS.value + 1
+            for one in burst:
                 one.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
-            assert await per_iteration(asked, len(crowd)) == TrafficClass.CLIENTS.value
-        assert await per_iteration(left, len(crowd)) == TrafficClass.CLIENTS.value
+            assert await per_iteration(asked, len(burst)) == TrafficClass.CLIENTS.value
+        assert await per_iteration(left, len(burst)) == TrafficClass.CLIENTS.value
 
 
 async def test_a_closed_connection_is_freed_without_a_collection(monkeypatch) -> None:
@@ -267,7 +267,7 @@ def _contexts(tmp_path: pathlib.Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return context, mine
 
 
-async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: pathlib.Path) -> None:
+async def test_a_burst_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: pathlib.Path) -> None:
     context, mine = _contexts(tmp_path)
     hellos = [0]
 
@@ -276,11 +276,11 @@ async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
 
     context.sni_callback = count_hello
     async with serving(caller(), tls=context) as api:
-        crowd = asyncio.gather(*(api.get("/v1/status/leader", ssl=mine) for _ in range(40)))
-        while not crowd.done():
+        burst = asyncio.gather(*(api.get("/v1/status/leader", ssl=mine) for _ in range(40)))
+        while not burst.done():
             hellos.append(0)
             await asyncio.sleep(0)
-    assert {status for status, *_ in crowd.result()} == {200}
+    assert {status for status, *_ in burst.result()} == {200}
     assert sum(hellos) == 40
     assert max(hellos) <= 10
 
@@ -291,20 +291,20 @@ async def test_handshakes_go_on_a_few_at_a_time(tmp_path: pathlib.Path, monkeypa
     steps = noting(monkeypatch, sslproto.SSLProtocol, "buffer_updated")
     async with serving(caller(), tls=context) as api:
         with contextlib.ExitStack() as stack:
-            crowd = [
+            burst = [
                 stack.enter_context(socket.create_connection(api.host_port)) for _ in range(20)
             ]
             hello = ssl.MemoryBIO()
             with pytest.raises(ssl.SSLWantReadError):
                 mine.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
             first, rest = hello.read(1), hello.read()
-            for one in crowd:
+            for one in burst:
                 one.sendall(first)
-            await per_iteration(steps, len(crowd))
-            for one in crowd:
+            await per_iteration(steps, len(burst))
+            for one in burst:
                 one.sendall(rest)
-            assert await per_iteration(steps, len(crowd)) == TrafficClass.HANDSHAKES.value
-        await per_iteration(ended, len(crowd))
+            assert await per_iteration(steps, len(burst)) == TrafficClass.HANDSHAKES.value
+        await per_iteration(ended, len(burst))
         # asyncio's tasks that waited for the handshakes end.
         await asyncio.sleep(0)
 

@@ -26,12 +26,12 @@ def readable():
         yield make
 
 
-async def served(sockets, iterations, *, meanwhile=lambda: None):
+async def served(sockets, iterations, *, before_serving=lambda: None):
     """The sockets that each iteration of the event loop reports."""
     loop, found = asyncio.get_running_loop(), [[]]
     for one in sockets:
         loop.add_reader(one, lambda one=one: found[-1].append(one))
-    meanwhile()
+    before_serving()
     for _ in range(iterations + 1):
         await asyncio.sleep(0)
         found.append([])
@@ -41,20 +41,22 @@ async def served(sockets, iterations, *, meanwhile=lambda: None):
 
 
 async def test_each_socket_of_a_busy_class_gets_its_turn_and_others_do_not_wait(readable):
-    crowd, other = [readable() for _ in range(3 * AT_ONCE)], readable()
-    for one in crowd:
+    burst, other = [readable() for _ in range(3 * AT_ONCE)], readable()
+    for one in burst:
         assign(one, TrafficClass.CLIENTS)
-    found = await served([*crowd, other], 3)
+    found = await served([*burst, other], 3)
     assert [(some[0], len(some)) for some in found] == [(other, 1 + AT_ONCE)] * 3
-    assert {one for some in found for one in some} == {*crowd, other}
+    assert {one for some in found for one in some} == {*burst, other}
 
 
 @pytest.mark.parametrize(("traffic", "at_once"), [(TrafficClass.CLIENTS, AT_ONCE), (None, 50)])
 async def test_a_socket_changes_its_class_while_it_is_watched(readable, traffic, at_once):
-    crowd = [readable() for _ in range(50)]
-    for one in crowd:
+    burst = [readable() for _ in range(50)]
+    for one in burst:
         assign(one, TrafficClass.HANDSHAKES)
-    (found,) = await served(crowd, 1, meanwhile=lambda: [assign(one, traffic) for one in crowd])
+    (found,) = await served(
+        burst, 1, before_serving=lambda: [assign(one, traffic) for one in burst]
+    )
     assert len(found) == at_once
 
 
