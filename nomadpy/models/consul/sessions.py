@@ -1,0 +1,39 @@
+"""Consul sessions, which own KV locks and end when their TTL, node or health checks fail."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+NODE_CHECK = "serfHealth"
+"""Consul's name for a node's liveness check. Here it fails when the node misses its heartbeats."""
+
+MIN_TTL_NS = 10 * 1_000_000_000
+MAX_TTL_NS = 24 * 3600 * 1_000_000_000
+DEFAULT_LOCK_DELAY_NS = 15 * 1_000_000_000
+MAX_LOCK_DELAY_NS = 60 * 1_000_000_000
+
+Behavior = Literal["release", "delete"]
+
+
+class Session(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A session in the state.
+
+    `node` is a node's name. `node_id` is empty if that is not a client, such as a server.
+    `ttl` is the duration as the caller wrote it, and `ttl_ns` is 0 if the session has none.
+    `behavior` is what happens to the keys that the session holds when it ends.
+    """
+
+    id: str
+    namespace: str
+    name: str = ""
+    node: str = ""
+    node_id: str = ""
+    lock_delay_ns: int = 0
+    behavior: Behavior = "release"
+    ttl: str = ""
+    ttl_ns: int = 0
+    node_checks: tuple[str, ...] = ()
+    service_checks: tuple[str, ...] = ()
+    create_index: int = 0
