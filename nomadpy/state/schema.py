@@ -313,7 +313,10 @@ NAMESPACES: TableSpec[str, Namespace] = TableSpec(
     "namespaces",
     key_type=str,
     row_type=Namespace,
-    indexes={"quota": lambda namespace: namespace.quota or None},
+    indexes={
+        "quota": lambda namespace: namespace.quota or None,
+        "shared": lambda namespace: True if namespace.shared_with else None,
+    },
     first_index=1,
 )
 QUOTAS: TableSpec[str, QuotaSpec] = TableSpec(

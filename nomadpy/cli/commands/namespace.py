@@ -35,6 +35,7 @@ SCHEMA: Schema = {
     "description": Field("Description", a_text),
     "quota": Field("Quota", a_text),
     "meta": Field("Meta", map_of_texts),
+    "shared_with": Field("SharedWith", texts),
     "capabilities": Part(
         "Capabilities",
         {
@@ -62,10 +63,16 @@ SCHEMA: Schema = {
     "namespace apply [options] <input>",
     "Create or update a namespace.\n\n"
     "The input is an HCL or JSON specification file, - for stdin, or a namespace name. "
-    "With a name, the flags set the description and quota, and all other settings are unchanged.",
+    "With a name, the flags set the description, quota, and sharing, and all other settings are unchanged.",
     flags=(
         text("quota", 'The quota to attach to the namespace. Use "" to detach it.', "quota"),
         text("description", "A description of the namespace.", "text"),
+        text(
+            "shared-with",
+            "The namespaces that can resolve this one's Consul service names and read its KV keys, "
+            'separated by commas. Use "*" for all namespaces, or "" to stop sharing.',
+            "namespaces",
+        ),
         Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
     ),
     operands=(1, 1),
@@ -75,9 +82,9 @@ def apply(call: Call) -> int:
     """Create or update a namespace."""
     given, operand = call.options.given, call.operand()
     if operand == "-" or os.path.isfile(operand):
-        if "quota" in given or "description" in given:
+        if any(flag in given for flag in ("quota", "description", "shared-with")):
             warn(
-                "-quota and -description cannot be used with a specification file. Set them in the file instead."
+                "-quota, -description, and -shared-with cannot be used with a specification file. Set them in the file instead."
             )
         namespace = read_spec(operand, SCHEMA)
     else:
@@ -85,6 +92,9 @@ def apply(call: Call) -> int:
         for flag, name in (("quota", "Quota"), ("description", "Description")):
             if flag in given:
                 namespace[name] = call.options.text(flag)
+        if "shared-with" in given:
+            names = (name.strip() for name in call.options.text("shared-with").split(","))
+            namespace["SharedWith"] = [name for name in names if name]
     call.client.put("/v1/namespace", namespace, doing="applying namespace")
     say(f'Successfully applied namespace "{namespace.get("Name")}"!')
     return 0
@@ -142,6 +152,8 @@ def status(call: Call) -> int:
         ("Description", found["Description"]),
         ("Quota", found["Quota"]),
     ]
+    if found.get("SharedWith"):
+        basics.append(("Shared With", ", ".join(found["SharedWith"])))
     say(pairs(basics))
     if found["Meta"]:
         section("Metadata", pairs(sorted(found["Meta"].items())))

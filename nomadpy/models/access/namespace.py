@@ -4,6 +4,11 @@ from __future__ import annotations
 
 from nomadpy.models.base import Wire, always
 
+EVERYONE = "*"
+"""In `Namespace.shared_with`: every namespace, including those created later."""
+
+SHARING_FORMAT = 10
+
 
 class NamespaceCapabilities(Wire, frozen=True, kw_only=True):
     """The task drivers and network modes that jobs can use. An empty enabled list allows everything that is not disabled."""
@@ -38,8 +43,9 @@ class ClaimRules(Wire, frozen=True, kw_only=True):
 class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A namespace. `hash` is a base64 digest of the operator's input, and `quota` is a quota name or "".
 
-    The Vault and Consul configurations are stored but unused. The port and host name configurations are extensions, and are
-    omitted when unset.
+    The Vault and Consul configurations are stored but unused. The port and host name configurations and `shared_with` are
+    extensions, and are omitted when unset. `shared_with` lists the namespaces that can resolve this one's Consul service names
+    and read its KV keys.
     """
 
     name: str = always(str)
@@ -57,6 +63,7 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: int = always(int)
     port_configuration: ClaimRules | None = None
     host_name_configuration: ClaimRules | None = None
+    shared_with: list[str] | None = None
 
     @property
     def has_claim_rules(self) -> bool:

@@ -13,7 +13,7 @@ from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
-from nomadpy.models.access.namespace import ClaimRules, Namespace
+from nomadpy.models.access.namespace import EVERYONE, SHARING_FORMAT, ClaimRules, Namespace
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT, port_range
 from nomadpy.rpc.dispatch import CallContext
@@ -27,6 +27,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 MAX_DESCRIPTION = 256
 MAX_CLAIM_RULES = 1000
+MAX_SHARED_WITH = 1000
 _HOST_PATTERN = re.compile(r"[a-zA-Z0-9*._-]{0,252}[a-zA-Z0-9*]")
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 
@@ -78,6 +79,12 @@ class Namespaces:
                     "port_config or host_name_config", CLAIMS_FORMAT, self._core.log_format()
                 )
             )
+        if not namespace.shared_with:
+            namespace = msgspec.structs.replace(namespace, shared_with=None)
+        elif self._core.log_format() < SHARING_FORMAT:
+            raise ValidationError(
+                needs_finalization("shared_with", SHARING_FORMAT, self._core.log_format())
+            )
         return await commit(
             self._core,
             commands.NamespaceUpsert(
@@ -105,6 +112,7 @@ def errors_of(namespace: Namespace) -> list[str]:
     pools = namespace.node_pool_configuration
     if pools is not None and pools.allowed is not None and pools.denied is not None:
         problems.append("set either allowed or denied node pools, not both")
+    problems += _sharing_errors(namespace.shared_with or [])
     ports = _entries(namespace.port_configuration)
     names = _entries(namespace.host_name_configuration)
     if max(len(ports), len(names)) > MAX_CLAIM_RULES:
@@ -125,6 +133,16 @@ def errors_of(namespace: Namespace) -> list[str]:
         if not _HOST_PATTERN.fullmatch(entry)
     ]
     return problems
+
+
+def _sharing_errors(names: list[str]) -> list[str]:
+    if len(names) > MAX_SHARED_WITH:
+        return [f'shared_with is limited to {MAX_SHARED_WITH} entries: use "*" to share with all']
+    return [
+        f'invalid shared_with entry {go_quote(name)}: use a namespace name, or "*" for all namespaces'
+        for name in names
+        if name != EVERYONE and not _NAME.fullmatch(name)
+    ]
 
 
 def _entries(rules: ClaimRules | None) -> list[str]:
