@@ -38,11 +38,13 @@ class ClusterDefault(NamedTuple):
 
     def configured(self, config: Config) -> Any:
         """Return the configured value, or None if no file sets it."""
-        is_free_form = self.path[0] == "plugin" or self.path[:2] == _OPTIONS
+        is_free_form = self.path[0] in ("consul", "plugin") or self.path[:2] == _OPTIONS
         if not is_free_form and self.name not in config.origins:
             return None
         value: Any = config
-        for key in self.path:
+        # The reader files a `consul` block under its implicit label.
+        keys = ("consul", "default", *self.path[1:]) if self.path[0] == "consul" else self.path
+        for key in keys:
             if isinstance(value, list) and value:  # JSON files may wrap a block in a list.
                 value = value[-1]
             value = value.get(key) if isinstance(value, Mapping) else getattr(value, key, None)
@@ -154,6 +156,7 @@ DEFAULTS = (
         "git artifacts are cloned with the agent's SSH keys",
     ),
     ClusterDefault((*_OPTIONS, "ephemeral_disk.enforce"), "pressure", "client"),
+    ClusterDefault(("consul", "resolve_dns"), True, "client"),
 )
 
 

@@ -324,6 +324,24 @@ _READERS: dict[Any, tuple[Callable[[Any], Any], str]] = {
 }
 
 
+def read_plain(hint: Any, value: Any) -> Any:
+    """Convert a value from a free-form block to a setting's type. Raises ValueError with a description of the type."""
+    kind = _without_none(hint)
+    if get_origin(kind) is list:
+        items = value if isinstance(value, list) else [value]
+        return [read_plain(get_args(kind)[0], item) for item in items]
+    if get_origin(kind) is dict:
+        value = value[-1] if isinstance(value, list) and value else value
+        if not isinstance(value, dict):
+            raise ValueError("a block")
+        return {key: read_plain(get_args(kind)[1], item) for key, item in value.items()}
+    reader, wanted = _READERS[kind]
+    try:
+        return reader(value)
+    except ValueError:
+        raise ValueError(wanted) from None
+
+
 def read_flag(path: str, value: Any, flag: str) -> Any:
     """Return a flag's value as the setting at `path` has it. Raises ConfigError."""
     kind: Any = Settings

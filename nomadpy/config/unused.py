@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.config.consul import consul_warnings
 from nomadpy.config.model import Config
 
 _ENTERPRISE = "it is a Nomad Enterprise setting"
@@ -64,12 +65,11 @@ REASONS: dict[str, str] = {
     "client.server_join.retry_interval": _JOIN,
     "client.server_join.retry_max": _JOIN,
     "client.stats": "it is deprecated in Nomad",
-    "client.template.consul_retry": _CONSUL,
+    "client.template.consul_retry": "nomad_retry also applies to reads from Consul",
     "client.template.max_stale": "templates always read the latest value",
     "client.template.nomad_retry.attempts": "reads are retried for as long as a task needs them",
     "client.template.vault_default_lease_duration": _CONSUL,
     "client.template.vault_retry": _CONSUL,
-    "consul": _CONSUL,
     "disable_anonymous_signature": "nomadpy never sends usage data",
     "disable_update_check": "nomadpy never checks for updates",
     "enable_syslog": _LOGS,
@@ -143,7 +143,7 @@ REASONS: dict[str, str] = {
     "tls.tls_cipher_suites": "only cipher suites with forward secrecy and authenticated encryption are enabled",
     "tls.tls_prefer_server_cipher_suites": "the cipher suite is negotiated automatically in TLS 1.2 and later",
     "tls.verify_server_hostname": "a server's role and region are always verified",
-    "ui.consul": _CONSUL,
+    "ui.consul": "the web UI does not link to Consul's",
     "ui.content_security_policy": _UI,
     "ui.show_cli_hints": "the web UI always shows its CLI hints",
     "ui.vault": _CONSUL,
@@ -163,7 +163,7 @@ def unused_settings(config: Config) -> list[str]:
             reason = "server.federated_regions lists no other regions"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
-    return lines
+    return lines + consul_warnings(config)
 
 
 def _reason(path: str) -> str | None:

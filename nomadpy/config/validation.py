@@ -10,6 +10,7 @@ import shlex
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
+from nomadpy.config.consul import consul_errors
 from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.health_webhook import health_webhook_errors
 from nomadpy.config.keyring import keyring_errors
@@ -30,6 +31,7 @@ def check(config: Config) -> None:
     problems = _mode(config) + _names(config) + _server(config) + _client(config) + _ports(config)
     problems += _regions(config)
     problems += audit_errors(config)
+    problems += consul_errors(config)
     problems += keyring_errors(config) + snapshot_agent_errors(config)
     problems += [
         f"{config.origin(path)}{path} {error}"

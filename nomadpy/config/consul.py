@@ -1,0 +1,138 @@
+"""The agent's `consul` block, which enables the built-in Consul API or connects to an existing Consul.
+
+`consul_of(config)` returns the effective settings. Nomad's own settings for this block were ignored by released versions, so they
+stay without effect, and mistakes in them stay warnings, until `external` or `builtin` is set.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.config.free_blocks import decode_block
+from nomadpy.config.identities import DefaultIdentity
+from nomadpy.config.model import Config
+from nomadpy.models.base import Duration
+
+_SECOND = 1_000_000_000
+
+
+class Consul(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of the `consul` block. `builtin` and `resolve_dns` are None only before `consul_of` applies their defaults.
+
+    Built in: `builtin` serves Consul's HTTP API on `http_port` and its DNS on `dns_port`, on the node's own addresses and on
+    `bind_addresses`. `resolve_dns` makes the node's DNS server answer `.consul` names instead of forwarding them.
+
+    External: `external` registers services in the Consul agent at `address` and reads templates from it.
+    """
+
+    builtin: bool | None = None
+    resolve_dns: bool | None = None
+    bind_addresses: list[str] = []
+    http_port: int = 8500
+    dns_port: int = 8600
+
+    external: bool = False
+    name: str = "default"
+    address: str = ""
+    token: str = ""
+    auth: str = ""
+    namespace: str = ""
+    ssl: bool | None = None
+    verify_ssl: bool | None = None
+    ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    timeout: Duration = 5 * _SECOND
+    service_auth_method: str = "nomad-workloads"
+    task_auth_method: str = "nomad-workloads"
+    service_identity: DefaultIdentity | None = None
+    task_identity: DefaultIdentity | None = None
+
+    def __repr__(self) -> str:
+        """Omit the token and the password."""
+        return f"Consul(builtin={self.builtin}, external={self.external})"
+
+
+_BUILT_IN = frozenset(("builtin", "resolve_dns", "bind_addresses", "http_port", "dns_port"))
+_NO_ADVERTISING = "agents do not register themselves in Consul or discover servers through it"
+_NO_ENVOY = "the node's own proxy replaces Envoy"
+_WITHOUT_EFFECT = {
+    **dict.fromkeys(
+        """
+        auto_advertise checks_use_advertise client_auto_join client_failures_before_critical client_failures_before_warning
+        client_http_check_name client_service_name server_auto_join server_failures_before_critical
+        server_failures_before_warning server_http_check_name server_rpc_check_name server_serf_check_name server_service_name tags
+        """.split(),
+        _NO_ADVERTISING,
+    ),
+    **dict.fromkeys(("grpc_address", "grpc_ca_file", "share_ssl"), _NO_ENVOY),
+    "allow_unauthenticated": "job submissions do not carry a Consul token",
+}
+
+
+def consul_of(config: Config) -> Consul:
+    """Return the effective settings. A dev agent is `builtin` by default, and `builtin` implies `resolve_dns`."""
+    block, _ = _decoded(config)
+    builtin = block.builtin
+    if builtin is None:
+        builtin = config.dev_mode and not block.external
+    resolves = (builtin or bool(block.resolve_dns)) and not block.external
+    return msgspec.structs.replace(block, builtin=builtin, resolve_dns=resolves)
+
+
+def is_builtin_required(config: Config) -> bool:
+    """Whether the operator set `builtin`, so that a port conflict is an error. A dev agent skips ports that are in use."""
+    return bool(_decoded(config)[0].builtin)
+
+
+def consul_errors(config: Config) -> list[str]:
+    """Return the errors in a block that enables a Consul feature."""
+    block, problems = _decoded(config)
+    if not (block.builtin or block.external):
+        return []
+    if block.builtin and block.external:
+        problems.append(
+            "consul.builtin and consul.external cannot both be true; set only external on nodes that run a Consul agent"
+        )
+    problems += [
+        f"consul.{name} must be between 1 and 65535"
+        for name in ("http_port", "dns_port")
+        if not 0 < getattr(block, name) < 65536
+    ]
+    if block.external and bool(block.cert_file) != bool(block.key_file):
+        problems.append("consul.cert_file and consul.key_file must be set together")
+    if block.timeout <= 0:
+        problems.append("consul.timeout must be greater than zero")
+    if block.name != "default":
+        problems.append('only one Consul cluster is supported, and consul.name must be "default"')
+    return [config.origin("consul") + problem for problem in problems]
+
+
+def consul_warnings(config: Config) -> list[str]:
+    """Return one line for each part of the block that has no effect."""
+    block, problems = _decoded(config)
+    names = [name.lower() for name in config.consul.get("default", {})]
+    lines = [] if block.builtin or block.external else problems
+    lines += [
+        f'consul "{label}" has no effect: only one Consul cluster is supported'
+        for label in config.consul
+        if label != "default"
+    ]
+    if block.external:
+        lines += [
+            f"consul.{name} has no effect: {_WITHOUT_EFFECT[name]}"
+            for name in names
+            if name in _WITHOUT_EFFECT
+        ]
+    elif ignored := [name for name in names if name not in {*_BUILT_IN, "external"}]:
+        lines.append(
+            f"consul.{'address' if 'address' in ignored else ignored[0]} has no effect: set consul.external = true to "
+            "register services in your Consul and read templates from it"
+        )
+    return [config.origin("consul") + line for line in lines]
+
+
+def _decoded(config: Config) -> tuple[Consul, list[str]]:
+    raw = config.consul.get("default", {})
+    used = {name: value for name, value in raw.items() if name.lower() not in _WITHOUT_EFFECT}
+    return decode_block(Consul, used, "consul")

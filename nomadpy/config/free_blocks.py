@@ -1,0 +1,49 @@
+"""Decode blocks that the file reader keeps as plain maps, such as `consul`.
+
+Released versions accepted anything in these blocks, so an invalid setting is reported to the caller instead of raised. The caller
+decides whether it is an error or a warning.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+import msgspec
+
+from nomadpy.config.read import read_plain
+from nomadpy.hcl.suggest import did_you_mean
+
+Block = TypeVar("Block", bound=msgspec.Struct)
+
+
+def decode_block(kind: type[Block], raw: Any, path: str) -> tuple[Block, list[str]]:
+    """Return the block with its valid settings, and a message for each invalid one. Messages never contain values."""
+    if isinstance(raw, list) and raw:  # JSON files may wrap a block in a list.
+        raw = raw[-1]
+    if not isinstance(raw, Mapping):
+        return kind(), [f"{path} must be a block"]
+    hints = typing.get_type_hints(kind, include_extras=True)
+    values: dict[str, Any] = {}
+    problems: list[str] = []
+    for key, value in raw.items():
+        name = key.lower()
+        if name not in hints:
+            problems.append(f"{path} has no setting {key!r}. {did_you_mean(key, hints)}".rstrip())
+        elif value is None or value == "":
+            continue
+        elif inner := _block_type(hints[name]):
+            values[name], more = decode_block(inner, value, f"{path}.{name}")
+            problems += more
+        else:
+            try:
+                values[name] = read_plain(hints[name], value)
+            except ValueError as problem:
+                problems.append(f"{path}.{name} must be {problem}")
+    return kind(**values), problems
+
+
+def _block_type(hint: Any) -> type[msgspec.Struct] | None:
+    options = (hint, *typing.get_args(hint))
+    return next((k for k in options if isinstance(k, type) and issubclass(k, msgspec.Struct)), None)

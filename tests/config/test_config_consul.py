@@ -1,0 +1,65 @@
+import pytest
+
+from nomadpy.config.cluster_defaults import inherited_settings, new_cluster_settings, render
+from nomadpy.config.consul import consul_of
+from nomadpy.config.load import load_text, unused_settings
+from nomadpy.runtime.errors import ConfigError
+
+BASE = 'data_dir = "/srv/nomad"\nclient { enabled = true }\n'
+
+
+def effective(text, **options):
+    consul = consul_of(load_text(BASE + text, **options))
+    return consul.builtin, consul.resolve_dns, consul.external
+
+
+@pytest.mark.parametrize(
+    ("text", "dev", "expected"),
+    [
+        ("", False, (False, False, False)),
+        ("", True, (True, True, False)),
+        ("consul { builtin = false }", True, (False, False, False)),
+        ("consul { builtin = true }", False, (True, True, False)),
+        ("consul { resolve_dns = true }", False, (False, True, False)),
+        ("consul { external = true }", True, (False, False, True)),
+        ("consul {\nexternal = true\nresolve_dns = true\n}", False, (False, False, True)),
+        ('consul { address = "10.0.0.1:8500" }', False, (False, False, False)),
+    ],
+)
+def test_the_mode_follows_the_block_and_dev_mode(text, dev, expected):
+    assert effective(text, dev=dev) == expected
+
+
+def test_new_clusters_resolve_consul_names_and_pass_that_on():
+    config = load_text(BASE + render(new_cluster_settings()))
+    assert consul_of(config).resolve_dns
+    assert inherited_settings(config)["consul.resolve_dns"] is True
+
+
+def test_an_address_without_external_is_a_warning():
+    (warning,) = unused_settings(load_text(BASE + 'consul { address = "10.0.0.1:8500" }'))
+    assert warning.startswith("config.hcl:3: consul.address has no effect: set consul.external")
+
+
+def test_a_stale_block_warns_until_it_is_enabled_and_never_shows_values():
+    block = 'consul {\ntimeout = "hunter2"\nadress = "x"\n%s}'
+    warnings = "\n".join(unused_settings(load_text(BASE + block % "")))
+    with pytest.raises(ConfigError) as raised:
+        load_text(BASE + block % "external = true\n")
+    for text in (warnings, raised.value.message):
+        assert "consul.timeout must be a duration" in text
+        assert "no setting 'adress'" in text
+        assert "hunter2" not in text
+
+
+def test_builtin_and_external_exclude_each_other():
+    with pytest.raises(ConfigError, match="cannot both be true"):
+        load_text(BASE + "consul {\nbuiltin = true\nexternal = true\n}")
+
+
+def test_json_files_may_wrap_blocks_in_lists():
+    text = """{"data_dir": "/srv/nomad", "client": {"enabled": true},
+        "consul": [{"external": true, "ssl": "true", "task_identity": [{"aud": ["consul.io"], "ttl": "1h"}]}]}"""
+    consul = consul_of(load_text(text, name="config.json"))
+    assert consul.ssl is True
+    assert (consul.task_identity.aud, consul.task_identity.ttl) == (["consul.io"], 3600 * 10**9)

@@ -1,0 +1,22 @@
+"""Find the real programs that long tests run against, and install missing ones from conda-forge."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+HOME = Path(os.environ.get("NOMADPY_PARTNERS", Path(sys.prefix) / "partners"))
+
+
+def partner(name, package=""):
+    """Return the path of a program from PATH or `$NOMADPY_PARTNERS/NAME/bin`, installing it there if needed."""
+    installed = HOME / name / "bin" / name
+    if found := shutil.which(name) or shutil.which(installed):
+        return Path(found)
+    assert shutil.which("micromamba"), f"put {name} on PATH, or install micromamba to download it"
+    subprocess.run(
+        ["micromamba", "create", "-qy", "-p", HOME / name, "-c", "conda-forge", package or name],
+        check=True,
+    )
+    return installed
