@@ -1,6 +1,7 @@
 """RPC requests, and the replies that are not an `Answer`. The methods are in rpc/methods/."""
 
 from nomadpy.models.calls.base import *
+from nomadpy.models.calls.catalog import *
 from nomadpy.models.calls.cluster import *
 from nomadpy.models.calls.diagnostics import *
 from nomadpy.models.calls.from_agents import *

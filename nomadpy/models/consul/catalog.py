@@ -1,0 +1,121 @@
+"""What the catalog stores for Consul's view, beyond the service registrations that Nomad's view shows."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+CATALOG_FORMAT = 10
+
+SERF_HEALTH = "serfHealth"
+"""The ID of the check that passes while a node's agent is alive."""
+NODE_MAINTENANCE = "_node_maintenance"
+SERVICE_MAINTENANCE = "_service_maintenance:"
+"""Followed by the service ID."""
+
+CLUSTER_SERVICES = ("consul", "nomad", "nomad-client")
+"""The services of the agents themselves, which every namespace sees."""
+
+ALL_TENANTS = ""
+"""The namespace of node checks that apply to the services of every namespace."""
+
+CheckStatus = Literal["passing", "warning", "critical"]
+
+
+class _Stored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """The base class of these rows. They are never sent to API clients as they are."""
+
+
+class CheckState(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """A check and its status.
+
+    ttl_s: the check becomes critical unless it is updated this often. deregister_after_s: its service is removed after the
+    check has been critical for this long. 0 turns either off.
+    """
+
+    id: str
+    name: str = ""
+    status: CheckStatus = "critical"
+    type: str = ""
+    notes: str = ""
+    output: str = ""
+    ttl_s: float = 0.0
+    deregister_after_s: float = 0.0
+
+
+class TaggedAddress(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    address: str = ""
+    port: int = 0
+
+
+class ServiceDetails(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """The fields of a service instance that only Consul's view shows."""
+
+    kind: str = ""
+    meta: dict[str, str] = {}
+    tagged_addresses: dict[str, TaggedAddress] = {}
+    passing_weight: int = 1
+    warning_weight: int = 1
+    enable_tag_override: bool = False
+    checks: list[CheckState] = []
+
+
+class StoredDetails(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """The details of the registration with the same namespace and ID.
+
+    `node` and `service_id` are set for an external service, which belongs to no allocation. `inherits_address` means that it
+    was registered without an address, and uses its node's.
+    """
+
+    namespace: str
+    id: str
+    details: ServiceDetails
+    node: str = ""
+    service_id: str = ""
+    inherits_address: bool = False
+    modify_index: int = 0
+
+
+class NodeEntry(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """What one namespace registered about a node: its checks and, unless it is a client node, the node itself."""
+
+    namespace: str
+    name: str
+    id: str = ""
+    address: str = ""
+    tagged_addresses: dict[str, str] = {}
+    meta: dict[str, str] = {}
+    checks: list[CheckState] = []
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class ExternalService(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """A service that is registered through Consul's API. An empty address means the node's."""
+
+    id: str
+    name: str
+    tags: list[str] = []
+    address: str = ""
+    port: int = 0
+    details: ServiceDetails = ServiceDetails()
+
+
+class NameClaim(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """A namespace's use of a service name, in lowercase. It lasts while the name has an instance, or one of `jobs` declares it.
+
+    `modify_index` rises with every change to the service's instances, their checks or their nodes.
+    """
+
+    namespace: str
+    name: str
+    jobs: list[str] = []
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Share(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """The index at which a namespace was first shared with each reader, or with "*"."""
+
+    since: dict[str, int] = {}
