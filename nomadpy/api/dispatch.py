@@ -35,13 +35,15 @@ class Connected(Protocol):
 class Entry:
     """Selects the handler for a path and method, and turns its exceptions into responses."""
 
+    metric_prefix = "nomad.nomad.http"
+
     def __init__(self, api: Api, routes: Iterable[AnyRoute]) -> None:
         self.api = api
         self.connections: dict[Any, Connected] = {}  # by aiohttp's protocol
         self._router = Router(routes)
         self._metrics = api.local.metrics
         self._meter = self._metrics.meter(
-            ("nomad.nomad.http.requests",), "nomad.nomad.http.request"
+            (f"{self.metric_prefix}.requests",), f"{self.metric_prefix}.request"
         )
         self._target = functools.lru_cache(maxsize=1024)(self._read_target)
 
@@ -62,16 +64,10 @@ class Entry:
         """What the handler answers, or the error that it raised. Raises ConnectionError when the client has gone."""
         started_s = self._meter.begin()
         try:
-            if "Origin" in request.headers or self.api.config.local_names_only:
-                refuse_foreign_pages(self.api.config, request)
-            if self.api.admit is not None:
-                await self.api.admit(self.api, request)
-            if "region=" in request.rel_url.raw_query_string:
-                return await handler(self.api.in_region(request.query.get("region", "")), request)
-            return await handler(self.api, request)
+            return await handler(await self.admit(request), request)
         except NomadError as error:
-            self._metrics.count("nomad.nomad.http.errors", code=str(error.status))
-            return await compressed(request, error_response(error))
+            self._metrics.count(f"{self.metric_prefix}.errors", code=str(error.status))
+            return await compressed(request, self.error_response(error))
         except (ConnectionResetError, BrokenPipeError):
             # The client has gone; there is nobody to answer.
             raise
@@ -87,6 +83,20 @@ class Entry:
             # Only for a monitor: a dev agent logs at debug level, and the web UI's polling would bury its other lines.
             if logs.ring.listeners:
                 log.debug("request complete", method=request.method, path=request.path)
+
+    async def admit(self, request: Request) -> Api:
+        """Return the context for a request's handler. Raises NomadError if the request is not served here."""
+        if "Origin" in request.headers or self.api.config.local_names_only:
+            refuse_foreign_pages(self.api.config, request)
+        if self.api.admit is not None:
+            await self.api.admit(self.api, request)
+        if "region=" in request.rel_url.raw_query_string:
+            return self.api.in_region(request.query.get("region", ""))
+        return self.api
+
+    def error_response(self, error: NomadError) -> Reply:
+        """Return the response for a handler's error."""
+        return error_response(error)
 
     async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
         """Serve a request that aiohttp has read."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.config.addresses import is_ip
 from nomadpy.config.free_blocks import decode_block
 from nomadpy.config.identities import DefaultIdentity
 from nomadpy.config.model import Config
@@ -20,7 +21,8 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of the `consul` block. `builtin` and `resolve_dns` are None only before `consul_of` applies their defaults.
 
     Built in: `builtin` serves Consul's HTTP API on `http_port` and its DNS on `dns_port`, on the node's own addresses and on
-    `bind_addresses`. `resolve_dns` makes the node's DNS server answer `.consul` names instead of forwarding them.
+    `bind_addresses`. `resolve_dns` makes the node's DNS server answer `.consul` names instead of forwarding them. `anonymous_access`
+    lists what API callers without a token may do. The two limits apply to each client address or allocation; 0 is unlimited.
 
     External: `external` registers services in the Consul agent at `address` and reads templates from it.
     """
@@ -30,6 +32,9 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
     bind_addresses: list[str] = []
     http_port: int = 8500
     dns_port: int = 8600
+    anonymous_access: list[str] | None = None
+    http_max_conns_per_client: int = 2000
+    writes_per_second: int = 1000
 
     external: bool = False
     name: str = "default"
@@ -53,7 +58,11 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
         return f"Consul(builtin={self.builtin}, external={self.external})"
 
 
-_BUILT_IN = frozenset(("builtin", "resolve_dns", "bind_addresses", "http_port", "dns_port"))
+ACCESS_KINDS = ("catalog:read", "catalog:write", "kv:read", "kv:write")
+_API_LIMITS = ("http_max_conns_per_client", "writes_per_second")
+_BUILT_IN = frozenset(
+    "builtin resolve_dns bind_addresses http_port dns_port anonymous_access".split()
+).union(_API_LIMITS)
 _NO_ADVERTISING = "agents do not register themselves in Consul or discover servers through it"
 _NO_ENVOY = "the node's own proxy replaces Envoy"
 _WITHOUT_EFFECT = {
@@ -85,6 +94,19 @@ def is_builtin_required(config: Config) -> bool:
     return bool(_decoded(config)[0].builtin)
 
 
+def anonymous_access(config: Config) -> frozenset[str]:
+    """Return what callers of the built-in API may do without a token.
+
+    By default they can read, and on a dev agent also write. Where client certificates protect the main API, they cannot read keys.
+    """
+    chosen = _decoded(config)[0].anonymous_access
+    if chosen is not None:
+        return frozenset(chosen)
+    if config.tls.http and config.tls.verify_https_client:
+        return frozenset(["catalog:read"])
+    return frozenset(ACCESS_KINDS if config.dev_mode else ["catalog:read", "kv:read"])
+
+
 def consul_errors(config: Config) -> list[str]:
     """Return the errors in a block that enables a Consul feature."""
     block, problems = _decoded(config)
@@ -98,6 +120,19 @@ def consul_errors(config: Config) -> list[str]:
         f"consul.{name} must be between 1 and 65535"
         for name in ("http_port", "dns_port")
         if not 0 < getattr(block, name) < 65536
+    ]
+    problems += [
+        f"consul.{name} must not be negative" for name in _API_LIMITS if getattr(block, name) < 0
+    ]
+    problems += [
+        f"consul.anonymous_access contains {kind!r}; choose from {', '.join(ACCESS_KINDS)}"
+        for kind in block.anonymous_access or ()
+        if kind not in ACCESS_KINDS
+    ]
+    problems += [
+        f"consul.bind_addresses contains {address!r}, which is not an IP address"
+        for address in block.bind_addresses
+        if not is_ip(address)
     ]
     if block.external and bool(block.cert_file) != bool(block.key_file):
         problems.append("consul.cert_file and consul.key_file must be set together")

@@ -12,7 +12,7 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.servers.link import ClientCaller, LocalLink, caller_of_servers, is_about
@@ -22,6 +22,7 @@ from nomadpy.api.context import ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
+from nomadpy.config.consul import consul_of
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.config.validation import check_tls
@@ -66,6 +67,9 @@ from nomadpy.runtime.event_loop.watchdog import Watchdog
 from nomadpy.runtime.gc_tuning import collect_steadily
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.leader.tracer import Tracer
+
+if TYPE_CHECKING:
+    from nomadpy.daemon.setup.consul_api import BuiltinConsul
 
 log = logs.get(__name__)
 
@@ -168,6 +172,7 @@ class Node:
                     admit=admit_task,
                 )
             )
+        self._consul = self._build_consul() if consul_of(config).builtin else None
         self._gauges()
         report_expiry(self._tls.material, self.server, self.agent)
 
@@ -192,6 +197,11 @@ class Node:
             clock=self._clock,
             entropy=self._entropy,
         )
+
+    def _build_consul(self) -> BuiltinConsul:
+        from nomadpy.daemon.setup.consul_api import BuiltinConsul
+
+        return BuiltinConsul(self.config, self.api.context, self._http)
 
     def _serve_inspection(self) -> None:
         debug = self.config.enable_debug
@@ -321,8 +331,12 @@ class Node:
                 await self.server.open()
                 await open_serf_port(self.server.listener, self.config.ports)
             await self.api.start()
+            if self._consul is not None:
+                await self._consul.start()
             started()
             async with asyncio.TaskGroup() as tasks:
+                if self._consul is not None:
+                    tasks.create_task(self._consul.run(), name="consul-api")
                 if self.server is not None:
                     tasks.create_task(self.server.run(), name="server")
                     free_memory = FreeMemory(self.server.store)
@@ -347,6 +361,8 @@ class Node:
         finally:
             watchdog.stop()
             self._runtime.close()
+            if self._consul is not None:
+                await self._consul.stop()
             await self._task_sockets.stop()
             await self.api.stop()
             if self._pool is not None:

@@ -14,6 +14,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
+from nomadpy.api.context import Api
 from nomadpy.api.dispatch import ENTRY_KEY
 from nomadpy.api.listener.connection import Connection, Connections
 from nomadpy.rpc.tls_network import BACKLOG
@@ -111,9 +112,20 @@ class ApiServer:
         self._unix_paths.clear()
 
     async def serve_socket(self, listening: socket.socket) -> asyncio.Server:
-        """Serve a unix socket until the server that is returned is closed; `start` must have been called."""
+        """Serve a bound socket without TLS until the returned server is closed; `start` must have been called."""
         loop = asyncio.get_running_loop()
-        return await loop.create_unix_server(self._protocol, sock=listening, **_NO_PATH_CLEANUP)
+        if listening.family == socket.AF_UNIX:
+            return await loop.create_unix_server(self._protocol, sock=listening, **_NO_PATH_CLEANUP)
+        server = await loop.create_server(
+            self._protocol, sock=listening, backlog=TrafficClass.CLIENTS.value
+        )
+        listening.listen(BACKLOG)
+        return server
+
+    @property
+    def context(self) -> Api:
+        """The context that this server's handlers receive."""
+        return self._entry.api
 
     def close_revoked(self) -> None:
         """Close the connections of clients whose certificates have been revoked."""

@@ -1,0 +1,110 @@
+"""The Consul API's route table, and the checks that every request passes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from aiohttp import web
+
+from nomadpy.api.consul import catalog, status
+from nomadpy.api.consul.browsers import reject_web_pages
+from nomadpy.api.consul.call import Call, ConsulRoute
+from nomadpy.api.consul.callers import identify, require_access, token_of
+from nomadpy.api.consul.context import ConsulApi
+from nomadpy.api.consul.errors import error_response, unsupported_route
+from nomadpy.api.context import Api, Route
+from nomadpy.api.dispatch import ENTRY_KEY, Entry
+from nomadpy.api.errors import text_response
+from nomadpy.api.messages import Reply, Request
+from nomadpy.api.routing import ANY_PATH
+from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError
+
+MAX_BODY_BYTES = 1024 * 1024
+
+ROUTES: tuple[ConsulRoute, ...] = (
+    *catalog.ROUTES,
+    *status.ROUTES,
+)
+
+# Clients attach their query options to every request. Results are never cached, so `cached` is always satisfied.
+_COMMON_PARAMETERS = frozenset(
+    ("cached", "consistent", "dc", "index", "ns", "partition", "pretty", "stale", "token", "wait")
+)
+
+
+def create_consul_app(api: ConsulApi) -> web.Application:
+    """Build the application for one listener."""
+    app = web.Application(client_max_size=api.config.max_body_bytes)
+    routes = [*(_checked(api, route) for route in ROUTES), *_fallbacks(ROUTES)]
+    entry = app[ENTRY_KEY] = _ConsulEntry(api, routes)
+    app.router.add_route("*", ANY_PATH, entry.from_aiohttp)
+    return app
+
+
+class _ConsulEntry(Entry):
+    """Dispatches like the main API, with Consul's error forms. Each route checks its own requests."""
+
+    metric_prefix = "nomad.consul.http"
+
+    async def admit(self, request: Request) -> Api:  # noqa: ARG002
+        return self.api
+
+    def error_response(self, error: NomadError) -> Reply:
+        return error_response(error)
+
+
+def _checked(api: ConsulApi, route: ConsulRoute) -> Route:
+    supported = _COMMON_PARAMETERS.union(route.parameters)
+
+    async def handle(_: Api, request: Request) -> Reply:
+        identity = await identify(api, request)
+        if identity.is_anonymous or identity.token != token_of(request):
+            reject_web_pages(request, api.settings.node_name)
+        if request.rel_url.raw_query_string:
+            _check_parameters(api, request, supported)
+        require_access(api, identity, route.access)
+        if api.writes is not None and request.method != "GET":
+            # An allocation has its own listener, and could use any of its loopback addresses.
+            remote = getattr(request, "remote", "") if api.workload is None else ""
+            api.writes.take(remote, asyncio.get_running_loop().time())
+        return await route.handler(Call(api, request, identity))
+
+    return Route(route.methods, route.path, handle)
+
+
+def _check_parameters(api: ConsulApi, request: Request, supported: frozenset[str]) -> None:
+    query = request.query
+    for name in query:
+        if name not in supported:
+            raise InvalidRequestError(
+                f"Query parameter {name[:64]!a} is not supported on this route; remove it"
+            )
+    if (datacenter := query.get("dc")) and datacenter != api.settings.datacenter:
+        raise DefiniteError(
+            f'No path to datacenter {datacenter[:64]!a}: this agent serves "{api.settings.datacenter}"',
+            status=500,
+        )
+    if query.get("partition", "") not in ("", "default"):
+        raise InvalidRequestError('Admin partitions are not supported; only "default" exists')
+
+
+def _fallbacks(routes: Iterable[ConsulRoute]) -> list[Route]:
+    """Return the routes for unsupported methods and paths."""
+    methods: dict[str, list[str]] = {}
+    for route in routes:
+        methods.setdefault(route.path, []).extend(route.methods.split())
+
+    def wrong_method(path: str) -> Route:
+        async def handle(_: Api, request: Request) -> Reply:
+            allowed = {"Allow": ",".join(["OPTIONS", *methods[path]])}
+            if request.method == "OPTIONS":
+                return text_response(200, "", allowed)
+            return text_response(405, f"method {request.method} not allowed", allowed)
+
+        return Route("*", path, handle)
+
+    async def unsupported(_: Api, request: Request) -> Reply:
+        return unsupported_route(request)
+
+    return [*map(wrong_method, methods), Route("*", "/{path:.*}", unsupported)]

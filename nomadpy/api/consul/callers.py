@@ -1,0 +1,103 @@
+"""Identify the caller of a Consul API request, and enforce what the servers cannot.
+
+The servers authorize tokens when ACLs are enabled. The listener additionally limits anonymous callers and, without ACLs, confines
+tasks to their namespace. This matters because the port has no TLS, so client certificates do not protect it. A source address
+never identifies a caller.
+"""
+
+from __future__ import annotations
+
+import base64
+import functools
+from typing import NamedTuple
+
+import msgspec
+from aiohttp import hdrs
+from multidict import istr
+
+from nomadpy.api.consul.context import ConsulApi
+from nomadpy.api.messages import Request
+from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
+from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
+
+MAX_TOKEN_LENGTH = 8192
+
+_TOKEN = istr("X-Consul-Token")
+_NAMESPACE = istr("X-Consul-Namespace")
+_ANONYMOUS_TOKEN = "anonymous"  # noqa: S105 - Consul's name for no token
+
+
+class Identity(NamedTuple):
+    """A request's caller. `token` is what the servers receive, and `namespace` is where names and keys resolve."""
+
+    token: str
+    namespace: str
+    is_anonymous: bool
+
+
+def token_of(request: Request) -> str:
+    """Return the token from `?token=`, X-Consul-Token or a bearer header, in Consul's order of precedence."""
+    token = request.query.get("token") or request.headers.get(_TOKEN)
+    if not token:
+        scheme, _, value = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
+        token = value if scheme.lower() == "bearer" else ""
+    token = token.strip()
+    return "" if token == _ANONYMOUS_TOKEN else token
+
+
+async def identify(api: ConsulApi, request: Request) -> Identity:
+    """Return the caller. Raises PermissionDeniedError for an unknown token, or a task outside its namespace."""
+    requested = _requested_namespace(request)
+    token = token_of(request)
+    if token and await _is_verified(api, token):
+        own = _namespace_claim(token) or (api.workload.namespace if api.workload else "")
+        return Identity(token, requested or own or DEFAULT_NAMESPACE, is_anonymous=False)
+    workload = api.workload
+    if workload is None:
+        return Identity("", requested or DEFAULT_NAMESPACE, is_anonymous=True)
+    token = await workload.token()
+    if requested not in ("", workload.namespace) and not await _is_verified(api, token):
+        raise PermissionDeniedError(
+            f'Permission denied: without ACLs, a task can only use its own namespace "{workload.namespace}"'
+        )
+    return Identity(token, requested or workload.namespace, is_anonymous=False)
+
+
+def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
+    """Raise PermissionDeniedError if the caller is anonymous and `consul.anonymous_access` does not include `access`."""
+    if identity.is_anonymous and access and access not in api.settings.anonymous:
+        raise PermissionDeniedError(
+            f'Permission denied: anonymous callers lack "{access}"; send an ACL token or a workload identity, '
+            "run the task in bridge mode, or add it to consul.anonymous_access in the agent's configuration"
+        )
+
+
+async def _is_verified(api: ConsulApi, token: str) -> bool:
+    """Return False if ACLs are disabled, where any string would pass for a token."""
+    if api.guard is None or not api.guard.required:
+        return False
+    is_plausible = token.isascii() and len(token) <= MAX_TOKEN_LENGTH
+    principal = await api.guard.who(token) if is_plausible else None
+    if principal is None:
+        raise PermissionDeniedError("ACL not found")
+    return principal.kind != "open"
+
+
+def _requested_namespace(request: Request) -> str:
+    namespace = request.query.get("ns") or request.headers.get(_NAMESPACE, "")
+    if namespace == ALL_NAMESPACES or not namespace.isascii():
+        raise InvalidRequestError(f"Invalid namespace {namespace!a}: name a single namespace")
+    return namespace
+
+
+class _Claims(msgspec.Struct):
+    nomad_namespace: str = ""
+
+
+@functools.lru_cache(maxsize=1024)
+def _namespace_claim(token: str) -> str:
+    """Return the namespace of an already verified workload identity, or "" for any other token."""
+    if token.count(".") != 2:
+        return ""
+    payload = base64.urlsafe_b64decode(token.split(".")[1] + "==")
+    return msgspec.json.decode(payload, type=_Claims).nomad_namespace

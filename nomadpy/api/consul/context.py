@@ -1,0 +1,46 @@
+"""The settings of a Consul API listener, and the context that its requests share."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Awaitable, Callable
+
+from nomadpy.api.context import Api
+from nomadpy.api.rate_limit import ClientLimit
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ConsulSettings:
+    """What the API reports about this agent, and what it allows.
+
+    - datacenter: the only value that `?dc=` accepts.
+    - address: the IP address that this agent advertises.
+    - anonymous: what callers without a token may do, such as `kv:read`. With ACLs, the `anonymous` policy must allow it too.
+    - writes_per_s: the sustained write rate of one client address or allocation; 0 is unlimited.
+    """
+
+    node_name: str
+    datacenter: str
+    address: str
+    anonymous: frozenset[str]
+    http_port: int = 8500
+    dns_port: int = 8600
+    writes_per_s: int = 0
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Workload:
+    """The allocation whose network namespace a listener is in. `token` returns its workload identity, or raises NomadError."""
+
+    alloc_id: str
+    namespace: str
+    token: Callable[[], Awaitable[str]]
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ConsulApi(Api):
+    """The context of one listener. `workload` is None for the node's own listener."""
+
+    settings: ConsulSettings
+    workload: Workload | None = None
+    writes: ClientLimit | None = None

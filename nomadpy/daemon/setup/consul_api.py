@@ -1,0 +1,84 @@
+"""Build the built-in Consul API from the agent's configuration. Imported only if `consul.builtin` is on."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from nomadpy.api.consul.app import MAX_BODY_BYTES
+from nomadpy.api.consul.context import ConsulApi, ConsulSettings
+from nomadpy.api.consul.node_listener import NodeListener
+from nomadpy.api.context import Api, ApiConfig
+from nomadpy.api.rate_limit import ClientLimit
+from nomadpy.config.addresses import is_ip, split_host_port
+from nomadpy.config.consul import anonymous_access, consul_of, is_builtin_required
+from nomadpy.config.model import Config
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError
+
+log = logs.get(__name__)
+
+
+class BuiltinConsul:
+    """An agent's Consul API listeners."""
+
+    def __init__(self, config: Config, api: Api, advertised: str) -> None:
+        """`api` is the main API's context, and `advertised` its `host:port`."""
+        block = consul_of(config)
+        self._is_required = is_builtin_required(config)
+        self._is_serving = False
+        settings = ConsulSettings(
+            node_name=config.name,
+            datacenter=config.datacenter,
+            address=split_host_port(advertised)[0],
+            anonymous=anonymous_access(config),
+            http_port=block.http_port,
+            dns_port=block.dns_port,
+            writes_per_s=block.writes_per_second,
+        )
+        self._api = ConsulApi(
+            caller=api.caller,
+            local=api.local,
+            guard=api.guard,
+            audit=api.audit,
+            settings=settings,
+            config=ApiConfig(
+                addresses=(),
+                max_body_bytes=MAX_BODY_BYTES,
+                max_connections_per_client=block.http_max_conns_per_client,
+            ),
+        )
+        self._node = NodeListener(
+            self._new_context(),
+            public=block.bind_addresses,
+            node_addresses=self._node_addresses,
+            task_bridge=config.client.bridge_network_name,
+        )
+
+    async def start(self) -> None:
+        """Open the node's ports. Raises ConfigError, except on a dev agent that did not ask for them."""
+        try:
+            await self._node.start()
+        except ConfigError as error:
+            if self._is_required:
+                raise
+            log.info("not serving the consul api", reason=error.message)
+        else:
+            self._is_serving = True
+
+    async def run(self) -> None:
+        """Follow the host's addresses until canceled."""
+        if self._is_serving:
+            await self._node.run()
+
+    async def stop(self) -> None:
+        """Close every listener."""
+        await self._node.stop()
+
+    def _new_context(self) -> ConsulApi:
+        """Return a context with its own rate limit."""
+        rate = self._api.settings.writes_per_s
+        writes = ClientLimit(burst=rate * 5, per_s=rate, what="writes") if rate else None
+        return dataclasses.replace(self._api, writes=writes)
+
+    def _node_addresses(self) -> list[str]:
+        return list(filter(is_ip, [self._api.settings.address]))
