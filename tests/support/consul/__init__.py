@@ -1,0 +1,1 @@
+"""Agents, clients and recordings for the Consul tests."""
