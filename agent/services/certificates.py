@@ -23,6 +23,7 @@ from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.tokens import DEFAULT_IDENTITY, Changed, Lives, TaskTokens
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import (
+    ServiceRef,
     SignedIdentity,
     SignIdentitiesReply,
     SignIdentitiesRequest,
@@ -105,6 +106,16 @@ class Credentials(Protocol):
         """A newly signed token of the task's default identity. Raises NomadError, also where there is none."""
         ...
 
+    async def named_identity(self, alloc: Allocation, task: Task, name: str) -> str | None:
+        """Return a new token for an identity such as `vault_default`, or None if the task has none. Raises NomadError."""
+        ...
+
+    async def service_identity(
+        self, alloc: Allocation, task_name: str, service: ServiceRef
+    ) -> str | None:
+        """Return a new token for a service, or None if it has no identity. task_name: "" for a group's. Raises NomadError."""
+        ...
+
 
 class NoCredentials:
     """Provides no credentials, for clusters without a CA and for the simulator."""
@@ -132,6 +143,19 @@ class NoCredentials:
     async def identity(self, alloc: Allocation, task: Task) -> str:  # noqa: ARG002
         """See Credentials."""
         raise UnsupportedError("this client does not support workload identities")
+
+    async def named_identity(self, alloc: Allocation, task: Task, name: str) -> str | None:  # noqa: ARG002
+        """See Credentials."""
+        return None
+
+    async def service_identity(
+        self,
+        alloc: Allocation,  # noqa: ARG002
+        task_name: str,  # noqa: ARG002
+        service: ServiceRef,  # noqa: ARG002
+    ) -> str | None:
+        """See Credentials."""
+        return None
 
 
 class ServerCredentials:
@@ -209,10 +233,22 @@ class ServerCredentials:
 
     async def identity(self, alloc: Allocation, task: Task) -> str:
         """See Credentials."""
-        for signed in await self._sign(alloc, task):
-            if signed.name in ("", DEFAULT_IDENTITY):
-                return signed.jwt
-        raise NotFoundError(f"task {task.name!r} has no default identity")
+        token = await self.named_identity(alloc, task, DEFAULT_IDENTITY)
+        if token is None:
+            raise NotFoundError(f"task {task.name!r} has no default identity")
+        return token
+
+    async def named_identity(self, alloc: Allocation, task: Task, name: str) -> str | None:
+        """See Credentials."""
+        signed = await self._request(alloc, task.name, name=name)
+        return next((one.jwt for one in signed if (one.name or DEFAULT_IDENTITY) == name), None)
+
+    async def service_identity(
+        self, alloc: Allocation, task_name: str, service: ServiceRef
+    ) -> str | None:
+        """See Credentials."""
+        signed = await self._request(alloc, task_name, service=service)
+        return next((one.jwt for one in signed if one.name.startswith("consul-service_")), None)
 
     # -- the certificate --------------------------------------------------------------------------
 
@@ -311,11 +347,26 @@ class ServerCredentials:
         }
 
     async def _sign(self, alloc: Allocation, task: Task) -> list[SignedIdentity]:
+        return await self._request(alloc, task.name)
+
+    async def _request(
+        self,
+        alloc: Allocation,
+        task_name: str,
+        *,
+        name: str = "",
+        service: ServiceRef | None = None,
+    ) -> list[SignedIdentity]:
         proof = self._proof()
         reply: SignIdentitiesReply = await self._caller.call(
             allocs.SIGN_IDENTITIES,
             SignIdentitiesRequest(
-                node_id=proof.node_id, secret_id=proof.secret_id, alloc_id=alloc.id, task=task.name
+                node_id=proof.node_id,
+                secret_id=proof.secret_id,
+                alloc_id=alloc.id,
+                task=task_name,
+                name=name,
+                service=service,
             ),
             timeout_s=_CALL_TIMEOUT_S,
         )

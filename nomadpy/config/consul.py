@@ -10,7 +10,6 @@ import msgspec
 
 from nomadpy.config.addresses import is_ip
 from nomadpy.config.free_blocks import decode_block
-from nomadpy.config.identities import DefaultIdentity
 from nomadpy.config.model import Config
 from nomadpy.models.base import Duration
 
@@ -50,8 +49,6 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
     timeout: Duration = 5 * _SECOND
     service_auth_method: str = "nomad-workloads"
     task_auth_method: str = "nomad-workloads"
-    service_identity: DefaultIdentity | None = None
-    task_identity: DefaultIdentity | None = None
 
     def __repr__(self) -> str:
         """Omit the token and the password."""
@@ -63,6 +60,8 @@ _API_LIMITS = ("http_max_conns_per_client", "writes_per_second")
 _BUILT_IN = frozenset(
     "builtin resolve_dns bind_addresses http_port dns_port anonymous_access".split()
 ).union(_API_LIMITS)
+_IDENTITIES = frozenset(("service_identity", "task_identity"))
+"""Servers read these; see identities.py."""
 _NO_ADVERTISING = "agents do not register themselves in Consul or discover servers through it"
 _NO_ENVOY = "the node's own proxy replaces Envoy"
 _WITHOUT_EFFECT = {
@@ -159,7 +158,7 @@ def consul_warnings(config: Config) -> list[str]:
             for name in names
             if name in _WITHOUT_EFFECT
         ]
-    elif ignored := [name for name in names if name not in {*_BUILT_IN, "external"}]:
+    elif ignored := [name for name in names if name not in {*_BUILT_IN, *_IDENTITIES, "external"}]:
         lines.append(
             f"consul.{'address' if 'address' in ignored else ignored[0]} has no effect: set consul.external = true to "
             "register services in your Consul and read templates from it"
@@ -169,5 +168,9 @@ def consul_warnings(config: Config) -> list[str]:
 
 def _decoded(config: Config) -> tuple[Consul, list[str]]:
     raw = config.consul.get("default", {})
-    used = {name: value for name, value in raw.items() if name.lower() not in _WITHOUT_EFFECT}
+    used = {
+        name: value
+        for name, value in raw.items()
+        if name.lower() not in {*_WITHOUT_EFFECT, *_IDENTITIES}
+    }
     return decode_block(Consul, used, "consul")

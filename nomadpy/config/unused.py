@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.config.consul import consul_warnings
+from nomadpy.config.identities import identity_warnings
 from nomadpy.config.model import Config
 
 _ENTERPRISE = "it is a Nomad Enterprise setting"
@@ -99,7 +100,6 @@ REASONS: dict[str, str] = {
     "server.non_production": _ENTERPRISE,
     "server.non_voting_server": _ENTERPRISE,
     "server.num_schedulers": "each server has one worker; set plan_on_followers to use the other servers' workers",
-    "server.oidc_issuer": "OIDC discovery is not supported",
     "server.plan_apply_pipeline": _TUNING,
     "server.protocol_version": "there is only one protocol version",
     "server.raft_boltdb": _RAFT_STORE,
@@ -163,7 +163,7 @@ def unused_settings(config: Config) -> list[str]:
             reason = "server.federated_regions lists no other regions"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
-    return lines + consul_warnings(config)
+    return lines + consul_warnings(config) + identity_warnings(config)
 
 
 def _reason(path: str) -> str | None:

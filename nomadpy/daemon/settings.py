@@ -21,6 +21,8 @@ from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
 from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.cluster_defaults import inherited_settings
+from nomadpy.config.consul import consul_of
+from nomadpy.config.identities import identity_settings
 from nomadpy.config.model import Config
 from nomadpy.daemon.setup.private_paths import private_paths
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
@@ -111,6 +113,8 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         node_certificate_ttl_s=server.node_certificate_ttl / 1e9,
         auto_finalize_after_s=server.auto_finalize_after / 1e9,
         state_check_interval_s=server.state_check_interval / 1e9,
+        identities=identity_settings(config),
+        external_consul=consul_of(config).external,
         inherited_settings=inherited_settings(config),
         snapshots=_snapshots(config),
         autoscaler=_autoscaler(config),

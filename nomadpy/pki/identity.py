@@ -236,6 +236,17 @@ def jwks(keys: Iterable[RootKey]) -> dict[str, list[dict[str, str]]]:
     return {"keys": [signing_key(key).public_jwk() for key in keys]}
 
 
+def discovery_document(issuer: str) -> dict[str, Any]:
+    """Return the OpenID Provider metadata that verifiers read to find the keys."""
+    return {
+        "id_token_signing_alg_values_supported": [ALGORITHM],
+        "issuer": issuer,
+        "jwks_uri": f"{issuer.rstrip('/')}/.well-known/jwks.json",
+        "response_types_supported": ["code"],
+        "subject_types_supported": ["public"],
+    }
+
+
 def _base64url(number: int) -> str:
     encoded = number.to_bytes((number.bit_length() + 7) // 8, "big")
     return base64.urlsafe_b64encode(encoded).rstrip(b"=").decode()

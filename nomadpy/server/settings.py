@@ -6,6 +6,7 @@ import msgspec
 
 from nomadpy import __version__
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.config.identities import IdentitySettings
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.validation.limits import MAX_COUNT
 from nomadpy.models.cluster.operator import PreemptionConfig
@@ -171,6 +172,9 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl_token_gc_s: float = 3600.0
     event_buffer_size: int = 10_000
     data_dir: str = ""
+    identities: IdentitySettings = IdentitySettings()
+    external_consul: bool = False
+    """Whether a service without a `provider` is registered in an external Consul, as on Nomad."""
     inherited_settings: dict[str, object] = {}
     """Agent settings that joining hosts copy; see config/cluster_defaults.py."""
 

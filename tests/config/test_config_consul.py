@@ -2,6 +2,7 @@ import pytest
 
 from nomadpy.config.cluster_defaults import inherited_settings, new_cluster_settings, render
 from nomadpy.config.consul import consul_of
+from nomadpy.config.identities import identity_settings
 from nomadpy.config.load import load_text, unused_settings
 from nomadpy.runtime.errors import ConfigError
 
@@ -60,6 +61,7 @@ def test_builtin_and_external_exclude_each_other():
 def test_json_files_may_wrap_blocks_in_lists():
     text = """{"data_dir": "/srv/nomad", "client": {"enabled": true},
         "consul": [{"external": true, "ssl": "true", "task_identity": [{"aud": ["consul.io"], "ttl": "1h"}]}]}"""
-    consul = consul_of(load_text(text, name="config.json"))
-    assert consul.ssl is True
-    assert (consul.task_identity.aud, consul.task_identity.ttl) == (["consul.io"], 3600 * 10**9)
+    config = load_text(text, name="config.json")
+    assert consul_of(config).ssl is True
+    identity = identity_settings(config).consul_task
+    assert (identity.aud, identity.ttl) == (["consul.io"], 3600 * 10**9)

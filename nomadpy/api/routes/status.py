@@ -40,11 +40,6 @@ async def jwks(api: Api, request: Request) -> Reply:
     return response
 
 
-async def openid_configuration(_api: Api, _request: Request) -> Reply:
-    """GET /.well-known/openid-configuration: not offered without an issuer."""
-    return text_response(404, "OIDC Discovery endpoint disabled")
-
-
 ROUTES = [
     Route("GET", "/v1/status/leader", leader),
     Route("GET", "/v1/status/peers", reader(status.PEERS)),
@@ -57,5 +52,5 @@ ROUTES = [
     ),
     Route("GET", "/v1/metrics", metrics),
     Route("GET", "/.well-known/jwks.json", jwks),
-    Route("GET", "/.well-known/openid-configuration", openid_configuration),
+    Route("GET", "/.well-known/openid-configuration", reader(keyring.DISCOVERY)),
 ]

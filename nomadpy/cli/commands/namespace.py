@@ -35,6 +35,8 @@ SCHEMA: Schema = {
     "description": Field("Description", a_text),
     "quota": Field("Quota", a_text),
     "meta": Field("Meta", map_of_texts),
+    "required_extra_claims": Field("RequiredExtraClaims", map_of_texts),
+    "optional_extra_claims": Field("OptionalExtraClaims", map_of_texts),
     "shared_with": Field("SharedWith", texts),
     "capabilities": Part(
         "Capabilities",

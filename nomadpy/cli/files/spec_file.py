@@ -20,9 +20,7 @@ if TYPE_CHECKING:
     from nomadpy.hcl.config_parser import Part as Braces
 
 Spec = dict[str, Any]
-_API_ONLY = frozenset(
-    {"createindex", "modifyindex", "hash", "requiredextraclaims", "optionalextraclaims"}
-)
+_API_ONLY = frozenset({"createindex", "modifyindex", "hash"})
 """Lowercase keys that appear in API responses but never in HCL files."""
 
 

@@ -76,13 +76,27 @@ class TaskCertificateReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     not_after_ns: int
 
 
+class ServiceRef(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A service block, by its name and port label as the job spells them."""
+
+    name: str
+    port_label: str = ""
+    interpolated_name: str = ""
+
+
 class SignIdentitiesRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Requests all workload identities of one task on the calling node."""
+    """Requests the workload identities of one task on the calling node: all of them, or only `name`.
+
+    With `service`, it requests that service's identity instead, and `task` is "" for a group's service. Older servers ignore both
+    fields, so check the names in the reply.
+    """
 
     node_id: str
     secret_id: str
     alloc_id: str
     task: str
+    name: str = ""
+    service: ServiceRef | None = None
 
 
 class SignedIdentity(Call, frozen=True, kw_only=True, omit_defaults=True):

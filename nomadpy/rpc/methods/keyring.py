@@ -7,6 +7,7 @@ from nomadpy.rpc.authorization import open_to_all
 from nomadpy.rpc.method import read, write
 
 JWKS = read("Keyring.JWKS", where="any", authorize=open_to_all)
+DISCOVERY = read("Keyring.GetConfig", where="any", authorize=open_to_all)
 LIST = read("Keyring.List", "operator:keyring-read")
 
 ROTATE = write("Keyring.Rotate", calls.Write, "operator:keyring-rotate")

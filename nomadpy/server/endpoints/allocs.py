@@ -11,10 +11,11 @@ from nomadpy.models import calls
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
 from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.replies import AllocStopResponse
 from nomadpy.models.statuses import CLIENT_ENDED
-from nomadpy.pki.identity import sign_identity
 from nomadpy.pki.issuing import sign_task_certificate, spiffe_id
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
@@ -29,6 +30,8 @@ from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.endpoints.stubs import alloc_stub
 from nomadpy.server.endpoints.variables import NO_KEY
+from nomadpy.server.identity.claims import Subject
+from nomadpy.server.identity.signing import sign_requested
 from nomadpy.server.identity.task_authority import signing_authority
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
@@ -138,7 +141,8 @@ class Allocs:
     ) -> calls.TaskCertificateReply:
         """A short-lived certificate for one task's key, signed by the cluster's workload CA."""
         core = self._core
-        alloc, task = self._held(request.node_id, request.secret_id, request.alloc_id, request.task)
+        _, alloc, group = self._held(request.node_id, request.secret_id, request.alloc_id)
+        task = _task(alloc, group, request.task)
         now_ns = core.clock.now_ns()
         key = self._authority(now_ns)
         identity = spiffe_id(
@@ -167,30 +171,23 @@ class Allocs:
         """Sign the task's workload identities. This happens on first request, never during
         placement.
         """
-        core = self._core
-        alloc, task = self._held(request.node_id, request.secret_id, request.alloc_id, request.task)
-        key = self._key()
-        now_ns = core.clock.now_ns()
-        wanted = [i for i in [task.identity, *(task.identities or [])] if i is not None]
-        signed = [
-            sign_identity(
-                key,
-                region=core.settings.region,
-                alloc=alloc,
-                task=task.name,
-                identity=identity,
-                now_ns=now_ns,
-                token_id=core.entropy.uuid(),
-            )
-            for identity in wanted
-        ]
-        return calls.SignIdentitiesReply(identities=signed)
+        node, alloc, group = self._held(request.node_id, request.secret_id, request.alloc_id)
+        subject = Subject(
+            region=self._core.settings.region,
+            alloc=alloc,
+            node=node,
+            namespace=self._core.snapshot().namespace(alloc.namespace),
+            task=_task(alloc, group, request.task) if request.task else None,
+        )
+        return calls.SignIdentitiesReply(
+            identities=sign_requested(self._core, self._key(), subject, group, request)
+        )
 
     def _held(
-        self, node_id: str, secret_id: str, alloc_id: str, task_name: str
-    ) -> tuple[Allocation, Task]:
+        self, node_id: str, secret_id: str, alloc_id: str
+    ) -> tuple[Node, Allocation, TaskGroup]:
         snapshot = self._core.snapshot()
-        known_node(snapshot, node_id, secret_id)
+        node = known_node(snapshot, node_id, secret_id)
         alloc = snapshot.alloc(alloc_id)
         if alloc is None or alloc.node_id != node_id:
             raise PermissionDeniedError(f"allocation {alloc_id} does not belong to this node")
@@ -200,10 +197,8 @@ class Allocs:
             raise PermissionDeniedError(f"allocation {alloc_id} is terminal")
         for group in alloc.job.task_groups or []:
             if group.name == alloc.task_group:
-                for task in group.tasks or []:
-                    if task.name == task_name:
-                        return alloc, task
-        raise NotFoundError(f'allocation {alloc_id} has no task "{task_name}"')
+                return node, alloc, group
+        raise NotFoundError(f'allocation {alloc_id} has no group "{alloc.task_group}"')
 
     def _authority(self, now_ns: int) -> RootKey:
         """Return the key that signs certificates. After a rotation, this is the old key until all
@@ -224,3 +219,10 @@ class Allocs:
             # Clients treat this error class as temporary and retry.
             raise NotFoundError(NO_KEY, status=500)
         return self._keyring.open(key)
+
+
+def _task(alloc: Allocation, group: TaskGroup, name: str) -> Task:
+    for task in group.tasks or []:
+        if task.name == name:
+            return task
+    raise NotFoundError(f'allocation {alloc.id} has no task "{name}"')

@@ -9,10 +9,10 @@ from nomadpy.models import calls
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.operator import RootKeyMeta
 from nomadpy.models.envelope import Answer
-from nomadpy.pki.identity import jwks
+from nomadpy.pki.identity import discovery_document, jwks
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import keyring
-from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.endpoints.base import Services, commit, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.reads.query import Found
@@ -31,6 +31,7 @@ class RootKeys:
         self._keys = services.duties.keys
         register = services.router.register
         register(keyring.JWKS, self.jwks)
+        register(keyring.DISCOVERY, self.discovery)
         register(keyring.LIST, self.list)
         register(keyring.ROTATE, self.rotate)
         register(keyring.DELETE, self.delete)
@@ -44,6 +45,13 @@ class RootKeys:
 
         options = msgspec.structs.replace(request.options, allow_stale=True)
         return await self._queries.answer(options, [("table", "root_keys")], read)
+
+    async def discovery(self, _: CallContext, _request: calls.Read) -> Answer:
+        """The OIDC discovery document. Raises NotFoundError without an issuer."""
+        issuer = self._core.settings.identities.issuer
+        if not issuer:
+            raise NotFoundError("OIDC Discovery endpoint disabled")
+        return Answer(body=msgspec.json.encode(discovery_document(issuer)))
 
     async def list(self, _: CallContext, request: calls.Read) -> Answer:
         """List root key metadata."""

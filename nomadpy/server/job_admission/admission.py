@@ -29,6 +29,7 @@ from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
+from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
 from nomadpy.server.job_admission.unsupported import refused, without_effect
@@ -75,6 +76,7 @@ def admit(
     job = canonicalize(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
     )
+    job = with_exposed_defaults(job, settings.identities)
     problems = validate(
         job, max_priority=settings.job_max_priority, max_count=settings.job_max_count
     )
@@ -110,6 +112,7 @@ def admit(
     notes = (
         *warnings(job),
         *without_effect(job, federated=federated),
+        *undefined_claims(job, own),
         *policy_notes(job, settings.autoscaler),
     )
     return Admitted(job, notes)
