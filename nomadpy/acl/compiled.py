@@ -36,11 +36,15 @@ class _Places:
 
     def find(self, name: str) -> Granted:
         """What the best rule for a name grants."""
+        return self.match(name) or _NOTHING
+
+    def match(self, name: str) -> Granted | None:
+        """Like `find`, but return None if no rule matches."""
         granted = self._exact.get(name)
         if granted is not None:
             return granted
         matching = [glob for glob in self._globs if glob_matches(glob, name)]
-        return self._globs[min(matching, key=_most_specific_first)] if matching else _NOTHING
+        return self._globs[min(matching, key=_most_specific_first)] if matching else None
 
     def rules(self) -> Iterator[tuple[str, Granted]]:
         """All of them."""
@@ -70,6 +74,58 @@ def _most_specific_first(glob: str) -> tuple[int, str]:
     return glob.count("*") - len(glob), glob
 
 
+class KeyRules:
+    """Capabilities for KV keys. `default` applies to the keys that no rule matches."""
+
+    def __init__(self) -> None:
+        self._places = _Places()
+
+    def add(self, namespace: str, path: str, capabilities: Iterable[str]) -> None:
+        """Add what one rule grants."""
+        self._places.add(_variable(namespace, path), capabilities)
+
+    def allows(self, namespace: str, key: str, capability: str, *, default: bool = False) -> bool:
+        """See Rights.allows_key."""
+        granted = self._places.match(_variable(namespace, key))
+        return default if granted is None else capability in granted
+
+    def allows_some(self, namespace: str, capability: str, *, default: bool = False) -> bool:
+        """See Rights.allows_some_key."""
+        rules = self._in(namespace)
+        if any(capability in granted for _, _, granted in rules):
+            return True
+        return default and not any(path == "*" for _, path, _ in rules)
+
+    def allows_tree(
+        self, namespace: str, prefix: str, capability: str, *, default: bool = False
+    ) -> bool:
+        """See Rights.allows_key_tree. A restrictive rule counts if it could match any such key."""
+        rules = self._in(namespace)
+        covering = [
+            _most_specific_first(name)
+            for name, path, granted in rules
+            if capability in granted and path.endswith("*") and glob_matches(path, prefix)
+        ]
+        if not covering and not default:
+            return False
+        for name, path, granted in rules:
+            head, star, _ = path.partition("*")
+            overlaps = head.startswith(prefix) or (star and prefix.startswith(head))
+            overridden = covering and "*" in name and min(covering) < _most_specific_first(name)
+            if capability not in granted and overlaps and not overridden:
+                return False
+        return True
+
+    def _in(self, namespace: str) -> list[tuple[str, str, Granted]]:
+        """Return the full name, the path and the capabilities of each rule for a namespace."""
+        found = []
+        for name, granted in self._places.rules():
+            namespaces, _, path = name.partition(_SEPARATOR)
+            if glob_matches(namespaces, namespace):
+                found.append((name, path, granted))
+        return found
+
+
 class CompiledRights:
     """The permissions of a client token."""
 
@@ -78,6 +134,7 @@ class CompiledRights:
     def __init__(self, policies: Iterable[Rules]) -> None:
         self._places = {"namespace": _Places(), "node_pool": _Places(), "host_volume": _Places()}
         self._variables = _Places()
+        self.keys = KeyRules()
         self._levels: dict[str, Granted] = {}
         self._known: dict[tuple[str, str], bool] = {}
         for rules in policies:
@@ -88,6 +145,8 @@ class CompiledRights:
             self._places["namespace"].add(rule.name, rule.capabilities or ())
             for path in (rule.variables.paths or ()) if rule.variables else ():
                 self._variables.add(_variable(rule.name, path.path_spec), path.capabilities or ())
+            for path in (rule.kv.paths or ()) if rule.kv else ():
+                self.keys.add(rule.name, path.path_spec, path.capabilities or ())
         for kind, places in (("node_pool", rules.node_pools), ("host_volume", rules.host_volumes)):
             for place in places or ():
                 self._places[kind].add(place.name, place.capabilities or ())
@@ -135,6 +194,18 @@ class CompiledRights:
             granted & {"list", "read"} and glob_matches(rule.partition(_SEPARATOR)[0], namespace)
             for rule, granted in self._variables.rules()
         )
+
+    def allows_key(self, namespace: str, key: str, capability: str) -> bool:
+        """See Rights."""
+        return self.keys.allows(namespace, key, capability)
+
+    def allows_some_key(self, namespace: str, capability: str) -> bool:
+        """See Rights."""
+        return self.keys.allows_some(namespace, capability)
+
+    def allows_key_tree(self, namespace: str, prefix: str, capability: str) -> bool:
+        """See Rights."""
+        return self.keys.allows_tree(namespace, prefix, capability)
 
 
 def _variable(namespace: str, path: str) -> str:

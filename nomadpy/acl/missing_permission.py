@@ -40,6 +40,12 @@ def variable_refusal(operation: str, namespace: str, path: str) -> PermissionDen
     return PermissionDeniedError(reason=f"{LACKS}{operation} for {what}")
 
 
+def key_refusal(capability: str, namespace: str, key: str) -> PermissionDeniedError:
+    """Return the error for a caller that lacks a capability for a KV key."""
+    what = f"key {key[:MAX_PLACE]} in namespace {namespace[:MAX_PLACE]}"
+    return PermissionDeniedError(reason=f"{LACKS}{capability} for {what}")
+
+
 def _named(needs: Sequence[str], place: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":

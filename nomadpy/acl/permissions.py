@@ -33,6 +33,18 @@ class Rights(Protocol):
         """Whether some path of a namespace may be listed."""
         ...
 
+    def allows_key(self, namespace: str, key: str, capability: str) -> bool:
+        """Whether a capability (list, read or write) is granted for a KV key."""
+        ...
+
+    def allows_some_key(self, namespace: str, capability: str) -> bool:
+        """Whether a capability is granted for any KV key in a namespace."""
+        ...
+
+    def allows_key_tree(self, namespace: str, prefix: str, capability: str) -> bool:
+        """Whether a capability is granted for every possible KV key with a prefix."""
+        ...
+
 
 class Everything:
     """The permissions of a management token, and of every caller when ACLs are disabled."""
@@ -52,6 +64,18 @@ class Everything:
         return True
 
     def lists_variables(self, _namespace: str) -> bool:
+        """Yes."""
+        return True
+
+    def allows_key(self, _namespace: str, _key: str, _capability: str) -> bool:
+        """Yes."""
+        return True
+
+    def allows_some_key(self, _namespace: str, _capability: str) -> bool:
+        """Yes."""
+        return True
+
+    def allows_key_tree(self, _namespace: str, _prefix: str, _capability: str) -> bool:
         """Yes."""
         return True
 
@@ -77,6 +101,18 @@ class Nothing:
         return False
 
     def lists_variables(self, _namespace: str) -> bool:
+        """No."""
+        return False
+
+    def allows_key(self, _namespace: str, _key: str, _capability: str) -> bool:
+        """No."""
+        return False
+
+    def allows_some_key(self, _namespace: str, _capability: str) -> bool:
+        """No."""
+        return False
+
+    def allows_key_tree(self, _namespace: str, _prefix: str, _capability: str) -> bool:
         """No."""
         return False
 

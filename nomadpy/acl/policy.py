@@ -115,6 +115,7 @@ NAMESPACE_CAPABILITIES = frozenset(
     )
 )
 VARIABLE_CAPABILITIES = frozenset((DENY, "list", "read", "write", "destroy"))
+KEY_CAPABILITIES = frozenset((DENY, "list", "read", "write"))
 NODE_POOL_POLICIES = {
     DENY: (DENY,),
     "read": ("read",),
@@ -159,25 +160,29 @@ _POOL = re.compile(r"[a-zA-Z0-9-_*]{1,128}")
 
 
 class VariablePath(Wire, frozen=True, kw_only=True):
-    """Rules for the variables that match a path."""
+    """Rules for the variables or KV keys that match a path."""
 
     path_spec: str = ""
     capabilities: list[str] | None = None
 
 
 class VariableRules(Wire, frozen=True, kw_only=True):
-    """All rules for variables in a namespace."""
+    """All rules for variables, or for KV keys, in a namespace."""
 
     paths: list[VariablePath] | None = None
 
 
 class NamespaceRules(Wire, frozen=True, kw_only=True):
-    """Rules for a namespace name or glob. `capabilities` includes those implied by `policy`."""
+    """Rules for a namespace name or glob. `capabilities` includes those implied by `policy`.
+
+    `kv` is an extension, so it is omitted when unused.
+    """
 
     name: str = ""
     policy: str = ""
     capabilities: list[str] | None = None
     variables: VariableRules | None = None
+    kv: VariableRules | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="KV")
 
 
 class PlaceRules(Wire, frozen=True, kw_only=True):
@@ -271,7 +276,8 @@ class _Fields:
     policy: str = ""
     capabilities: list[str] | None = None
     capability_places: list[Place] = field(default_factory=list)
-    variables: VariableRules | None = None
+    paths: dict[str, VariableRules] = field(default_factory=dict)
+    """The `variables` and `kv` blocks."""
 
 
 class _Reader:
@@ -314,14 +320,15 @@ class _Reader:
 
     def _namespace(self, name: str, part: Part, entry: Entry) -> NamespaceRules:
         self._check_name(_PLACE, name, entry, "namespace")
-        fields = self._fields(part, ("policy", "capabilities", "variables"), namespace=name)
+        fields = self._fields(part, ("policy", "capabilities", *_PATH_BLOCKS), namespace=name)
         return NamespaceRules(
             name=name,
             policy=fields.policy,
             capabilities=self._capabilities(
                 fields, "namespace", NAMESPACE_POLICIES, NAMESPACE_CAPABILITIES
             ),
-            variables=fields.variables,
+            variables=fields.paths.get("variables"),
+            kv=fields.paths.get("kv", msgspec.UNSET),
         )
 
     def _node_pool(self, name: str, part: Part, entry: Entry) -> PlaceRules:
@@ -378,23 +385,24 @@ class _Reader:
                 hint = did_you_mean(capability, known) or _one_of(known)
                 self._problem(place, f"Invalid {what} capability '{capability}'", hint)
 
-    def _variables(self, part: Part, namespace: str) -> Iterator[VariablePath]:
+    def _paths(self, block: str, part: Part, namespace: str) -> Iterator[VariablePath]:
+        noun, known, in_effect = _PATH_BLOCKS[block]
         for entry in part.entries:
             if entry.name != "path":
-                what = f"Invalid variables rule: {entry.name}"
+                what = f"Invalid {block} rule: {entry.name}"
                 self._problem(entry, what, 'Write path "..." { ... }.')
                 continue
             for path, inner in self._labelled(entry):
                 if not path:
-                    what = f"Invalid missing variable path in namespace {namespace}"
+                    what = f"Invalid missing {noun} path in namespace {namespace}"
                     self._problem(entry, what)
                 elif path.startswith("/"):
                     self._problem(
-                        entry, f'Invalid variable path "{path}": it must not start with "/"'
+                        entry, f'Invalid {noun} path "{path}": it must not start with "/"'
                     )
                 fields = self._fields(inner, ("capabilities",))
-                self._check_capabilities(fields, "variable", VARIABLE_CAPABILITIES)
-                yield VariablePath(path_spec=path, capabilities=_of_variables(fields.capabilities))
+                self._check_capabilities(fields, noun, known)
+                yield VariablePath(path_spec=path, capabilities=in_effect(fields.capabilities))
 
     def _fields(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Fields:
         fields = _Fields(part)
@@ -407,11 +415,11 @@ class _Reader:
                     self.unknown.append(self._found(entry, f"{INVALID_KEYS}{name}", hint))
             elif entry.labels:
                 self._problem(entry, f"Invalid rule: {name} does not take a label")
-            elif name == "variables":
+            elif name in _PATH_BLOCKS:
                 for inner in self._blocks(entry) or ():
-                    before = (fields.variables or VariableRules()).paths or []
-                    paths = [*before, *self._variables(inner, namespace)]
-                    fields.variables = VariableRules(paths=paths or None)
+                    before = fields.paths.get(name, VariableRules()).paths or []
+                    paths = [*before, *self._paths(name, inner, namespace)]
+                    fields.paths[name] = VariableRules(paths=paths or None)
             elif name == "capabilities":
                 if isinstance(value, ast.Items):
                     named = [self._text(one, DENY) for one in value.items]
@@ -466,6 +474,20 @@ def _of_variables(named: list[str] | None) -> list[str] | None:
     if named and DENY in named:
         return [DENY]
     return [*named, "list"] if named and "read" in named and "list" not in named else named
+
+
+def _of_keys(named: list[str] | None) -> list[str] | None:
+    """Like `_of_variables`, and write includes read, as it does in Consul."""
+    if named and "write" in named and "read" not in named:
+        named = [*named, "read"]
+    return _of_variables(named)
+
+
+_PATH_BLOCKS = {
+    "variables": ("variable", VARIABLE_CAPABILITIES, _of_variables),
+    "kv": ("key", KEY_CAPABILITIES, _of_keys),
+}
+"""For each block of path rules: its noun in errors, its capabilities, and what they imply."""
 
 
 def _one_of(words: Iterable[str]) -> str:

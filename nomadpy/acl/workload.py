@@ -1,9 +1,14 @@
-"""Workload identity permissions: a task can read its job's variables, plus anything granted by policies attached to the job."""
+"""Workload identity permissions: its job's variables, its namespace's KV store, and what attached policies grant.
+
+Jobs written for Consul send no token, so a task can write every KV key in its namespace that no
+attached policy has a rule for.
+"""
 
 from __future__ import annotations
 
 import msgspec
 
+from nomadpy.acl.compiled import CompiledRights, KeyRules
 from nomadpy.acl.permissions import Rights
 from nomadpy.models.access.acl import JobACL
 
@@ -39,6 +44,7 @@ class WorkloadRights:
         """policies: what those bound to the task grant."""
         self.namespace = workload.namespace
         self._policies = policies
+        self._keys = policies.keys if isinstance(policies, CompiledRights) else KeyRules()
         # What all jobs share, then the job's own path, its group's and its task's.
         job = f"{OF_JOBS}/{workload.job_id}"
         group = f"{job}/{workload.group}"
@@ -60,3 +66,16 @@ class WorkloadRights:
     def lists_variables(self, namespace: str) -> bool:
         """See Rights."""
         return namespace == self.namespace or self._policies.lists_variables(namespace)
+
+    def allows_key(self, namespace: str, key: str, capability: str) -> bool:
+        """See Rights."""
+        return self._keys.allows(namespace, key, capability, default=namespace == self.namespace)
+
+    def allows_some_key(self, namespace: str, capability: str) -> bool:
+        """See Rights."""
+        return self._keys.allows_some(namespace, capability, default=namespace == self.namespace)
+
+    def allows_key_tree(self, namespace: str, prefix: str, capability: str) -> bool:
+        """See Rights."""
+        own = namespace == self.namespace
+        return self._keys.allows_tree(namespace, prefix, capability, default=own)

@@ -22,6 +22,7 @@ from nomadpy.fsm.handlers import (
     frameworks,
     handlers_of,
     jobs,
+    kv,
     nodes,
     scheduling,
     storage,
@@ -260,7 +261,7 @@ def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     return {**found.tables, CLUSTER.name: writer.commit()}
 
 
-_HANDLERS = handlers_of(access, cluster, frameworks, jobs, nodes, scheduling, storage)
+_HANDLERS = handlers_of(access, cluster, frameworks, jobs, kv, nodes, scheduling, storage)
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {
     commands.RestorePart: StateMachine._set_aside,

@@ -24,6 +24,12 @@ MAX_AGE_NS = 15 * 60 * 1_000_000_000
 _PIECE = 512
 
 
+class Unrecorded(msgspec.Struct, frozen=True):
+    """A command's value that is too large to remember. A repeated request gets None instead."""
+
+    value: bytes
+
+
 class Request(msgspec.Struct, frozen=True, array_like=True):
     """A request that was applied at `index` and `now_ns`. `error` is in wire form."""
 
@@ -68,11 +74,12 @@ class Requests:
         most = EARLY_FORMAT_MAX_REQUESTS if most is None else most
         self._latest_ns = max(self._latest_ns, now_ns)
         if request_id:
+            value = result.value if isinstance(result, Applied) else None
             self._by_id[request_id] = Request(
                 request_id,
                 index,
                 now_ns,
-                result.value if isinstance(result, Applied) else None,
+                None if isinstance(value, Unrecorded) else value,
                 result.to_wire() if isinstance(result, NomadError) else None,
             )
         while self._by_id:

@@ -1,5 +1,5 @@
-"""The keyring: root keys are wrapped by a key-encryption key, and variables are encrypted with a
-root key's data key.
+"""The keyring: root keys are wrapped by a key-encryption key, and variables and KV values are
+encrypted with a root key's data key.
 
 Everything uses AES-256-GCM. A root key's secrets are encrypted before they are proposed, so the
 log, state and snapshots hold only ciphertext. The `aead` provider stores its key-encryption key
@@ -32,8 +32,10 @@ AEAD = "aead"
 FILE = "file"
 KEY_BYTES = 32
 NONCE_BYTES = 12
+TAG_BYTES = 16
 CACHED_KEYS = 64
 _VARIABLE = b"nomadpy variable 1"
+_KV_VALUE = b"nomadpy kv value 1"
 _ROOT_KEY = b"nomadpy root key 1"
 _KEK_ID = b"nomadpy key-encryption key"
 
@@ -181,6 +183,24 @@ class Keyring:
                 f"cannot decrypt the variable at {path}: it was modified or moved from another path"
             ) from cause
         return items
+
+    def encrypt_value(
+        self, key: RootKey, namespace: str, name: str, value: bytes, entropy: Entropy
+    ) -> Sealed:
+        """Encrypt the value of the KV entry `name` with the data key of an opened root key."""
+        nonce = entropy.token_bytes(NONCE_BYTES)
+        bound = _bound(_KV_VALUE, key.key_id, namespace, name)
+        return Sealed(key.key_id, nonce, self._cipher(key).encrypt(nonce, value, bound))
+
+    def decrypt_value(self, key: RootKey, namespace: str, name: str, sealed: Sealed) -> bytes:
+        """Decrypt the value of a KV entry. Raises CorruptionError."""
+        bound = _bound(_KV_VALUE, key.key_id, namespace, name)
+        try:
+            return self._cipher(key).decrypt(sealed.nonce, sealed.data, bound)
+        except (InvalidTag, ValueError) as cause:
+            raise CorruptionError(
+                f'cannot decrypt key "{name}": it was modified or moved from another key'
+            ) from cause
 
     def _cipher(self, key: RootKey) -> AESGCM:
         cipher = self._ciphers.get(key.data_key)

@@ -86,6 +86,9 @@ from nomadpy.server.health.reads import HealthReads
 from nomadpy.server.health.webhook import HealthWebhook
 from nomadpy.server.identity.authenticate import Authenticator
 from nomadpy.server.job_policies.enforcement import Enforcement
+from nomadpy.server.kv.reads import KVReads
+from nomadpy.server.kv.sessions import KVSessions
+from nomadpy.server.kv.writes import KVWrites
 from nomadpy.server.leader.autopilot import Autopilot
 from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
 from nomadpy.server.leader.autoscaling.node_pool_loop import NodeScaler
@@ -149,6 +152,9 @@ _ENDPOINTS = (
     Absent,
     FuzzySearch,
     Variables,
+    KVReads,
+    KVWrites,
+    KVSessions,
     RootKeys,
     Joining,
     Revocations,

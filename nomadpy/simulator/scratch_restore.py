@@ -29,7 +29,7 @@ from nomadpy.raft.config import PeerSpec, RaftConfig
 from nomadpy.raft.membership_history import Configuration
 from nomadpy.raft.storage.journal import Journal
 from nomadpy.raft.storage.snapshots import SnapshotHeader, SnapshotStore
-from nomadpy.rpc.methods import variables
+from nomadpy.rpc.methods import kv, variables
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
@@ -37,6 +37,7 @@ from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.network import SimNetwork
+from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive
 
@@ -114,6 +115,7 @@ def _check_keys(state: Snapshot, keyring: Keyring) -> dict[str, Any]:
         "Nodes": sum(1 for _ in state.nodes()),
         "RootKeys": len(keys),
         "Variables": sum(1 for _ in state.variables()),
+        "KVEntries": len(state.rows(schema.KV)),
         "CAExpiry": None if authority is None else _check_ca(authority),
     }
 
@@ -132,7 +134,7 @@ def _check_ca(authority: RootKey) -> str:
 
 
 async def _use(process: ServerProcess, state: Snapshot) -> None:
-    """Read every variable through the API's handlers, then write one."""
+    """Read every variable and KV entry through the API's handlers, then write a variable."""
     server = process.server
     await server.queries.consistent()
     for variable in state.variables():
@@ -142,6 +144,14 @@ async def _use(process: ServerProcess, state: Snapshot) -> None:
         except NomadError as error:
             raise CorruptionError(
                 f'cannot read variable "{variable.path}" in namespace "{variable.namespace}": {error.message}'
+            ) from error
+    for namespace in state.namespaces():
+        options = QueryOptions(namespace=namespace.name, allow_stale=True)
+        try:
+            await server.call(kv.GET, Read(options=options, flags={"recurse": "", "local": ""}))
+        except NomadError as error:
+            raise CorruptionError(
+                f'cannot read the KV store of namespace "{namespace.name}": {error.message}'
             ) from error
     write = VariableApply(
         path=f"verify/{server.core.entropy.uuid()}",

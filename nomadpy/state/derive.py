@@ -21,6 +21,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.kv import sessions
 from nomadpy.state.schema import JobKey
 from nomadpy.state.tables import child_queue, framework_tasks, services
 
@@ -43,6 +44,7 @@ def settle(tx: Transaction) -> None:
     allocs = [c for c in changes if c.table == "allocs"]
     services.follow(tx, changes)
     framework_tasks.follow(tx, allocs)
+    sessions.follow(tx, changes)
     _count_deployments(tx, allocs)
     _set_statuses(tx, changes)
     child_queue.follow(tx)

@@ -343,6 +343,12 @@ class Reads:
             return under(rows, namespace, prefix)
         return values(rows).where(lambda v: v.path.startswith(prefix)) if prefix else values(rows)
 
+    def encrypted_with(self, key_id: str) -> int:
+        """Return the number of variables and KV entries that a root key encrypts."""
+        return self.rows(schema.VARIABLES).count("root_key", key_id) + self.rows(schema.KV).count(
+            "root_key", key_id
+        )
+
     def locked_variables(self) -> list[StoredVariable]:
         """Variables that carry a lock, held or in its delay."""
         return select(self.rows(schema.VARIABLES), "locked", True)
@@ -538,6 +544,7 @@ class Reads:
             (
                 self.rows(schema.ALLOCS).total(namespace),
                 self.rows(schema.VARIABLES).total(namespace),
+                self.rows(schema.KV).total(namespace),
                 self.rows(schema.HOST_VOLUMES).total(namespace),
             )
         )

@@ -27,6 +27,8 @@ from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustState
+from nomadpy.models.consul.kv import StoredEntry, Tombstone, stored_bytes
+from nomadpy.models.consul.sessions import LockDelay, Session
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkKey,
@@ -65,6 +67,12 @@ VersionKey = tuple[str, str, int]
 
 VariableKey = tuple[str, str]
 """Namespace and path."""
+
+KVKey = tuple[str, str]
+"""Namespace and key."""
+
+SessionKey = tuple[str, str]
+"""Namespace and session ID."""
 
 VolumeKey = tuple[str, str]
 """Namespace and volume id."""
@@ -159,6 +167,10 @@ def _use_of_alloc(alloc: Allocation) -> tuple[str, Amounts]:
 
 def _use_of_variable(variable: StoredVariable) -> tuple[str, Amounts]:
     return variable.namespace, {usage.VARIABLES: len(variable.sealed.data)}
+
+
+def _use_of_kv_entry(entry: StoredEntry) -> tuple[str, Amounts]:
+    return entry.namespace, {usage.VARIABLES: stored_bytes(entry), usage.KV_KEYS: 1}
 
 
 def _use_of_volume(volume: HostVolume) -> tuple[str, Amounts]:
@@ -342,6 +354,37 @@ VARIABLES: TableSpec[VariableKey, StoredVariable] = TableSpec(
         amounts=_use_of_variable,
     ),
     first_index=1,
+)
+KV: TableSpec[KVKey, StoredEntry] = TableSpec(
+    "kv",
+    key_type=KVKey,
+    row_type=StoredEntry,
+    indexes={
+        "root_key": lambda entry: entry.sealed and entry.sealed.key_id,
+        "session": lambda entry: (entry.namespace, entry.session) if entry.session else None,
+    },
+    sums=SumSpec(
+        kind=lambda entry: (entry.namespace, stored_bytes(entry)), amounts=_use_of_kv_entry
+    ),
+)
+KV_TOMBSTONES: TableSpec[KVKey, Tombstone] = TableSpec(
+    "kv_tombstones",
+    key_type=KVKey,
+    row_type=Tombstone,
+    indexes={"namespace": attrgetter("namespace")},
+)
+SESSIONS: TableSpec[SessionKey, Session] = TableSpec(
+    "sessions",
+    key_type=SessionKey,
+    row_type=Session,
+    indexes={
+        "namespace": attrgetter("namespace"),
+        "node": attrgetter("node_id"),
+        "on_server": lambda session: session.on_server or None,
+    },
+)
+LOCK_DELAYS: TableSpec[KVKey, LockDelay] = TableSpec(
+    "lock_delays", key_type=KVKey, row_type=LockDelay
 )
 HOST_VOLUMES: TableSpec[VolumeKey, HostVolume] = TableSpec(
     "host_volumes",
@@ -529,6 +572,10 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         JOB_HEALTH,
         HEALTH_NOTIFICATIONS,
         HEALTH_WEBHOOK,
+        KV,
+        KV_TOMBSTONES,
+        SESSIONS,
+        LOCK_DELAYS,
     )
 }
 

@@ -19,6 +19,7 @@ from nomadpy.fsm.commands.cluster import *
 from nomadpy.fsm.commands.frameworks import *
 from nomadpy.fsm.commands.health import *
 from nomadpy.fsm.commands.jobs import *
+from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
@@ -114,6 +115,11 @@ Command = (
     | CARotationStep
     | JobHealthUpdate
     | HealthNotificationsDelivered
+    | KVApply
+    | KVReseal
+    | SessionCreate
+    | SessionInvalidate
+    | LockDelayEnd
 )
 
 

@@ -16,6 +16,11 @@ MAX_KEY_BYTES = 1024
 MAX_VALUE_BYTES = 512 * 1024
 """Consul's default limit. It also applies to the sum of a transaction's values."""
 MAX_TXN_OPERATIONS = 128
+MAX_TXN_RESULTS = 4096
+MAX_TXN_RESULT_BYTES = 8 << 20
+MAX_NAMESPACE_KEYS = 100_000
+MAX_NAMESPACE_BYTES = 128 << 20
+"""Every task can write to its namespace, so these limits protect the servers when it has no quota."""
 MAX_UINT64 = 2**64 - 1
 
 Verb = Literal[
@@ -49,6 +54,18 @@ class StoredEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     lock_index: int = 0
     create_index: int = 0
     modify_index: int = 0
+
+
+def stored_bytes(entry: StoredEntry) -> int:
+    """Return the size that counts toward quotas and limits: the key and the ciphertext."""
+    return len(entry.key.encode()) + (0 if entry.sealed is None else len(entry.sealed.data))
+
+
+class Tombstone(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The index at which a key was deleted."""
+
+    namespace: str
+    index: int
 
 
 class KVPair(Wire, frozen=True, kw_only=True, omit_defaults=True):

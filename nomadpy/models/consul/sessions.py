@@ -13,6 +13,9 @@ MIN_TTL_NS = 10 * 1_000_000_000
 MAX_TTL_NS = 24 * 3600 * 1_000_000_000
 DEFAULT_LOCK_DELAY_NS = 15 * 1_000_000_000
 MAX_LOCK_DELAY_NS = 60 * 1_000_000_000
+MAX_NAMESPACE_SESSIONS = 10_000
+MAX_CHECKS = 16
+MAX_NAME_LENGTH = 512
 
 Behavior = Literal["release", "delete"]
 
@@ -20,7 +23,7 @@ Behavior = Literal["release", "delete"]
 class Session(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A session in the state.
 
-    `node` is a node's name. `node_id` is empty if that is not a client, such as a server.
+    `node` is a node's name. `node_id` is a client's ID, or with `on_server` a server's Raft ID.
     `ttl` is the duration as the caller wrote it, and `ttl_ns` is 0 if the session has none.
     `behavior` is what happens to the keys that the session holds when it ends.
     """
@@ -30,6 +33,7 @@ class Session(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     node: str = ""
     node_id: str = ""
+    on_server: bool = False
     lock_delay_ns: int = 0
     behavior: Behavior = "release"
     ttl: str = ""
@@ -37,3 +41,12 @@ class Session(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     node_checks: tuple[str, ...] = ()
     service_checks: tuple[str, ...] = ()
     create_index: int = 0
+
+
+class LockDelay(msgspec.Struct, frozen=True, array_like=True):
+    """A key that cannot be locked yet, because its holder's session ended at `index`."""
+
+    namespace: str
+    key: str
+    delay_ns: int
+    index: int

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
-from nomadpy.rpc.authorization import by_rows
+from nomadpy.rpc.kv_authorization import (
+    of_read_keys,
+    of_read_sessions,
+    of_transaction,
+    of_written_key,
+    of_written_session,
+)
 from nomadpy.rpc.method import Method, read, write
 
-GET = read("KV.Get", authorize=by_rows)
+GET = read("KV.Get", authorize=of_read_keys)
 """`id` is a key, or a prefix if the flag `recurse` or `keys` is present.
 
 Returns an array of `KVPair`, or of key names with `keys`, which the flag `separator` truncates.
-The array is empty, with an index to block on, if nothing matches.
+The array is empty, with an index to block on, if nothing matches. The flag `local` leaves out shared
+namespaces.
 """
 
-APPLY = write("KV.Apply", calls.KVWrite, authorize=by_rows)
+APPLY = write("KV.Apply", calls.KVWrite, authorize=of_written_key)
 """Returns `true`, or `false` if a check-and-set or lock operation lost."""
 
 TRANSACTION = Method(
@@ -21,12 +28,12 @@ TRANSACTION = Method(
     request=calls.KVTransaction,
     reply=calls.KVTransactionReply,
     where="leader",
-    authorize=by_rows,
+    authorize=of_transaction,
 )
 
-LIST_SESSIONS = read("Session.List", authorize=by_rows)
+LIST_SESSIONS = read("Session.List", authorize=of_read_sessions)
 """Returns an array: the session `id`, those of the node in the flag `node`, or all."""
 
-CREATE_SESSION = write("Session.Create", calls.SessionCreate, authorize=by_rows)
-RENEW_SESSION = write("Session.Renew", calls.Write, authorize=by_rows)
-DESTROY_SESSION = write("Session.Destroy", calls.Write, authorize=by_rows)
+CREATE_SESSION = write("Session.Create", calls.SessionCreate, authorize=of_written_session)
+RENEW_SESSION = write("Session.Renew", calls.Write, authorize=of_written_session)
+DESTROY_SESSION = write("Session.Destroy", calls.Write, authorize=of_written_session)

@@ -28,7 +28,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 MAX_DESCRIPTION = 256
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 _DEVICE = re.compile(r"[^/]+(/[^/]+(/.+)?)?")
-_USED = ("quotas", "namespaces", "allocs", "variables", "host_volumes")
+_USED = ("quotas", "namespaces", "allocs", "variables", "kv", "host_volumes")
 """The tables that usage is computed from."""
 
 

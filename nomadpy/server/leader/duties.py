@@ -16,6 +16,7 @@ from nomadpy.server.frameworks.allocator import Allocator
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.server.health.cache import HealthCache
 from nomadpy.server.health.recorder import HealthRecorder
+from nomadpy.server.kv.session_timers import SessionTimers
 from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
 from nomadpy.server.leader.autoscaling.traffic import Traffic
 from nomadpy.server.leader.deployment_watcher import DeploymentWatcher
@@ -66,6 +67,7 @@ class LeaderDuties:
         self.garbage = Garbage(core, run_blocking, before_deleting=self.health_recorder.flush)
         self.keys = KeyRotation(core, keyring, make_root_key)
         self.locks = VariableLocks(core)
+        self.session_timers = SessionTimers(core)
         self.traffic = Traffic()
         self.autoscaler: Autoscaler | None = None
         self._duties: list[Duty] = [
@@ -79,6 +81,7 @@ class LeaderDuties:
             self.garbage,
             self.keys,
             self.locks,
+            self.session_timers,
             PeriodicJobs(core),
             queue,
             self.workers,

@@ -5,7 +5,7 @@ ciphers.
 
 A key also signs identities and task certificates. It is deleted only when it has been retired
 for longer than the lifetime of any certificate it signed (task_authority.py), no allocation
-from its active period remains, and no variable uses it.
+from its active period remains, and no variable or KV entry uses it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy.fsm.commands import (
+    KVReseal,
     NodeAuthoritySet,
     Resealed,
     RootKeyDelete,
@@ -29,12 +30,13 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.identity.task_authority import is_needed
+from nomadpy.server.kv.values import Values
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import VARIABLES, VariableKey
+from nomadpy.state.schema import KV, VARIABLES, KVKey, VariableKey
 
 log = logs.get(__name__)
 
@@ -160,16 +162,21 @@ class KeyRotation(Duty):
         return max(RETRY_S, (min(times) - now_ns) / _NS) if times else float("inf")
 
     async def _reseal(self) -> None:
-        """Re-encrypt, in batches, every variable that uses a rekeying key with the active key."""
+        """Re-encrypt, in batches, every variable and KV entry that uses a rekeying key."""
         core = self._core
         done = 0
         damaged: set[VariableKey] = set()
+        damaged_entries: set[KVKey] = set()
         while True:
             snapshot = core.snapshot()
             active = snapshot.active_root_key()
             old = [key for key in snapshot.root_keys() if key.state == "rekeying"]
             if not old or active is None:
                 return
+            if entries := self._kv_batch(snapshot, old, damaged_entries):
+                await core.propose(KVReseal(entries=entries))
+                done += len(entries)
+                continue
             batch = self._batch(snapshot, old, active, damaged)
             # An empty one ends the state of keys that nothing uses any more.
             await core.propose(VariableReseal(variables=batch))
@@ -181,6 +188,31 @@ class KeyRotation(Duty):
                     count=done,
                 )
                 return
+
+    def _kv_batch(
+        self, snapshot: Snapshot, old: list[RootKey], damaged: set[KVKey]
+    ) -> list[Resealed]:
+        values = Values(self._keyring, snapshot)
+        batch: list[Resealed] = []
+        size = 0
+        for key in old:
+            for entry in snapshot.tables[KV.name].unordered("root_key", key.key_id):
+                if len(batch) == BATCH or size > BATCH_BYTES:
+                    return batch
+                name = (entry.namespace, entry.key)
+                if name in damaged:
+                    continue
+                try:
+                    value = values.plaintext(entry)
+                except CorruptionError as error:
+                    log.error("failed to re-encrypt KV entry", key=entry.key, error=error.message)
+                    damaged.add(name)
+                    continue
+                sealed = values.seal(*name, value, self._core.entropy)
+                assert sealed is not None
+                batch.append(Resealed(*name, entry.sealed.nonce, sealed))
+                size += len(sealed.data)
+        return batch
 
     def _batch(
         self, snapshot: Snapshot, old: list[RootKey], active: RootKey, damaged: set[VariableKey]
@@ -221,7 +253,7 @@ def unused_keys(snapshot: Snapshot, settings: ServerSettings, *, now_ns: int) ->
     for key in snapshot.root_keys():
         if key.state != "inactive" or key.retired_time > now_ns - int(kept_s * _NS):
             continue
-        if snapshot.rows(VARIABLES).count("root_key", key.key_id):
+        if snapshot.encrypted_with(key.key_id):
             continue
         if is_needed(
             key, snapshot.root_keys(), ttl_s=settings.task_certificate_ttl_s, now_ns=now_ns

@@ -52,6 +52,8 @@ ASK_TIMEOUT_S = 2.0
 RETRY_S = 0.1
 
 T = TypeVar("T")
+Watched = list[Key] | Callable[[Snapshot], list[Key]]
+"""The keys whose change may change a result, or a function if they depend on the state."""
 
 _NO_ANSWER = (NotLeaderError, NoLeaderError, UnreachableError, ConnectionLostError, DeadlineError)
 _encoder = msgspec.json.Encoder(order=None)
@@ -127,9 +129,14 @@ class Queries:
         self.rows.forget(change.key for change in changes.changes if change.after is None)
 
     async def answer(
-        self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]
+        self,
+        options: QueryOptions,
+        watched: Watched,
+        read: Callable[[Snapshot], Found],
+        *,
+        render: Callable[[Any], Awaitable[bytes]] | None = None,
     ) -> Answer:
-        """Run `read` by the rules of `options`. `watched` are the keys whose change may change the result."""
+        """Run `read` by the rules of `options`. `render` builds the body from the final value."""
 
         def read_since_restore(snapshot: Snapshot) -> Found:
             found, restored = read(snapshot), snapshot.table_index(RESTORED)
@@ -138,7 +145,10 @@ class Queries:
                 return found
             return msgspec.structs.replace(found, index=restored)
 
-        return self._answer(options, await self.find(options, watched, read_since_restore))
+        found = await self.find(options, watched, read_since_restore)
+        if render is not None:
+            found = msgspec.structs.replace(found, value=await render(found.value))
+        return self._answer(options, found)
 
     async def row(
         self,
@@ -264,7 +274,7 @@ class Queries:
         return await self.page(context, method, request, (table.name,), read, watched=watched)
 
     async def find(
-        self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]
+        self, options: QueryOptions, watched: Watched, read: Callable[[Snapshot], Found]
     ) -> Found:
         """The same, without encoding."""
         if not options.allow_stale:
@@ -280,7 +290,8 @@ class Queries:
             def wake(_index: int, changed: asyncio.Future[None] = changed) -> None:
                 self._turns.grant(changed)
 
-            handle = self._core.store.watch(watched, wake)
+            keys = watched(self._core.snapshot()) if callable(watched) else watched
+            handle = self._core.store.watch(keys, wake)
             try:
                 found = read(self._core.snapshot())
                 if found.index > options.min_index:

@@ -19,7 +19,8 @@ log = logs.get(__name__)
 Key = tuple[Hashable, ...]
 """("table", name): any row of a table. ("table", name, row key): one row. ("by", name, index, index key): the rows of a
 table under one key of a secondary index, e.g. ("by", "allocs", "node", node_id). ("index",): any entry applied.
-("assigned", node_id): the allocations of a node as servers want them; what its agent reports of them is no change."""
+("assigned", node_id): the allocations of a node as servers want them; what its agent reports of them is no change.
+("prefix", name, (namespace, prefix)): the rows whose key is a namespace and a string with that prefix."""
 
 Callback = Callable[[int], None]
 
@@ -49,6 +50,8 @@ class Watches:
         self._by_key: dict[Key, dict[WatchHandle, None]] = {}
         # How many watches need each secondary index looked at.
         self._by_index: dict[tuple[str, str], int] = {}
+        # The number of prefix watches, by table and prefix length.
+        self._prefix_lengths: dict[str, dict[int, int]] = {}
 
     def register(self, keys: Iterable[Key], callback: Callback) -> WatchHandle:
         """Call `callback(index)` once, after the next transaction that touches one of `keys`.
@@ -63,6 +66,8 @@ class Watches:
             if key[0] == "by":
                 pair = (str(key[1]), str(key[2]))
                 self._by_index[pair] = self._by_index.get(pair, 0) + 1
+            elif key[0] == "prefix":
+                self._count_prefix(key, 1)
         return handle
 
     __call__ = register
@@ -81,6 +86,8 @@ class Watches:
                 self._by_index[pair] -= 1
                 if not self._by_index[pair]:
                     del self._by_index[pair]
+            elif key[0] == "prefix":
+                self._count_prefix(key, -1)
 
     def fire(self, index: int, changes: Iterable[Change]) -> None:
         """Tell everyone whose keys these changes touch."""
@@ -94,6 +101,10 @@ class Watches:
                 touched[("assigned", (change.after or change.before).node_id)] = None
             if self._by_index:
                 self._touch_indexes(change, touched)
+            for length in self._prefix_lengths.get(change.table, ()):
+                key: Key = ("prefix", change.table, (change.key[0], change.key[1][:length]))
+                if key in self._by_key:
+                    touched[key] = None
         due: dict[WatchHandle, None] = {}
         for key in touched:
             due.update(self._by_key.get(key, {}))
@@ -118,6 +129,13 @@ class Watches:
             except Exception:
                 log.exception("watch callback failed", index=index)
 
+    def _count_prefix(self, key: tuple[Any, ...], by: int) -> None:
+        _, table, (_, prefix) = key
+        lengths = self._prefix_lengths.setdefault(table, {})
+        lengths[len(prefix)] = lengths.get(len(prefix), 0) + by
+        if not lengths[len(prefix)]:
+            del lengths[len(prefix)]
+
     def _touch_indexes(self, change: Change, touched: dict[Key, None]) -> None:
         for name, index_of in self._indexes.get(change.table, {}).items():
             if (change.table, name) not in self._by_index:
@@ -130,7 +148,7 @@ class Watches:
     def _check(self, key: Key) -> None:
         if key == ("index",) or key[:-1] == ("assigned",):
             return
-        shapes = {"table": (2, 3), "by": (4,)}
+        shapes = {"table": (2, 3), "by": (4,), "prefix": (3,)}
         known = bool(key) and len(key) in shapes.get(str(key[0]), ()) and key[1] in self._indexes
         if not known or (key[0] == "by" and key[2] not in self._indexes[str(key[1])]):
             raise KeyError(f"no such thing to watch: {key!r}")

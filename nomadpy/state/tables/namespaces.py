@@ -56,6 +56,8 @@ def left_in(tx: Reads, name: str) -> list[str]:
         found.append("has volumes associated with it in regions")
     if any(True for _ in tx.variables(name)):
         found.append("has variables associated with it in regions")
+    if tx.rows(schema.KV).total(name):
+        found.append("has KV entries in regions")
     if any(True for _ in tx.frameworks(name)):
         found.append("has frameworks in regions")
     return found

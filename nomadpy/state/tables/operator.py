@@ -78,15 +78,15 @@ def delete_root_key(tx: Transaction, key_id: str, *, force: bool = False) -> Non
         raise InvalidRequestError(
             "active root key cannot be deleted - call rotate first", status=500
         )
-    if not force and tx.rows(schema.VARIABLES).count("root_key", key_id):
+    if not force and tx.encrypted_with(key_id):
         raise InvalidRequestError("root key in use, cannot delete", status=500)
     tx.delete(schema.ROOT_KEYS, key_id)
 
 
 def retire_rekeyed(tx: Transaction) -> None:
-    """Mark root keys inactive once all of their variables have been re-encrypted."""
+    """Mark root keys inactive once all of their variables and KV entries have been re-encrypted."""
     for key in tx.root_keys():
-        if key.state == "rekeying" and not tx.rows(schema.VARIABLES).count("root_key", key.key_id):
+        if key.state == "rekeying" and not tx.encrypted_with(key.key_id):
             key = msgspec.structs.replace(key, state="inactive", modify_index=tx.index)
             tx.put(schema.ROOT_KEYS, key.key_id, key)
 

@@ -31,6 +31,8 @@ from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TlsReport
+from nomadpy.models.consul.kv import SealedOperation
+from nomadpy.models.consul.sessions import Session
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkRole,
@@ -494,6 +496,39 @@ COMMANDS: list[c.Command] = [
         max_backlog=10,
     ),
     c.HealthNotificationsDelivered(through=4),
+    c.KVApply(
+        namespace="default",
+        operations=[
+            SealedOperation(
+                verb="lock",
+                key="service/db/leader",
+                sealed=Sealed("key-1", b"n" * 12, b"ciphertext"),
+                flags=2**64 - 1,
+                session="session-1",
+                unchanged_at=7,
+            ),
+            SealedOperation(verb="check-index", key="service/db/config", index=5),
+        ],
+        transaction=True,
+    ),
+    c.KVReseal(entries=[c.Resealed("default", "a", b"o" * 12, Sealed("key-2", b"n" * 12, b"new"))]),
+    c.SessionCreate(
+        session=Session(
+            id="session-1",
+            namespace="default",
+            name="db",
+            node="node-1",
+            node_id="n1",
+            lock_delay_ns=5,
+            behavior="delete",
+            ttl="10s",
+            ttl_ns=10_000_000_000,
+            node_checks=("serfHealth",),
+            service_checks=("service:db",),
+        )
+    ),
+    c.SessionInvalidate(sessions=[("default", "session-1")]),
+    c.LockDelayEnd(delays=[("default", "service/db/leader", 9)]),
 ]
 
 

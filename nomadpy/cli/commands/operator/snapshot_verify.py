@@ -61,6 +61,7 @@ def verify(call: Call) -> int:
         ("Nodes", report["Nodes"]),
         ("Root Keys", f"{report['RootKeys']} decrypted"),
         ("Variables", f"{report['Variables']} decrypted"),
+        ("KV Entries", f"{report['KVEntries']} decrypted"),
         ("CA", f"decrypted, expires {ca}" if ca else "none (certificates are issued manually)"),
     ]
     say(f"{pairs(rows)}\n\nThe snapshot is usable.")

@@ -1,0 +1,1 @@
+"""RPC handlers and the leader duty for the KV store and sessions."""

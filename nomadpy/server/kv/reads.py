@@ -1,0 +1,98 @@
+"""KV.Get: read a key, a tree or key names, with blocking queries that watch only those keys."""
+
+from __future__ import annotations
+
+import io
+from typing import Any
+
+import msgspec
+
+from nomadpy.models import calls
+from nomadpy.models.consul.kv import StoredEntry, stored_bytes
+from nomadpy.models.envelope import Answer
+from nomadpy.rpc.authorization import namespace_of
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import kv
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.kv.validation import check_key
+from nomadpy.server.kv.values import Values
+from nomadpy.server.reads.list_pacing import Steps
+from nomadpy.server.reads.listing import STEP, STEP_BYTES
+from nomadpy.server.reads.query import Found
+from nomadpy.state import schema
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.kv import entries, lookup
+from nomadpy.state.tables import sharing
+
+_encode = msgspec.json.Encoder().encode
+
+
+class KVReads:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._queries = services.queries
+        self._keyring = services.keyring
+        services.router.register(kv.GET, self.get)
+
+    async def get(self, context: CallContext, request: calls.Read) -> Answer:
+        """See `kv.GET`."""
+        namespace, key, flags = namespace_of(request), request.id, request.flags
+        rights = context.principal.rights
+        is_prefix = "keys" in flags or "recurse" in flags
+        check_key(key, is_prefix=is_prefix)
+        capability = "list" if "keys" in flags else "read"
+
+        def allowed(name: str) -> bool:
+            return rights.allows_key(namespace, name, capability)
+
+        def namespaces(snapshot: Snapshot) -> list[str]:
+            if "local" in flags:
+                return [namespace]
+            return sharing.visible_namespaces(snapshot, namespace)
+
+        def watched(snapshot: Snapshot) -> list[Key]:
+            kind = "prefix" if is_prefix else "table"
+            return [
+                sharing.WATCH,
+                *((kind, schema.KV.name, (name, key)) for name in namespaces(snapshot)),
+            ]
+
+        def read(snapshot: Snapshot) -> Found:
+            entries.require_namespace(snapshot, namespace)
+            visible = namespaces(snapshot)
+            if "keys" in flags:
+                separator = flags.get("separator", "")
+                index, names = lookup.names(snapshot, visible, key, separator, allowed)
+                return Found(index=index, value=names)
+            if is_prefix:
+                index, found = lookup.tree(snapshot, visible, key, allowed)
+            else:
+                index, found = lookup.one(snapshot, visible, key)
+            return Found(index=index, value=(snapshot, found))
+
+        render = None if "keys" in flags else self._decrypt
+        return await self._queries.answer(request.options, watched, read, render=render)
+
+    async def _decrypt(self, result: Any) -> bytes:
+        """Build the response only once a query returns, and in steps if it is large."""
+        snapshot, found = result
+        values = Values(self._keyring, snapshot)
+        if len(found) <= 1:
+            return _encode([values.pair(entry) for entry in found])
+        body = io.BytesIO()
+        await self._queries.pace.finish(_write_array(body, values, found))
+        return body.getvalue()
+
+
+def _write_array(body: io.BytesIO, values: Values, found: list[StoredEntry]) -> Steps:
+    size = 0
+    for position, entry in enumerate(found):
+        body.write(b"," if position else b"[")
+        body.write(_encode(values.pair(entry)))
+        size += stored_bytes(entry)
+        if size > STEP_BYTES or position % STEP == STEP - 1:
+            size = 0
+            yield None
+    body.write(b"]")

@@ -1,0 +1,1 @@
+"""The KV store and its sessions in the replicated state."""

@@ -1,0 +1,95 @@
+"""Resolve keys and prefixes across a caller's own namespace and those shared with it.
+
+The caller's own key wins. Among shared namespaces the oldest key wins, so a team cannot take over a
+key that another team already publishes.
+
+Each result comes with the index for blocking queries: that of the last write or delete that could
+have affected it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+from nomadpy.models.consul.kv import StoredEntry
+from nomadpy.state import schema
+from nomadpy.state.engine.table import LAST_CHARACTER
+from nomadpy.state.kv import entries
+from nomadpy.state.reads import Reads
+
+Allowed = Callable[[str], bool]
+"""Whether the caller may see a key."""
+
+
+def one(reads: Reads, namespaces: Sequence[str], key: str) -> tuple[int, list[StoredEntry]]:
+    """Resolve one key. `namespaces` begins with the caller's own."""
+    own = entries.find(reads, namespaces[0], key)
+    if own is not None:
+        return own.modify_index, [own]
+    shared = [entry for name in namespaces[1:] if (entry := entries.find(reads, name, key))]
+    tombstones = reads.rows(schema.KV_TOMBSTONES)
+    deleted = [found.index for name in namespaces if (found := tombstones.get((name, key)))]
+    index = max([_floor(reads, namespaces), *deleted, *(entry.modify_index for entry in shared)])
+    return index, [min(shared, key=lambda entry: entry.create_index)] if shared else []
+
+
+def tree(
+    reads: Reads, namespaces: Sequence[str], prefix: str, allowed: Allowed
+) -> tuple[int, list[StoredEntry]]:
+    """Resolve every key with a prefix, in key order."""
+    index = _deleted_at(reads, namespaces, prefix)
+    found: dict[str, StoredEntry] = {}
+    for namespace in namespaces:
+        for entry in entries.tree(reads, namespace, prefix):
+            if not allowed(entry.key):
+                continue
+            index = max(index, entry.modify_index)
+            rival = found.setdefault(entry.key, entry)
+            if rival.namespace != namespaces[0] and entry.create_index < rival.create_index:
+                found[entry.key] = entry
+    return index, [found[key] for key in sorted(found)]
+
+
+def names(
+    reads: Reads, namespaces: Sequence[str], prefix: str, separator: str, allowed: Allowed
+) -> tuple[int, list[str]]:
+    """List the keys with a prefix, each truncated after the first `separator` that follows it."""
+    index = _deleted_at(reads, namespaces, prefix)
+    found: dict[str, None] = {}
+    for namespace in namespaces:
+        for name, entry in _children(reads, namespace, prefix, separator, allowed):
+            index = max(index, entry.modify_index)
+            found[name] = None
+    return index, sorted(found)
+
+
+def _children(
+    reads: Reads, namespace: str, prefix: str, separator: str, allowed: Allowed
+) -> Iterator[tuple[str, StoredEntry]]:
+    """Yield each name with its first entry, and skip the rest of a folder without reading it."""
+    rest = entries.tree(reads, namespace, prefix)
+    while (entry := next(rest, None)) is not None:
+        if not allowed(entry.key):
+            continue
+        end = entry.key.find(separator, len(prefix)) if separator else -1
+        name = entry.key if end < 0 else entry.key[: end + len(separator)]
+        yield name, entry
+        if end >= 0 and entry.key < name + LAST_CHARACTER:
+            rest = entries.tree(reads, namespace, prefix, name + LAST_CHARACTER)
+
+
+def _deleted_at(reads: Reads, namespaces: Sequence[str], prefix: str) -> int:
+    index = _floor(reads, namespaces)
+    for namespace in namespaces:
+        for tombstone in entries.with_prefix(reads.rows(schema.KV_TOMBSTONES), namespace, prefix):
+            index = max(index, tombstone.index)
+    return index
+
+
+def _floor(reads: Reads, namespaces: Sequence[str]) -> int:
+    """Return the last index at which sharing may have changed or tombstones were discarded."""
+    tombstones = reads.rows(schema.KV_TOMBSTONES)
+    discarded = (tombstones.get((name, entries.EVERY_KEY)) for name in namespaces)
+    return max(
+        [reads.table_index(schema.NAMESPACES.name), *(one.index for one in discarded if one)]
+    )

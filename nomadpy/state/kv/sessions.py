@@ -1,0 +1,103 @@
+"""Create and invalidate sessions.
+
+A session ends in the same transaction in which its node goes down or one of its checks fails. TTLs
+and lock delays are timed by the leader (server/kv/session_timers.py), and end through the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.models.consul.kv import StoredEntry
+from nomadpy.models.consul.sessions import MAX_NAMESPACE_SESSIONS, NODE_CHECK, LockDelay, Session
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.state import schema
+from nomadpy.state.engine.changes import Change
+from nomadpy.state.engine.table import select
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.kv import entries
+from nomadpy.state.reads import Reads
+
+_UNRESPONSIVE = ("down", "disconnected")
+
+
+def create(tx: Transaction, session: Session) -> None:
+    """Store a session. Raises InvalidRequestError if its node or a check is missing or failing."""
+    namespace = session.namespace
+    entries.require_namespace(tx, namespace)
+    if tx.rows(schema.SESSIONS).count("namespace", namespace) >= MAX_NAMESPACE_SESSIONS:
+        raise InvalidRequestError(
+            f'namespace "{namespace}" has reached its limit of {MAX_NAMESPACE_SESSIONS} sessions; '
+            "destroy unused sessions, or give them a TTL"
+        )
+    problem = _problem(tx, session)
+    if problem:
+        raise InvalidRequestError(problem, status=500)
+    stored = msgspec.structs.replace(session, create_index=tx.index)
+    tx.put(schema.SESSIONS, (namespace, session.id), stored)
+
+
+def invalidate(tx: Transaction, name: schema.SessionKey) -> None:
+    """End a session, if it exists. Its keys cannot be locked again until its lock delay has passed."""
+    session = tx.delete(schema.SESSIONS, name)
+    if session is None:
+        return
+    held = held_by(tx, name)
+    if session.behavior == "delete":
+        entries.delete(tx, session.namespace, [entry.key for entry in held])
+    for entry in held:
+        key = (entry.namespace, entry.key)
+        if session.behavior == "release":
+            released = msgspec.structs.replace(entry, session="", modify_index=tx.index)
+            tx.put(schema.KV, key, released)
+        if session.lock_delay_ns > 0:
+            tx.put(schema.LOCK_DELAYS, key, LockDelay(*key, session.lock_delay_ns, tx.index))
+
+
+def held_by(reads: Reads, name: schema.SessionKey) -> list[StoredEntry]:
+    """Return the entries that a session has locked."""
+    return select(reads.rows(schema.KV), "session", name)
+
+
+def end_lock_delay(tx: Transaction, namespace: str, key: str, index: int) -> None:
+    """End the lock delay that began at `index`, but not a later one."""
+    delay = tx.rows(schema.LOCK_DELAYS).get((namespace, key))
+    if delay is not None and delay.index == index:
+        tx.delete(schema.LOCK_DELAYS, (namespace, key))
+
+
+def follow(tx: Transaction, changes: Iterable[Change]) -> None:
+    """End the sessions whose node, check or namespace these changes took away."""
+    sessions = tx.rows(schema.SESSIONS)
+    nodes: dict[str, None] = {}
+    for change in changes:
+        if change.table == schema.NODES.name:
+            if change.after is None or change.after.status in _UNRESPONSIVE:
+                nodes[change.key] = None
+        elif change.table == schema.NAMESPACES.name and change.after is None:
+            for name in sessions.members("namespace", change.key):
+                invalidate(tx, name)
+            entries.drop_tombstones(tx, change.key)
+    for node_id in nodes:
+        for session in select(tx.rows(schema.SESSIONS), "node", node_id):
+            if _problem(tx, session):
+                invalidate(tx, (session.namespace, session.id))
+
+
+def _problem(reads: Reads, session: Session) -> str:
+    """Return why the session cannot exist, or ""."""
+    node = reads.node(session.node_id)
+    if node is None and not session.on_server:
+        return "Missing node registration"
+    for check in (*session.node_checks, *session.service_checks):
+        if check == NODE_CHECK:
+            status = "critical" if node and node.status in _UNRESPONSIVE else "passing"
+        else:
+            status = None
+        if status is None:
+            return f"Missing check '{check}' registration"
+        if status == "critical":
+            return f"Check '{check}' is in critical state"
+    return ""
