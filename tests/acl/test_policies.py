@@ -117,7 +117,7 @@ def mistakes(text: str, name: str = "dev.hcl") -> str:
             'namespace "x" { variables { path "a" { capabilites = ["deny"] } } }',
             'Did you mean "capabilities"?',
         ),
-        ('namespace "x" { denied = true }', "Valid keys: policy, capabilities, variables."),
+        ('namespace "x" { denied = true }', "Valid keys: policy, capabilities, variables, kv."),
     ],
 )
 def test_rules_that_are_written_now_must_not_have_names_without_effect(

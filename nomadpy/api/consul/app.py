@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from aiohttp import web
 
-from nomadpy.api.consul import catalog, status
+from nomadpy.api.consul import catalog, kv, sessions, status, txn
 from nomadpy.api.consul.browsers import reject_web_pages
 from nomadpy.api.consul.call import Call, ConsulRoute
 from nomadpy.api.consul.callers import identify, require_access, token_of
@@ -24,7 +24,10 @@ MAX_BODY_BYTES = 1024 * 1024
 
 ROUTES: tuple[ConsulRoute, ...] = (
     *catalog.ROUTES,
+    *kv.ROUTES,
+    *sessions.ROUTES,
     *status.ROUTES,
+    *txn.ROUTES,
 )
 
 # Clients attach their query options to every request. Results are never cached, so `cached` is always satisfied.

@@ -272,6 +272,11 @@ EXPECTED: list[tuple[c.Command, str]] = [
         "JobHealthUpdated: JobHealth/web",
     ),
     (of(c.HealthNotificationsDelivered), ""),
+    (of(c.KVApply), ""),
+    (of(c.KVReseal), ""),
+    (of(c.SessionCreate), ""),
+    (of(c.SessionInvalidate), ""),
+    (of(c.LockDelayEnd), ""),
 ]
 """A command, and the type and objects of the events that it causes after BEFORE."""
 

@@ -26,6 +26,7 @@ from nomadpy.fsm.commands import (
     JobRegister,
     JobScale,
     JoinTokenUpsert,
+    KVApply,
     LogFormatSet,
     NodeAuthoritySet,
     NodeRegister,
@@ -39,6 +40,8 @@ from nomadpy.fsm.commands import (
     RootKeyUpsert,
     SchedulerConfigSet,
     ServiceReport,
+    SessionCreate,
+    SessionInvalidate,
     UsageRecord,
     VariableLock,
 )
@@ -55,6 +58,8 @@ from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation
+from nomadpy.models.consul.kv import SealedOperation
+from nomadpy.models.consul.sessions import Session
 from nomadpy.models.frameworks.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
@@ -125,6 +130,7 @@ def full() -> Snapshot:
     m.run(RegionServersSet(region="west", servers=[far]))
     m.run(Replicate(source="c", rows=SharedRows(acl_policies=[Policy(name="copied")])))
     _add_sizing(m)
+    _add_kv(m)
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 
@@ -139,6 +145,18 @@ def claimed(m: Machine) -> None:
     wanted = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
     m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=wanted)])))
     m.run(PlanResults(plans=[plan(alloc("b1", "db"), job_id="db")]))
+
+
+def _add_kv(m: Machine) -> None:
+    sealed = Sealed("k1", b"n" * 12, b"\x00\xff")
+    for name, behavior in (("kept", "release"), ("ended", "delete")):
+        session = Session(
+            id=name, namespace="default", node_id="n1", lock_delay_ns=9, behavior=behavior
+        )
+        m.run(SessionCreate(session=session))
+        lock = SealedOperation(verb="lock", key=name, sealed=sealed, flags=2**64 - 1, session=name)
+        m.run(KVApply(namespace="default", operations=[lock]))
+    m.run(SessionInvalidate(sessions=[("default", "ended")]))
 
 
 def _add_sizing(m: Machine) -> None:
