@@ -146,6 +146,12 @@ class AllocNetworks:
         if ports:
             self._firewall.redirect(self.namespace(record.container), ports)
 
+    def redirect_to_loopback(
+        self, record: Record, addresses: list[str], port: int, to: int
+    ) -> None:
+        """See Firewall.redirect_to_loopback, for the namespace of an allocation. Raises PluginError."""
+        self._firewall.redirect_to_loopback(self.namespace(record.container), addresses, port, to)
+
     def remove(self, record: Record) -> None:
         """Tear down the network, even if setup was incomplete. Raises PluginError or NamespaceError if anything remains."""
         self._removing.add(record.container)

@@ -138,6 +138,14 @@ class Firewall:
                 rule += ["--to-destination", f"{address}:{instead}"]
                 self._run(["iptables", "-w", "-t", "nat", "-A", "OUTPUT", *rule], inside)
 
+    def redirect_to_loopback(self, inside: str, addresses: list[str], port: int, to: int) -> None:
+        """Within a namespace, send connections for these IPv4 addresses to a port on 127.0.0.1. Raises PluginError."""
+        present = self._run(["iptables", "-w", "-t", "nat", "-S", "OUTPUT"], inside) or ""
+        rule = f"-p tcp -m tcp --dport {port} -j DNAT --to-destination 127.0.0.1:{to}"
+        if missing := [one for one in addresses if f"-d {one}/32 {rule}" not in present]:
+            append = ["iptables", "-w", "-t", "nat", "-A", "OUTPUT", "-d", ",".join(missing)]
+            self._run([*append, *rule.split()], inside)
+
     def rules(self) -> frozenset[str]:
         """Every rule of the host. Raises PluginError."""
         lines: list[str] = []

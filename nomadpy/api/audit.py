@@ -28,6 +28,9 @@ log = logs.get(__name__)
 Stage = Literal["OperationReceived", "OperationComplete"]
 Answer = web.StreamResponse
 
+AUDITED_CALLER: web.RequestKey[tuple[str, str]] = web.RequestKey("audited_caller")
+"""The token and namespace of a request that does not carry them in Nomad's way."""
+
 
 class Sink(Protocol):
     """A destination for audit events."""
@@ -100,16 +103,18 @@ class AuditLog:
 
     async def _event(self, request: web.Request, endpoint: str, operation: str) -> dict[str, Any]:
         identity = self._entropy.uuid()
+        sent = token_of(request), request.query.get("namespace") or "default"
+        token, namespace = request.get(AUDITED_CALLER, sent)
         return {
             "id": identity,
             "type": "audit",
             "version": 1,
-            "auth": await self._auth(token_of(request)),
+            "auth": await self._auth(token),
             "request": {
                 "id": identity,
                 "operation": operation,
                 "endpoint": endpoint,
-                "namespace": {"id": request.query.get("namespace") or "default"},
+                "namespace": {"id": namespace},
                 "request_meta": {
                     "remote_address": _remote(request),
                     "user_agent": request.headers.get("User-Agent", ""),

@@ -172,7 +172,9 @@ class Node:
                     admit=admit_task,
                 )
             )
-        self._consul = self._build_consul() if consul_of(config).builtin else None
+        self._consul: BuiltinConsul | None = (
+            self._build_consul() if consul_of(config).builtin else None
+        )
         self._gauges()
         report_expiry(self._tls.material, self.server, self.agent)
 
@@ -193,6 +195,7 @@ class Node:
             network=GatedNetwork(self.network, self._tls.gate),
             calls=self._agent_calls,
             task_sockets=self._task_sockets,
+            consul_listeners=lambda: None if self._consul is None else self._consul.tasks,
             spans=self._spans,
             clock=self._clock,
             entropy=self._entropy,
@@ -201,7 +204,7 @@ class Node:
     def _build_consul(self) -> BuiltinConsul:
         from nomadpy.daemon.setup.consul_api import BuiltinConsul
 
-        return BuiltinConsul(self.config, self.api.context, self._http)
+        return BuiltinConsul(self.config, self.api.context, self._http, self.agent)
 
     def _serve_inspection(self) -> None:
         debug = self.config.enable_debug

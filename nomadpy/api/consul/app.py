@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Iterable
 
 from aiohttp import web
 
-from nomadpy.api.consul import catalog, kv, sessions, status, txn
+from nomadpy.api.audit import AUDITED_CALLER
+from nomadpy.api.consul import agent, catalog, kv, sessions, status, txn
 from nomadpy.api.consul.browsers import reject_web_pages
 from nomadpy.api.consul.call import Call, ConsulRoute
 from nomadpy.api.consul.callers import identify, require_access, token_of
@@ -23,6 +25,7 @@ from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadErro
 MAX_BODY_BYTES = 1024 * 1024
 
 ROUTES: tuple[ConsulRoute, ...] = (
+    *agent.ROUTES,
     *catalog.ROUTES,
     *kv.ROUTES,
     *sessions.ROUTES,
@@ -49,6 +52,18 @@ class _ConsulEntry(Entry):
     """Dispatches like the main API, with Consul's error forms. Each route checks its own requests."""
 
     metric_prefix = "nomad.consul.http"
+
+    def __init__(self, api: ConsulApi, routes: Iterable[Route]) -> None:
+        super().__init__(api, routes)
+        self._consul = api
+
+    async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
+        if self.api.audit is not None:
+            # The route identifies the caller again, and reports the error.
+            with contextlib.suppress(NomadError):
+                identity = await identify(self._consul, request)
+                request[AUDITED_CALLER] = identity.token, identity.namespace
+        return await super().from_aiohttp(request)
 
     async def admit(self, request: Request) -> Api:  # noqa: ARG002
         return self.api

@@ -17,7 +17,9 @@ from multidict import istr
 
 from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.messages import Request
+from nomadpy.models.calls import AccessRequest
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
+from nomadpy.rpc.methods.access import IDENTIFY
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 
 MAX_TOKEN_LENGTH = 8192
@@ -48,19 +50,21 @@ def token_of(request: Request) -> str:
 async def identify(api: ConsulApi, request: Request) -> Identity:
     """Return the caller. Raises PermissionDeniedError for an unknown token, or a task outside its namespace."""
     requested = _requested_namespace(request)
-    token = token_of(request)
-    if token and await _is_verified(api, token):
-        own = _namespace_claim(token) or (api.workload.namespace if api.workload else "")
-        return Identity(token, requested or own or DEFAULT_NAMESPACE, is_anonymous=False)
-    workload = api.workload
-    if workload is None:
+    token, workload = token_of(request), api.workload
+    if token and await _is_acl_token(api, token):
+        own = _namespace_claim(token) or (workload.namespace if workload else DEFAULT_NAMESPACE)
+        return Identity(token, requested or own, is_anonymous=False)
+    if workload is not None:
+        token, own = await workload.token(), workload.namespace
+    elif token and await _is_workload_identity(api, token):
+        own = _namespace_claim(token)
+    else:
         return Identity("", requested or DEFAULT_NAMESPACE, is_anonymous=True)
-    token = await workload.token()
-    if requested not in ("", workload.namespace) and not await _is_verified(api, token):
+    if requested not in ("", own) and not await _is_acl_token(api, token):
         raise PermissionDeniedError(
-            f'Permission denied: without ACLs, a task can only use its own namespace "{workload.namespace}"'
+            f'Permission denied: without ACLs, a task can only use its own namespace "{own}"'
         )
-    return Identity(token, requested or workload.namespace, is_anonymous=False)
+    return Identity(token, requested or own, is_anonymous=False)
 
 
 def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
@@ -72,15 +76,26 @@ def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
         )
 
 
-async def _is_verified(api: ConsulApi, token: str) -> bool:
-    """Return False if ACLs are disabled, where any string would pass for a token."""
+async def _is_acl_token(api: ConsulApi, token: str) -> bool:
+    """Return whether the servers enforce this token's permissions. Without ACLs, any string would pass for a token."""
     if api.guard is None or not api.guard.required:
         return False
-    is_plausible = token.isascii() and len(token) <= MAX_TOKEN_LENGTH
-    principal = await api.guard.who(token) if is_plausible else None
+    principal = await api.guard.who(token) if _is_plausible(token) else None
     if principal is None:
         raise PermissionDeniedError("ACL not found")
     return principal.kind != "open"
+
+
+async def _is_workload_identity(api: ConsulApi, token: str) -> bool:
+    """Verify a token in a cluster without ACLs."""
+    if token.count(".") != 2 or not _is_plausible(token):
+        return False
+    reply = await api.caller.call(IDENTIFY, AccessRequest(token=token, without_acls=True))
+    return reply.found and reply.kind == "workload"
+
+
+def _is_plausible(token: str) -> bool:
+    return token.isascii() and len(token) <= MAX_TOKEN_LENGTH
 
 
 def _requested_namespace(request: Request) -> str:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from nomadpy.agent.dns.settings import PORT, DnsSettings
 from nomadpy.agent.proxy.table import Table
 from nomadpy.config.addresses import split_host_port
+from nomadpy.config.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.config.validation import listen_addresses_for
 from nomadpy.models.nodes.host_ports import (
     ANY_ADDRESS,
     BRIDGES,
+    CONSUL,
     DNS,
     HTTP,
     INGRESS,
@@ -34,6 +36,8 @@ def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[Age
         for address in listen_addresses_for(config, use)
         if not address.startswith("unix://")
     ]
+    if (consul := consul_of(config)).builtin:
+        ports.append(AgentPort(CONSUL, ANY_ADDRESS, consul.http_port))
     if proxy.peers is not None:
         ports.append(AgentPort(PEERS, ANY_ADDRESS, proxy.peers.port))
     ports.append(AgentPort(INGRESS, ANY_ADDRESS, proxy.web_port))

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
+from nomadpy.agent.hooks.consul_api import ConsulApiHook, ConsulListeners
 from nomadpy.agent.hooks.network import NetworkHook
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.fingerprint import NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.proxy.controller.local_allocations import Residents
+from nomadpy.config.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.daemon.settings import network_settings
 from nomadpy.models.nodes.node import Node
@@ -25,6 +27,7 @@ class NodeNetworks:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._settings = network_settings(config)
         self._region = config.region
+        self._consul_port = consul_of(config).http_port
         self._plugins = Plugins(self._settings.plugin_dirs)
         self._firewall = Firewall(self._settings.run_dir)
         self._networks = AllocNetworks(self._settings.run_dir, self._plugins, self._firewall, clock)
@@ -43,3 +46,9 @@ class NodeNetworks:
         return NetworkHook(
             self._settings, self._networks, node, region=self._region, residents=residents
         )
+
+    def consul_hook(
+        self, listeners: Callable[[], ConsulListeners | None], node_address: Callable[[], str]
+    ) -> ConsulApiHook:
+        """Return the hook that serves the built-in Consul API in allocation networks."""
+        return ConsulApiHook(listeners, self._networks, node_address, self._consul_port)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 from nomadpy.agent.agent import Agent
@@ -11,6 +12,7 @@ from nomadpy.agent.dns.settings import dns_settings, with_gateways
 from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
+from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
 from nomadpy.agent.proxy.controller.client import ProxyClient
@@ -77,6 +79,7 @@ class ClientParts:
         clock: Clock,
         entropy: Entropy,
         spans: SpanExporter | None = None,
+        consul_listeners: Callable[[], ConsulListeners | None] = lambda: None,
     ) -> None:
         """Nothing is started. The agent's endpoints are registered with `calls`. Raises ConfigError."""
         self._config = config
@@ -88,6 +91,7 @@ class ClientParts:
         self._clock = clock
         self._entropy = entropy
         self._spans = spans
+        self._consul_listeners = consul_listeners
         self.servers: ServerList | None = None
         self.pool: Pool | None = None
         self.attachments: Attachments | None = None
@@ -180,7 +184,10 @@ class ClientParts:
             observers=observers,
             before_removal=self.task_logs.retain,
             more_hooks=HookOrder(
-                allocs=(networks.hook(self._known_node, residents),),
+                allocs=(
+                    networks.hook(self._known_node, residents),
+                    networks.consul_hook(self._consul_listeners, self._node_address),
+                ),
                 tasks=(TaskApiHook(self._task_sockets),),
             ),
         )
@@ -215,6 +222,9 @@ class ClientParts:
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(self.pool, self.servers, agent.credentials)
         return agent
+
+    def _node_address(self) -> str:
+        return self.agent.host_ip()
 
     def _known_node(self) -> NodeFacts:
         return self.agent.registration.node

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 
+from nomadpy.agent.agent import Agent
 from nomadpy.api.consul.app import MAX_BODY_BYTES
 from nomadpy.api.consul.context import ConsulApi, ConsulSettings
 from nomadpy.api.consul.node_listener import NodeListener
+from nomadpy.api.consul.task_listeners import TaskListeners
 from nomadpy.api.context import Api, ApiConfig
 from nomadpy.api.rate_limit import ClientLimit
 from nomadpy.config.addresses import is_ip, split_host_port
@@ -21,11 +24,14 @@ log = logs.get(__name__)
 class BuiltinConsul:
     """An agent's Consul API listeners."""
 
-    def __init__(self, config: Config, api: Api, advertised: str) -> None:
+    def __init__(self, config: Config, api: Api, advertised: str, agent: Agent | None) -> None:
         """`api` is the main API's context, and `advertised` its `host:port`."""
         block = consul_of(config)
         self._is_required = is_builtin_required(config)
         self._is_serving = False
+        self._agent = agent
+        self.tasks: TaskListeners | None = None
+        """The listeners in allocations' networks, once a client serves the API."""
         settings = ConsulSettings(
             node_name=config.name,
             datacenter=config.datacenter,
@@ -62,8 +68,10 @@ class BuiltinConsul:
             if self._is_required:
                 raise
             log.info("not serving the consul api", reason=error.message)
-        else:
-            self._is_serving = True
+            return
+        self._is_serving = True
+        if self._agent is not None:
+            self.tasks = TaskListeners(self._new_context, self._agent.credentials)
 
     async def run(self) -> None:
         """Follow the host's addresses until canceled."""
@@ -72,7 +80,7 @@ class BuiltinConsul:
 
     async def stop(self) -> None:
         """Close every listener."""
-        await self._node.stop()
+        await asyncio.gather(*(one.stop() for one in (self._node, self.tasks) if one is not None))
 
     def _new_context(self) -> ConsulApi:
         """Return a context with its own rate limit."""
@@ -81,4 +89,5 @@ class BuiltinConsul:
         return dataclasses.replace(self._api, writes=writes)
 
     def _node_addresses(self) -> list[str]:
-        return list(filter(is_ip, [self._api.settings.address]))
+        fingerprinted = "" if self._agent is None else self._agent.host_ip()
+        return list(filter(is_ip, (self._api.settings.address, fingerprinted)))

@@ -88,7 +88,7 @@ class SignIdentitiesRequest(Call, frozen=True, kw_only=True, omit_defaults=True)
     """Requests the workload identities of one task on the calling node: all of them, or only `name`.
 
     With `service`, it requests that service's identity instead, and `task` is "" for a group's service. Older servers ignore both
-    fields, so check the names in the reply.
+    fields, so check the names in the reply. Without a task or a service, it requests the group's identity.
     """
 
     node_id: str

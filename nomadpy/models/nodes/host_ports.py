@@ -18,6 +18,7 @@ AGENT_PORTS_ATTRIBUTE = "unique.agent.ports"
 MAX_PORT = 65535
 
 HTTP, RPC, PEERS, INGRESS, DNS = "http", "rpc", "proxy", "ingress", "dns"
+CONSUL = "consul"
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - describes a listener, binds nothing
 BRIDGES = "bridge"
 """Stands for the gateway addresses of the node's bridges."""
@@ -28,6 +29,7 @@ _DESCRIPTIONS = {
     PEERS: "traffic between service proxies",
     INGRESS: "the ingress for host names",
     DNS: "cluster DNS",
+    CONSUL: "the built-in Consul API (consul.builtin)",
 }
 
 

@@ -21,7 +21,7 @@ class Access:
         permissions.
         """
         authenticator = self._authenticator
-        if not authenticator.required:
+        if not authenticator.required and not request.without_acls:
             return AccessReply(found=True, open=True)
         found = await authenticator.identify(request.token, newest=True, live=True)
         principal = found.principal

@@ -1,4 +1,4 @@
-"""Sign the identities that a client requests for a task or service."""
+"""Sign the identities that a client requests for a task, a service or a group."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ from nomadpy.server.identity.claims import (
     service_identity,
     task_identities,
 )
+
+_GROUP_IDENTITY = WorkloadIdentity(ttl=3600 * 1_000_000_000)
+"""What an allocation's tasks have in common. Policies that are bound to one task do not apply to it."""
 
 
 def sign_requested(
@@ -38,7 +41,7 @@ def sign_requested(
             if request.name in ("", identity.name or DEFAULT_IDENTITY)
         ]
     else:
-        raise NotFoundError(f'allocation {subject.alloc.id} has no task ""')
+        workload, wanted = "", [_GROUP_IDENTITY]
     return [
         sign_identity(
             key,
