@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.api.consul.call import Call, ConsulRoute
+from nomadpy.api.consul.callers import require_access
 from nomadpy.api.consul.catalog import Handler, write, writer
 from nomadpy.api.messages import Reply
 from nomadpy.models import calls
@@ -166,6 +167,13 @@ async def _fetch(
     return msgspec.json.decode((await call.api.caller.call(method, request)).body)
 
 
+async def node_maintenance(call: Call) -> Reply:
+    """PUT /v1/agent/maintenance. It affects every namespace, so being a task is not enough."""
+    if not call.identity.has_acls:
+        require_access(call.api, call.identity._replace(is_anonymous=True), "catalog:write")
+    return await writer(catalog.NODE_MAINTENANCE, "", "enable", "reason")(call)
+
+
 def _set_check(status: str) -> Handler:
     async def handle(call: Call) -> Reply:
         flags = {"status": status, "note": call.request.query.get("note", "")}
@@ -201,7 +209,7 @@ ROUTES = (
     _put_as_is(
         "service/maintenance/{id:.*}", catalog.SERVICE_MAINTENANCE, _NO_SERVICE, "enable", "reason"
     ),
-    _put_as_is("maintenance", catalog.NODE_MAINTENANCE, "", "enable", "reason"),
+    _put("maintenance", node_maintenance, "enable", "reason"),
     _put_as_is("check/register", catalog.REGISTER_CHECK),
     _put_as_is("check/deregister/{id:.*}", catalog.DEREGISTER_CHECK, _NO_CHECK),
     _put_as_is("check/update/{id:.*}", catalog.UPDATE_CHECK, _NO_CHECK),

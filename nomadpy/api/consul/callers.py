@@ -30,11 +30,15 @@ _ANONYMOUS_TOKEN = "anonymous"  # noqa: S105 - Consul's name for no token
 
 
 class Identity(NamedTuple):
-    """A request's caller. `token` is what the servers receive, and `namespace` is where names and keys resolve."""
+    """A request's caller. `token` is what the servers receive, and `namespace` is where names and keys resolve.
+
+    `has_acls` means that the servers enforce the token's permissions.
+    """
 
     token: str
     namespace: str
-    is_anonymous: bool
+    is_anonymous: bool = False
+    has_acls: bool = False
 
 
 def token_of(request: Request) -> str:
@@ -53,18 +57,19 @@ async def identify(api: ConsulApi, request: Request) -> Identity:
     token, workload = token_of(request), api.workload
     if token and await _is_acl_token(api, token):
         own = _namespace_claim(token) or (workload.namespace if workload else DEFAULT_NAMESPACE)
-        return Identity(token, requested or own, is_anonymous=False)
+        return Identity(token, requested or own, has_acls=True)
     if workload is not None:
         token, own = await workload.token(), workload.namespace
     elif token and await _is_workload_identity(api, token):
         own = _namespace_claim(token)
     else:
         return Identity("", requested or DEFAULT_NAMESPACE, is_anonymous=True)
-    if requested not in ("", own) and not await _is_acl_token(api, token):
+    has_acls = await _is_acl_token(api, token)
+    if requested not in ("", own) and not has_acls:
         raise PermissionDeniedError(
             f'Permission denied: without ACLs, a task can only use its own namespace "{own}"'
         )
-    return Identity(token, requested or own, is_anonymous=False)
+    return Identity(token, requested or own, has_acls=has_acls)
 
 
 def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
