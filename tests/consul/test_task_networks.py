@@ -66,6 +66,7 @@ def start(cluster, name, script, network, **task_fields):
         for alloc in api.get(f"/v1/job/{name}/allocations", namespace="shop"):
             path = f"/v1/client/fs/logs/{alloc['ID']}"
             return api.get(path, task="main", type="stdout", plain="true", namespace="shop").strip()
+        return ""
 
     return until(output, seconds=40, what=f"the output of {name}")
 
@@ -74,7 +75,7 @@ def start(cluster, name, script, network, **task_fields):
 def in_task(cluster):
     """Runs curl in the network of a bridge-mode allocation, and returns the body and the status."""
     alloc_id = start(cluster, "cart", "echo $NOMAD_ALLOC_ID", {"Mode": "bridge"})
-    namespace = next(Path("/run/nomadpy/network").glob(f"{alloc_id}/*ns*"))
+    namespace = f"/run/nomadpy/network/{alloc_id}/netns"
 
     def curl(*words):
         command = ["nsenter", f"--net={namespace}", *CURL, "-m", "20", *words]
@@ -130,7 +131,7 @@ def test_a_host_network_task_authenticates_with_its_workload_identity(cluster):
 
 def test_a_group_that_declares_port_8500_keeps_it(cluster):
     network = {"Mode": "bridge", "DynamicPorts": [{"Label": "grpc", "To": 8500}]}
-    assert start(cluster, "own-port", "curl -s 127.0.0.1:8500; echo $?", network) == "7"
+    assert start(cluster, "own-port", "curl -s 127.0.0.1:8500; echo exit $?", network) == "exit 7"
 
 
 def test_a_task_is_served_again_after_its_agent_is_killed(cluster, in_task):

@@ -73,8 +73,8 @@ class NodeListener:
     async def run(self) -> None:
         """Follow the host's bridges and addresses until canceled."""
         while True:
-            await asyncio.sleep(REFRESH_S)
             await self._refresh()
+            await asyncio.sleep(REFRESH_S)
 
     async def stop(self) -> None:
         """Close the ports and their connections; may be called twice."""

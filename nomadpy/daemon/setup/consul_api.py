@@ -75,8 +75,12 @@ class BuiltinConsul:
 
     async def run(self) -> None:
         """Follow the host's addresses until canceled."""
-        if self._is_serving:
-            await self._node.run()
+        if not self._is_serving:
+            return
+        # The node's address is known after the first fingerprint, which precedes the first task.
+        while self._agent is not None and not self._agent.registration.node.attributes:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        await self._node.run()
 
     async def stop(self) -> None:
         """Close every listener."""
