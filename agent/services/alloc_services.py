@@ -15,13 +15,18 @@ import msgspec
 from nomadpy.agent import task_env
 from nomadpy.agent.hooks.base import HookedAlloc, HookedTask
 from nomadpy.agent.services.addresses import AddressError, Place
-from nomadpy.agent.services.check_rules import CheckSpec, spec_of
+from nomadpy.agent.services.check_rules import CheckSpec, consul_state, spec_of
 from nomadpy.agent.services.checks import Check, Checks
 from nomadpy.agent.services.probes import RunScript
-from nomadpy.agent.services.registrations import ServiceReports, registration_of, with_status
+from nomadpy.agent.services.registrations import (
+    ServiceReports,
+    registration_of,
+    with_checks,
+    with_status,
+)
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.service import AllocCheckStatus, Service, ServiceRegistration
+from nomadpy.models.jobs.service import AllocCheckStatus, ReportedService, Service
 from nomadpy.runtime.clock import Clock
 
 
@@ -52,7 +57,7 @@ class AllocServices:
         self._tasks: dict[str, Running] = {}
         # Of tasks that have stopped as well: a service of the group stays while a task restarts.
         self._seen: dict[str, Running] = {}
-        self._rows: dict[str, tuple[ServiceRegistration, list[str]]] = {}
+        self._rows: dict[str, tuple[ReportedService, list[str]]] = {}
         self._checks: dict[str, Check] = {}
         self._missing: list[str] = []
         self._stopping: set[str] = set()
@@ -149,7 +154,7 @@ class AllocServices:
         if subject is None:
             return
         self._missing = []
-        rows: dict[str, tuple[ServiceRegistration, list[str]]] = {}
+        rows: dict[str, tuple[ReportedService, list[str]]] = {}
         wanted: dict[str, tuple[CheckSpec, Place, str]] = {}
         for owner, service in [] if self.leaving else self._services():
             running = self._running(subject, owner, service)
@@ -253,12 +258,12 @@ class AllocServices:
         self._report()
 
     def _report(self) -> None:
-        found = [
-            with_status(
-                row, [self._checks[one].record.status for one in checks if one in self._checks]
-            )
-            for row, checks in self._rows.values()
-        ]
+        found = []
+        for row, ids in self._rows.values():
+            checks = [self._checks[one] for one in ids if one in self._checks]
+            states = [consul_state(check.spec, check.record) for check in checks]
+            statuses: list[str] = [check.record.status for check in checks]
+            found.append(with_checks(with_status(row, statuses), states))
         self._reports.put(self._alloc.id, found)
         if self._subject is not None:
             self._subject.look_again()

@@ -1,6 +1,7 @@
 """Define a service health check, and compute its status from its results. Pure.
 
-The statuses are Nomad's `success`, `failure` and `pending`, plus `warning` for a script that exits with code 1.
+The statuses are Nomad's `success`, `failure` and `pending`, plus `warning` for a script that exits with code 1 and, with the
+Consul provider, for HTTP status 429.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import msgspec
 from nomadpy.agent.services.addresses import AddressError, Place, check_address
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.consul.catalog import CheckState, CheckStatus
 from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck
 
 Status = Literal["success", "warning", "failure", "pending"]
@@ -22,6 +24,13 @@ _INITIAL: dict[str, Status] = {
     "warning": "warning",
     "critical": "failure",
 }
+_IN_CONSUL: dict[Status, CheckStatus] = {
+    "success": "passing",
+    "warning": "warning",
+    "failure": "critical",
+    "pending": "critical",
+}
+_MAX_NOTES = 255
 _SECOND = 1_000_000_000
 
 
@@ -39,6 +48,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     address: str = ""
     port: int = 0
     problem: str = ""
+    provider: str = ""
     definition: ServiceCheck
 
     @property
@@ -107,6 +117,7 @@ def spec_of(
         address=address,
         port=port,
         problem=problem,
+        provider=service.provider,
         definition=definition,
     )
 
@@ -135,12 +146,31 @@ def after(spec: CheckSpec, before: Record, outcome: Outcome, *, now_s: int, age_
     rule = definition.check_restart or CheckRestart()
     ignored = ("success", "warning") if rule.ignore_warnings else ("success",)
     is_bad = outcome.status not in ignored and age_s >= (rule.grace or 0) / _SECOND
+    status = outcome.status if in_a_row >= needed else before.status
+    failing = (outcome.status, status) == ("failure", "success")
+    if failing and 0 < definition.failures_before_warning <= in_a_row:
+        status = "warning"
     return Record(
-        status=outcome.status if in_a_row >= needed else before.status,
+        status=status,
         outcome=outcome,
         time_s=now_s,
         in_a_row=in_a_row,
         bad=before.bad + 1 if is_bad else 0,
+    )
+
+
+def consul_state(spec: CheckSpec, record: Record) -> CheckState:
+    """Return the check as Consul's view shows it.
+
+    The output stays on the node: it can hold secrets, and other namespaces may read the catalog.
+    """
+    return CheckState(
+        id=f"_nomad-check-{spec.id[:40]}",
+        name=spec.definition.name,
+        status=_IN_CONSUL[record.status],
+        # Nomad runs scripts itself, and reports them to Consul as TTL checks.
+        type="ttl" if spec.definition.type == "script" else spec.definition.type,
+        notes=spec.definition.notes[:_MAX_NOTES],
     )
 
 

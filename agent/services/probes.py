@@ -95,7 +95,10 @@ class Probes:
             if response.status < 400:
                 return Outcome(status="success", output="nomad: http ok", code=response.status)
             text = (await response.content.read(MAX_OUTPUT)).decode(errors="replace")
-            return Outcome(status="failure", output=text, code=response.status)
+            busy = response.status == 429 and spec.provider == "consul"
+            return Outcome(
+                status="warning" if busy else "failure", output=text, code=response.status
+            )
 
     async def _connect(self, spec: CheckSpec) -> Outcome:
         _, writer = await self._open(spec)

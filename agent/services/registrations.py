@@ -18,7 +18,8 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import ServiceReport
-from nomadpy.models.jobs.service import Service, ServiceRegistration
+from nomadpy.models.consul.catalog import CheckState, ServiceDetails, TaggedAddress
+from nomadpy.models.jobs.service import ReportedService, Service
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime import logs
@@ -31,27 +32,28 @@ log = logs.get(__name__)
 GATHER_S = 0.1
 """How long changes are batched before they are reported."""
 _CALL_TIMEOUT_S = 10.0
+_NO_DETAILS = ServiceDetails()
 _NOTHING = "0.0"
 """The mark of a node without registrations."""
 
 
 def registration_of(
     alloc: Allocation, owner: str, service: Service, environment: TaskEnvironment, place: Place
-) -> ServiceRegistration:
+) -> ReportedService:
     """One service as it is registered. owner: the task's name, or `group-NAME`. Raises AddressError."""
     resolve = environment.resolve
     name, port = resolve(service.name), resolve(service.port_label)
     status = alloc.deployment_status
-    tags = service.tags
-    if status is not None and status.canary and service.canary_tags:
-        tags = service.canary_tags
+    canary = status is not None and status.canary
+    tags = (canary and service.canary_tags) or service.tags
+    meta = (canary and service.canary_meta) or service.meta
     address, number = address_of(
         place,
         mode=service.address_mode,
         address=resolve(service.address),
         port=port,
     )
-    return ServiceRegistration(
+    return ReportedService(
         id=f"_nomad-task-{alloc.id}-{owner}-{name}-{port}",
         service_name=name,
         namespace=alloc.namespace,
@@ -59,7 +61,27 @@ def registration_of(
         tags=[resolve(tag) for tag in tags or ()],
         address=address,
         port=number,
+        provider=service.provider,
+        details=ServiceDetails(
+            kind=service.kind,
+            meta={resolve(key): resolve(value) for key, value in (meta or {}).items()},
+            tagged_addresses={
+                resolve(tag): _tagged_address(resolve(value), number)
+                for tag, value in (service.tagged_addresses or {}).items()
+            },
+            passing_weight=service.weights.passing if service.weights else 1,
+            warning_weight=service.weights.warning if service.weights else 1,
+            enable_tag_override=service.enable_tag_override,
+        ),
     )
+
+
+def _tagged_address(text: str, default_port: int) -> TaggedAddress:
+    """Parse HOST, HOST:PORT or [HOST]:PORT."""
+    host, _, port = text.rpartition(":")
+    if port.isascii() and port.isdigit() and len(port) < 6 and (":" not in host or "]" in host):
+        return TaggedAddress(address=host.strip("[]"), port=int(port))
+    return TaggedAddress(address=text.strip("[]"), port=default_port)
 
 
 class ServiceReports:
@@ -81,7 +103,7 @@ class ServiceReports:
         self._entropy = entropy
         self._registered = registered
         self._settled = settled
-        self._wanted: dict[str, list[ServiceRegistration]] = {}
+        self._wanted: dict[str, list[ReportedService]] = {}
         self._unreported: set[str] = set()
         self._in_flight: set[str] = set()
         self._report_all = False
@@ -92,7 +114,7 @@ class ServiceReports:
         self._restoring = True
         self._held: dict[str, list[str]] = {}
 
-    def put(self, alloc_id: str, rows: list[ServiceRegistration]) -> None:
+    def put(self, alloc_id: str, rows: list[ReportedService]) -> None:
         """Say what an allocation has from now on.
 
         Checks start over as pending when the agent restarts. Reporting that would take healthy instances out of every proxy, so
@@ -183,7 +205,13 @@ class ServiceReports:
             self._changes.beat()
 
 
-def with_status(row: ServiceRegistration, statuses: list[str]) -> ServiceRegistration:
+def with_status(row: ReportedService, statuses: list[str]) -> ReportedService:
     """The registration with what its checks say together."""
     worst = next((one for one in ("failure", "pending") if one in statuses), "")
     return msgspec.structs.replace(row, status=worst)
+
+
+def with_checks(row: ReportedService, checks: list[CheckState]) -> ReportedService:
+    """Return the registration with its checks as Consul's view shows them. Details that say nothing are left out."""
+    details = msgspec.structs.replace(row.details or _NO_DETAILS, checks=checks)
+    return msgspec.structs.replace(row, details=None if details == _NO_DETAILS else details)

@@ -135,6 +135,7 @@ class CompiledRights:
         self._places = {"namespace": _Places(), "node_pool": _Places(), "host_volume": _Places()}
         self._variables = _Places()
         self.keys = KeyRules()
+        self._services = _Places()
         self._levels: dict[str, Granted] = {}
         self._known: dict[tuple[str, str], bool] = {}
         for rules in policies:
@@ -147,6 +148,8 @@ class CompiledRights:
                 self._variables.add(_variable(rule.name, path.path_spec), path.capabilities or ())
             for path in (rule.kv.paths or ()) if rule.kv else ():
                 self.keys.add(rule.name, path.path_spec, path.capabilities or ())
+            for service in rule.services or ():
+                self._services.add(service_place(rule.name, service.name), (service.policy,))
         for kind, places in (("node_pool", rules.node_pools), ("host_volume", rules.host_volumes)):
             for place in places or ():
                 self._places[kind].add(place.name, place.capabilities or ())
@@ -173,6 +176,9 @@ class CompiledRights:
 
     def _decide(self, capability: str, place: str) -> bool:
         kind, _, wanted = capability.partition(":")
+        if kind == "service":
+            denied = DENY in self._places["namespace"].find(place.partition(_SEPARATOR)[0])
+            return not denied and wanted in self._services.find(place)
         places = self._places.get(kind)
         if places is not None:
             return wanted in places.find(place)
@@ -211,6 +217,11 @@ class CompiledRights:
 def _variable(namespace: str, path: str) -> str:
     """Namespace and path as one name, so that the most specific glob over both decides."""
     return f"{namespace}{_SEPARATOR}{path}"
+
+
+def service_place(namespace: str, name: str) -> str:
+    """Return the place to check the capability `service:write` in. Service names are case-insensitive."""
+    return f"{namespace}{_SEPARATOR}{name.lower()}"
 
 
 _SEPARATOR = "\0"

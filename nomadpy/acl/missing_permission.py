@@ -46,6 +46,12 @@ def key_refusal(capability: str, namespace: str, key: str) -> PermissionDeniedEr
     return PermissionDeniedError(reason=f"{LACKS}{capability} for {what}")
 
 
+def service_refusal(namespace: str, name: str) -> PermissionDeniedError:
+    """Return the error for a caller that cannot register external services with this name."""
+    rule = f'service "{name[:MAX_PLACE]}" {{ policy = "write" }}'
+    return PermissionDeniedError(reason=f"{LACKS}{rule} in namespace {namespace[:MAX_PLACE]}")
+
+
 def _named(needs: Sequence[str], place: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":

@@ -172,10 +172,17 @@ class VariableRules(Wire, frozen=True, kw_only=True):
     paths: list[VariablePath] | None = None
 
 
+class ServiceRules(Wire, frozen=True, kw_only=True):
+    """Whether external services with a name, or with names that match a glob, can be registered. An extension."""
+
+    name: str = ""
+    policy: str = ""
+
+
 class NamespaceRules(Wire, frozen=True, kw_only=True):
     """Rules for a namespace name or glob. `capabilities` includes those implied by `policy`.
 
-    `kv` is an extension, so it is omitted when unused.
+    `kv` and `services` are extensions, so they are omitted when unused.
     """
 
     name: str = ""
@@ -183,6 +190,7 @@ class NamespaceRules(Wire, frozen=True, kw_only=True):
     capabilities: list[str] | None = None
     variables: VariableRules | None = None
     kv: VariableRules | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="KV")
+    services: list[ServiceRules] | msgspec.UnsetType = msgspec.UNSET
 
 
 class PlaceRules(Wire, frozen=True, kw_only=True):
@@ -278,6 +286,7 @@ class _Fields:
     capability_places: list[Place] = field(default_factory=list)
     paths: dict[str, VariableRules] = field(default_factory=dict)
     """The `variables` and `kv` blocks."""
+    services: list[ServiceRules] = field(default_factory=list)
 
 
 class _Reader:
@@ -320,7 +329,8 @@ class _Reader:
 
     def _namespace(self, name: str, part: Part, entry: Entry) -> NamespaceRules:
         self._check_name(_PLACE, name, entry, "namespace")
-        fields = self._fields(part, ("policy", "capabilities", *_PATH_BLOCKS), namespace=name)
+        known = ("policy", "capabilities", *_PATH_BLOCKS, "service")
+        fields = self._fields(part, known, namespace=name)
         return NamespaceRules(
             name=name,
             policy=fields.policy,
@@ -329,6 +339,7 @@ class _Reader:
             ),
             variables=fields.paths.get("variables"),
             kv=fields.paths.get("kv", msgspec.UNSET),
+            services=fields.services or msgspec.UNSET,
         )
 
     def _node_pool(self, name: str, part: Part, entry: Entry) -> PlaceRules:
@@ -404,6 +415,18 @@ class _Reader:
                 self._check_capabilities(fields, noun, known)
                 yield VariablePath(path_spec=path, capabilities=in_effect(fields.capabilities))
 
+    def _services(self, entry: Entry) -> list[ServiceRules]:
+        """Earlier releases ignored this key, so a mistake in it is treated as an unknown key, and stored policies still load."""
+        before, found = len(self.problems), []
+        for name, part in self._labelled(entry):
+            fields = self._fields(part, ("policy",))
+            self._check_level(fields, "service", (DENY, "write"))
+            found.append(ServiceRules(name=name, policy=fields.policy))
+        mistakes = self.problems[before:]
+        del self.problems[before:]
+        self.unknown += mistakes[: max(0, MAX_SHOWN - len(self.unknown))]
+        return [] if mistakes else found
+
     def _fields(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Fields:
         fields = _Fields(part)
         for entry in part.entries:
@@ -413,6 +436,8 @@ class _Reader:
                 if len(self.unknown) < MAX_SHOWN:
                     hint = did_you_mean(name, known) or f"Valid keys: {', '.join(known)}."
                     self.unknown.append(self._found(entry, f"{INVALID_KEYS}{name}", hint))
+            elif name == "service":
+                fields.services += self._services(entry)
             elif entry.labels:
                 self._problem(entry, f"Invalid rule: {name} does not take a label")
             elif name in _PATH_BLOCKS:

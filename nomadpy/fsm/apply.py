@@ -18,6 +18,7 @@ from nomadpy.fsm.codec import EntryCodec, unknown_tag
 from nomadpy.fsm.commands import Applied, Command, Entry
 from nomadpy.fsm.handlers import (
     access,
+    catalog,
     cluster,
     frameworks,
     handlers_of,
@@ -261,7 +262,7 @@ def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     return {**found.tables, CLUSTER.name: writer.commit()}
 
 
-_HANDLERS = handlers_of(access, cluster, frameworks, jobs, kv, nodes, scheduling, storage)
+_HANDLERS = handlers_of(access, catalog, cluster, frameworks, jobs, kv, nodes, scheduling, storage)
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {
     commands.RestorePart: StateMachine._set_aside,

@@ -29,6 +29,8 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alloc_reports import AllocReports
+from nomadpy.server.catalog.reads import CatalogReads
+from nomadpy.server.catalog.writes import CatalogWrites
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.endpoints.access import Access
 from nomadpy.server.endpoints.acl_policies import Policies
@@ -148,6 +150,8 @@ _ENDPOINTS = (
     Scaling,
     Recommendations,
     ServiceRegistrations,
+    CatalogReads,
+    CatalogWrites,
     Proxies,
     Absent,
     FuzzySearch,

@@ -19,6 +19,7 @@ from nomadpy.models.scheduling.deployment_deadline import after_fetch
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
+from nomadpy.state.catalog import upkeep as catalog_upkeep
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import sessions
@@ -42,7 +43,7 @@ def settle(tx: Transaction) -> None:
     if not changes:
         return
     allocs = [c for c in changes if c.table == "allocs"]
-    services.follow(tx, changes)
+    catalog_upkeep.follow(tx, changes, services.follow(tx, changes))
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)
     _count_deployments(tx, allocs)

@@ -27,6 +27,7 @@ from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustState
+from nomadpy.models.consul.catalog import NameClaim, NodeEntry, Share, StoredDetails
 from nomadpy.models.consul.kv import StoredEntry, Tombstone, stored_bytes
 from nomadpy.models.consul.sessions import LockDelay, Session
 from nomadpy.models.frameworks.framework import (
@@ -281,6 +282,7 @@ NODES: TableSpec[str, Node] = TableSpec(
     indexes={
         "pool": lambda node: node.node_pool,
         "secret": lambda node: node.secret_id or None,
+        "name": lambda node: node.name.lower(),
     },
 )
 NODE_POOLS: TableSpec[str, NodePool] = TableSpec(
@@ -413,12 +415,38 @@ SERVICES: TableSpec[ServiceKey, ServiceRegistration] = TableSpec(
     row_type=ServiceRegistration,
     indexes={
         "name": lambda row: (row.namespace, row.service_name),
+        "lowercase_name": lambda row: (row.namespace, row.service_name.lower()),
         "alloc": lambda row: row.alloc_id,
         "job": lambda row: (row.namespace, row.job_id),
         "node": lambda row: row.node_id,
     },
     first_index=1,
 )
+SERVICE_DETAILS: TableSpec[ServiceKey, StoredDetails] = TableSpec(
+    "service_details",
+    key_type=ServiceKey,
+    row_type=StoredDetails,
+    indexes={
+        "external": lambda row: row.namespace if row.node else None,
+        "node": lambda row: row.node.lower() or None,
+        "tenant_node": lambda row: (row.namespace, row.node.lower()) if row.node else None,
+    },
+)
+CATALOG_NODES: TableSpec[tuple[str, str], NodeEntry] = TableSpec(
+    "catalog_nodes",
+    key_type=tuple[str, str],
+    row_type=NodeEntry,
+    indexes={"namespace": lambda row: row.namespace, "name": lambda row: row.name.lower()},
+)
+"""By namespace and lowercase node name."""
+NAME_CLAIMS: TableSpec[tuple[str, str], NameClaim] = TableSpec(
+    "name_claims",
+    key_type=tuple[str, str],
+    row_type=NameClaim,
+    indexes={"namespace": lambda row: row.namespace, "name": lambda row: row.name},
+)
+"""By namespace and lowercase service name."""
+SHARES: TableSpec[str, Share] = TableSpec("shares", key_type=str, row_type=Share)
 ACL_POLICIES: TableSpec[str, Policy] = TableSpec(
     "acl_policies",
     key_type=str,
@@ -555,6 +583,10 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         ACL_BINDING_RULES,
         QUOTAS,
         SERVICES,
+        SERVICE_DETAILS,
+        CATALOG_NODES,
+        NAME_CLAIMS,
+        SHARES,
         NODE_AUTHORITY,
         JOIN_TOKENS,
         FRAMEWORKS,

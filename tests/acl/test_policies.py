@@ -117,7 +117,10 @@ def mistakes(text: str, name: str = "dev.hcl") -> str:
             'namespace "x" { variables { path "a" { capabilites = ["deny"] } } }',
             'Did you mean "capabilities"?',
         ),
-        ('namespace "x" { denied = true }', "Valid keys: policy, capabilities, variables, kv."),
+        (
+            'namespace "x" { denied = true }',
+            "Valid keys: policy, capabilities, variables, kv, service.",
+        ),
     ],
 )
 def test_rules_that_are_written_now_must_not_have_names_without_effect(

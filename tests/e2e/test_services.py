@@ -93,11 +93,11 @@ def test_a_job_without_a_provider_is_in_the_list_and_leaves_before_its_task_stop
     assert not is_alive(pid)
 
 
-def test_a_service_for_consul_is_refused_with_what_to_write(cluster: RealCluster) -> None:
-    wanted = served("consul", Services=[service("consul", Provider="consul")])
-    reply = cluster.any_api.send("PUT", "/v1/jobs", {"Job": wanted})
-    assert reply.status == 500
-    assert 'use provider = "nomad"' in reply.body
+def test_a_service_with_the_consul_provider_is_in_nomads_view(cluster: RealCluster) -> None:
+    wanted = served("classic", Services=[service("classic", Provider="consul")])
+    cluster.any_api.send("PUT", "/v1/jobs", {"Job": wanted})
+    wait_registered(cluster, "classic", 1)
+    cluster.stop_job("classic")
 
 
 def test_a_deployment_waits_for_checks_and_a_sick_service_stays_in_the_list(

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands.access import *
+from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
 from nomadpy.fsm.commands.frameworks import *
 from nomadpy.fsm.commands.health import *
@@ -120,6 +121,9 @@ Command = (
     | SessionCreate
     | SessionInvalidate
     | LockDelayEnd
+    | CatalogRegister
+    | CatalogDeregister
+    | CatalogCheckUpdate
 )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
-from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent, NodePool
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -94,7 +94,7 @@ class ServiceReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """
 
     node_id: str
-    services: dict[str, list[ServiceRegistration]]
+    services: dict[str, list[ReportedService]]
     whole: bool = False
 
 

@@ -26,12 +26,6 @@ def group_service_errors(group: TaskGroup) -> list[str]:
     """Return what is wrong with the services that stand on the group."""
     labels = _group_ports(group)
     problems: list[str] = []
-    # Nodes serve `connect` themselves, whatever provider it names.
-    providers = {service.provider for service in _all(group) if service.connect is None}
-    if len(providers) > 1:
-        problems.append(
-            "Multiple service providers used: task group services must use the same provider"
-        )
     problems += _unique(group.services or [])
     problems += group_proxy_errors(group)
     tasks = {task.name for task in group.tasks or []}
@@ -60,13 +54,6 @@ def task_service_errors(task: Task, group: TaskGroup) -> list[str]:
         inner = _service_errors(service, labels)
         problems += nested(f"service {go_quote(service.name)} validation failed", inner)
     return problems
-
-
-def _all(group: TaskGroup) -> list[Service]:
-    return [
-        *(group.services or []),
-        *(one for task in group.tasks or [] for one in task.services or []),
-    ]
 
 
 def _group_ports(group: TaskGroup) -> set[str]:

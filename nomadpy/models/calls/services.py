@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
 
 
@@ -13,7 +13,7 @@ class ServiceReport(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     node_id: str
     secret_id: str
-    services: dict[str, list[ServiceRegistration]]
+    services: dict[str, list[ReportedService]]
     whole: bool = False
 
 

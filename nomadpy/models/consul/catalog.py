@@ -17,6 +17,9 @@ SERVICE_MAINTENANCE = "_service_maintenance:"
 CLUSTER_SERVICES = ("consul", "nomad", "nomad-client")
 """The services of the agents themselves, which every namespace sees."""
 
+DEFAULT_DATACENTER = "dc1"
+"""Consul's default. Where no agent is in a datacenter of this name, it means the whole region."""
+
 ALL_TENANTS = ""
 """The namespace of node checks that apply to the services of every namespace."""
 
@@ -84,6 +87,7 @@ class NodeEntry(_Stored, frozen=True, kw_only=True, omit_defaults=True):
     name: str
     id: str = ""
     address: str = ""
+    datacenter: str = ""
     tagged_addresses: dict[str, str] = {}
     meta: dict[str, str] = {}
     checks: list[CheckState] = []
@@ -119,3 +123,27 @@ class Share(_Stored, frozen=True, kw_only=True, omit_defaults=True):
     """The index at which a namespace was first shared with each reader, or with "*"."""
 
     since: dict[str, int] = {}
+
+
+class Registration(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """Adds a node, a service and checks to a namespace, or updates them. Each is optional.
+
+    entry: the node's own fields; None leaves them as they are. checks: each with the ID of its service, or "" for the node.
+    replace_checks: remove the service's other checks.
+    """
+
+    namespace: str
+    node: str
+    entry: NodeEntry | None = None
+    service: ExternalService | None = None
+    checks: list[tuple[str, CheckState]] = []
+    replace_checks: bool = False
+
+
+class Removal(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """Removes an external service or a check. With neither, it removes all that the namespace registered on the node."""
+
+    namespace: str
+    node: str
+    service_id: str = ""
+    check_id: str = ""

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.models.base import Duration, Wire, always
+from nomadpy.models.consul.catalog import ServiceDetails
 from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.jobs.task_blocks import LogConfig, VolumeMount, WorkloadIdentity
 
@@ -292,6 +293,13 @@ class ServiceRegistration(Wire, frozen=True, kw_only=True, omit_defaults=True):
     create_index: int = always(lambda: 0)
     modify_index: int = always(lambda: 0)
     status: str = ""
+
+
+class ReportedService(ServiceRegistration, frozen=True, kw_only=True, omit_defaults=True):
+    """A registration as its client reports it. The state keeps `details` in a separate table, out of Nomad's view."""
+
+    provider: str = ""
+    details: ServiceDetails | None = None
 
 
 class ServiceRegistrationStub(Wire, frozen=True, kw_only=True):

@@ -66,6 +66,9 @@ TYPES = {
     "ACLBindingRuleDelete": "ACLBindingRuleDeleted",
     "ServiceReport": "ServiceRegistration",
     "ServiceDelete": "ServiceDeregistration",
+    "CatalogRegister": "ServiceRegistration",
+    "CatalogDeregister": "ServiceDeregistration",
+    "CatalogCheckUpdate": "ServiceRegistration",
     "Replicate": _BY_ROW,
     # Not Nomad's: it is silent about these.
     "FrameworkKill": "AllocationUpdateDesiredStatus",

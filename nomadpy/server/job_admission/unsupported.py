@@ -13,10 +13,6 @@ from nomadpy.models.jobs.service import ConsulUpstream, Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 
-NO_CONSUL = (
-    'provider = "consul" is not supported because service discovery is built in; use provider = '
-    '"nomad", or remove the line'
-)
 NO_VAULT = (
     "vault is not supported: the task will fail to start; store the secrets in variables, read them with nomadVar, "
     "and remove the block"
@@ -41,7 +37,7 @@ def refused(job: Job) -> list[str]:
 def _refused_of(service: Service) -> list[str]:
     connect = service.connect
     if connect is None:
-        return [NO_CONSUL] if service.provider == "consul" else []
+        return []
     sidecar = connect.sidecar_service
     proxy = sidecar.proxy if sidecar is not None else None
     parts = {

@@ -86,7 +86,7 @@ class Listing(Generic[T]):
                 try:
                     found, work = matches.weigh(seen)
                 except SlowMatchError:
-                    found, work = (yield from _beside_the_loop(matches, seen)), 0
+                    found, work = (yield from beside_the_loop(matches, seen)), 0
                 compared += work
                 if not found:
                     continue
@@ -106,7 +106,8 @@ class Listing(Generic[T]):
         return self._objects.rows(start, falling=self._falls)
 
 
-def _beside_the_loop(matches: Callable[[object], bool], obj: object) -> Generator[Work, None, bool]:
+def beside_the_loop(matches: Callable[[object], bool], obj: object) -> Generator[Work, None, bool]:
+    """Evaluate a slow filter off the event loop."""
     found: list[bool] = []
     yield lambda: found.append(matches(obj))
     return found[0]

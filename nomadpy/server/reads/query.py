@@ -148,7 +148,7 @@ class Queries:
         found = await self.find(options, watched, read_since_restore)
         if render is not None:
             found = msgspec.structs.replace(found, value=await render(found.value))
-        return self._answer(options, found)
+        return self.reply(options, found)
 
     async def row(
         self,
@@ -184,9 +184,10 @@ class Queries:
         reached = await self.find(
             options, [("index",)], lambda snapshot: Found(index=snapshot.index, value=snapshot)
         )
-        return self._answer(options, await run(lambda: read(reached.value)))
+        return self.reply(options, await run(lambda: read(reached.value)))
 
-    def _answer(self, options: QueryOptions, found: Found) -> Answer:
+    def reply(self, options: QueryOptions, found: Found) -> Answer:
+        """Encode the result of `find`, with the read headers. Raises NotFoundError if it is missing."""
         if found.missing:
             raise NotFoundError(found.missing, **self._headers(options, found.index))
         value = found.value

@@ -58,6 +58,8 @@ def left_in(tx: Reads, name: str) -> list[str]:
         found.append("has variables associated with it in regions")
     if tx.rows(schema.KV).total(name):
         found.append("has KV entries in regions")
+    if tx.rows(schema.SERVICE_DETAILS).count("external", name):
+        found.append("has external services in regions")
     if any(True for _ in tx.frameworks(name)):
         found.append("has frameworks in regions")
     return found

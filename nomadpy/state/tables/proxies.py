@@ -127,7 +127,8 @@ def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list
     found = []
     for row in reads.services_by_name(namespace, name):
         # A status is of checks that fail or have not run yet.
-        if row.status or not row.port:
+        # An external service has no proxy in front of it, so it cannot be part of the mesh.
+        if row.status or not row.port or (meshed and not row.alloc_id):
             continue
         node = reads.node(row.node_id) if meshed else None
         found.append(

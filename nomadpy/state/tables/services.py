@@ -7,12 +7,13 @@ that it saw and reports again on a mismatch, so a running task's registrations a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.consul.catalog import CATALOG_FORMAT, ServiceDetails, StoredDetails
+from nomadpy.models.jobs.service import ReportedService, ServiceRegistration
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import NotFoundError
@@ -24,8 +25,10 @@ from nomadpy.state.reads import Reads
 SILENT = frozenset({"down", "disconnected"})
 """Statuses of nodes whose services may no longer answer."""
 
-Reported = Mapping[str, list[ServiceRegistration]]
+Reported = Mapping[str, Sequence[ServiceRegistration]]
 """All registrations of allocations, by allocation id."""
+
+_Detailed = tuple[ServiceRegistration, ServiceDetails | None]
 
 
 def report(tx: Transaction, node_id: str, reported: Reported, *, whole: bool) -> None:
@@ -33,8 +36,22 @@ def report(tx: Transaction, node_id: str, reported: Reported, *, whole: bool) ->
     gone, new = differences(tx, node_id, reported, whole=whole)
     for row in gone:
         tx.delete(schema.SERVICES, (row.namespace, row.id))
-    for row in new:
-        before = tx.service(row.namespace, row.id)
+    for row, details in new:
+        put(tx, row)
+        key = (row.namespace, row.id)
+        if details is None:
+            tx.delete(schema.SERVICE_DETAILS, key)
+        else:
+            stored = StoredDetails(
+                namespace=row.namespace, id=row.id, details=details, modify_index=tx.index
+            )
+            tx.put(schema.SERVICE_DETAILS, key, stored)
+
+
+def put(tx: Transaction, row: ServiceRegistration) -> None:
+    """Insert or replace a registration, unless it is unchanged."""
+    before = tx.service(row.namespace, row.id)
+    if not _same(before, row):
         stored = msgspec.structs.replace(
             row,
             create_index=tx.index if before is None else before.create_index,
@@ -43,25 +60,38 @@ def report(tx: Transaction, node_id: str, reported: Reported, *, whole: bool) ->
         tx.put(schema.SERVICES, (row.namespace, row.id), stored)
 
 
+def details_of(state: Reads, row: ServiceRegistration) -> ServiceDetails | None:
+    """Return what Consul's view adds to a registration, if anything."""
+    stored = state.rows(schema.SERVICE_DETAILS).get((row.namespace, row.id))
+    return None if stored is None else stored.details
+
+
 def differences(
     state: Reads, node_id: str, reported: Reported, *, whole: bool
-) -> tuple[list[ServiceRegistration], list[ServiceRegistration]]:
+) -> tuple[list[ServiceRegistration], list[_Detailed]]:
     """The rows that a report removes, and those that it writes.
 
     Who a registration belongs to is taken from the allocation, whatever the report says.
     """
     node = state.node(node_id)
-    wanted: dict[str, ServiceRegistration] = {}
+    wanted: dict[str, _Detailed] = {}
+    detailed = state.log_format() >= CATALOG_FORMAT
     if node is not None and node.status not in SILENT:
         for alloc_id, rows in reported.items():
             alloc = state.alloc(alloc_id)
             if alloc is not None and _may_have(alloc, node_id):
-                wanted.update((row.id, _owned(row, alloc, node)) for row in rows)
+                for row in rows:
+                    details = row.details if detailed and isinstance(row, ReportedService) else None
+                    wanted[row.id] = (_owned(row, alloc, node), details)
     known = {
         row.id: row for row in state.services_by_node(node_id) if whole or row.alloc_id in reported
     }
     gone = [row for row in known.values() if row.id not in wanted]
-    new = [row for row in wanted.values() if not _same(known.get(row.id), row)]
+    new = [
+        (row, details)
+        for row, details in wanted.values()
+        if not _same(known.get(row.id), row) or details != details_of(state, row)
+    ]
     return gone, new
 
 
@@ -70,7 +100,11 @@ def mark_of(state: Reads, node_id: str) -> str:
     if state.log_format() < schema.SERVICES_FORMAT:
         return ""
     rows = state.services_by_node(node_id)
-    return f"{len(rows)}.{max((row.modify_index for row in rows), default=0)}"
+    # Details count too, so that clients resend them after a restore, and after the upgrade is finalized.
+    details = [state.rows(schema.SERVICE_DETAILS).get((row.namespace, row.id)) for row in rows]
+    newest = max((row.modify_index for row in (*rows, *filter(None, details))), default=0)
+    suffix = "+" if rows and state.log_format() >= CATALOG_FORMAT else ""
+    return f"{len(rows)}.{newest}{suffix}"
 
 
 def delete(tx: Transaction, namespace: str, service_id: str) -> None:
@@ -79,10 +113,10 @@ def delete(tx: Transaction, namespace: str, service_id: str) -> None:
         raise NotFoundError("service registration not found")
 
 
-def follow(tx: Transaction, changes: Iterable[Change]) -> None:
-    """Remove the registrations of what ended in this transaction."""
+def follow(tx: Transaction, changes: Iterable[Change]) -> list[ServiceRegistration]:
+    """Remove the registrations of what ended in this transaction, and return them."""
     if not len(tx.rows(schema.SERVICES)):
-        return
+        return []
     ended: list[ServiceRegistration] = []
     for change in changes:
         after = change.after
@@ -93,6 +127,7 @@ def follow(tx: Transaction, changes: Iterable[Change]) -> None:
             ended += tx.services_by_node(change.key)
     for row in ended:
         tx.delete(schema.SERVICES, (row.namespace, row.id))
+    return ended
 
 
 def _may_have(alloc: Allocation, node_id: str) -> bool:
@@ -100,8 +135,13 @@ def _may_have(alloc: Allocation, node_id: str) -> bool:
 
 
 def _owned(row: ServiceRegistration, alloc: Allocation, node: Node) -> ServiceRegistration:
-    return msgspec.structs.replace(
-        row,
+    return ServiceRegistration(
+        id=row.id,
+        service_name=row.service_name,
+        tags=row.tags,
+        address=row.address,
+        port=row.port,
+        status=row.status,
         namespace=alloc.namespace,
         node_id=node.id,
         datacenter=node.datacenter,

@@ -277,6 +277,9 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.SessionCreate), ""),
     (of(c.SessionInvalidate), ""),
     (of(c.LockDelayEnd), ""),
+    (of(c.CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
+    (of(c.CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
+    (of(c.CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
 ]
 """A command, and the type and objects of the events that it causes after BEFORE."""
 
@@ -291,6 +294,8 @@ _LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
 FIRST = {
     c.FrameworkKill: _LAUNCH,
     c.FrameworkDelete: _LAUNCH,
+    c.CatalogDeregister: of(c.CatalogRegister),
+    c.CatalogCheckUpdate: of(c.CatalogRegister),
     c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
 }
 """What a command needs that would change what others cause."""

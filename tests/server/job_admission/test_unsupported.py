@@ -37,15 +37,12 @@ def test_what_is_only_stored_is_told_with_its_place() -> None:
     assert notes(task={"Templates": [{"EmbeddedTmpl": "x", "DestPath": "local/f"}]}) == []
 
 
-def test_services_for_consul_are_refused_with_what_to_do() -> None:
+def test_unsupported_connect_features_are_rejected_by_name() -> None:
     def reasons(**service: Any) -> list[str]:
         task = {"Name": "t", "Driver": "raw_exec", "Services": [{"Name": "web", **service}]}
         return refused(canonicalize({"ID": "j", "TaskGroups": [{"Name": "g", "Tasks": [task]}]}))
 
-    assert reasons() == reasons(Provider="nomad") == []
-    (reason,) = reasons(Provider="consul")
-    assert reason.startswith('group "g": service "web": provider = "consul" is not supported')
-    assert 'use provider = "nomad"' in reason
+    assert reasons() == reasons(Provider="nomad") == reasons(Provider="consul") == []
     (reason,) = reasons(Connect={"Native": True})
     assert "connect uses native, which is not supported" in reason
     sidecar = {"Proxy": {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 9000}]}}

@@ -16,6 +16,7 @@ from nomadpy.fsm.commands import (
     ACLPolicyUpsert,
     ACLRoleUpsert,
     AgentCertificatesUpsert,
+    CatalogRegister,
     CertificatesRevoke,
     ClusterMetadataSet,
     FrameworkRoleUpsert,
@@ -28,6 +29,7 @@ from nomadpy.fsm.commands import (
     JoinTokenUpsert,
     KVApply,
     LogFormatSet,
+    NamespaceUpsert,
     NodeAuthoritySet,
     NodeRegister,
     OneTimeTokenUpsert,
@@ -48,6 +50,7 @@ from nomadpy.fsm.commands import (
 from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
 from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule
 from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.allocations.allocation import AllocationMetric, NodeScoreMeta
@@ -75,6 +78,7 @@ from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import checksum
 from nomadpy.state.schema import TABLES
+from tests.support.fsm.command_samples import COMMANDS
 from tests.support.fsm.fsm_samples import Machine, alloc, deployment, evaluation, job, node, plan
 
 
@@ -131,6 +135,7 @@ def full() -> Snapshot:
     m.run(Replicate(source="c", rows=SharedRows(acl_policies=[Policy(name="copied")])))
     _add_sizing(m)
     _add_kv(m)
+    _add_catalog(m)
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 
@@ -157,6 +162,12 @@ def _add_kv(m: Machine) -> None:
         lock = SealedOperation(verb="lock", key=name, sealed=sealed, flags=2**64 - 1, session=name)
         m.run(KVApply(namespace="default", operations=[lock]))
     m.run(SessionInvalidate(sessions=[("default", "ended")]))
+
+
+def _add_catalog(m: Machine) -> None:
+    m.run(LogFormatSet(version=10))
+    m.run(NamespaceUpsert(namespaces=[Namespace(name="shared", shared_with=["*"])]))
+    m.run(next(command for command in COMMANDS if isinstance(command, CatalogRegister)))
 
 
 def _add_sizing(m: Machine) -> None:

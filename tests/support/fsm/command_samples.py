@@ -31,6 +31,15 @@ from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TlsReport
+from nomadpy.models.consul.catalog import (
+    CheckState,
+    ExternalService,
+    NodeEntry,
+    Registration,
+    Removal,
+    ServiceDetails,
+    TaggedAddress,
+)
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.consul.sessions import Session
 from nomadpy.models.frameworks.framework import (
@@ -44,7 +53,7 @@ from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import JobSubmission
 from nomadpy.models.jobs.resources import RequestedDevice
-from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
@@ -357,7 +366,7 @@ COMMANDS: list[c.Command] = [
         node_id="n1",
         services={
             "a1": [
-                ServiceRegistration(
+                ReportedService(
                     id="_nomad-task-a1-group-web-web-http",
                     service_name="web",
                     namespace="default",
@@ -529,6 +538,35 @@ COMMANDS: list[c.Command] = [
     ),
     c.SessionInvalidate(sessions=[("default", "session-1")]),
     c.LockDelayEnd(delays=[("default", "service/db/leader", 9)]),
+    c.CatalogRegister(
+        change=Registration(
+            namespace="default",
+            node="rds",
+            entry=NodeEntry(namespace="default", name="rds", address="10.1.1.1", meta={"az": "a"}),
+            service=ExternalService(
+                id="db1",
+                name="db",
+                tags=["primary"],
+                port=5432,
+                details=ServiceDetails(
+                    meta={"version": "17"},
+                    tagged_addresses={"wan": TaggedAddress(address="192.0.2.1", port=5432)},
+                    passing_weight=5,
+                ),
+            ),
+            checks=[("db1", CheckState(id="service:db1", ttl_s=10.0, deregister_after_s=60.0))],
+            replace_checks=True,
+        ),
+        permitted=["db"],
+    ),
+    c.CatalogDeregister(
+        change=Removal(namespace="default", node="rds", service_id="db1"),
+        permitted=["db"],
+        if_critical="service:db1",
+    ),
+    c.CatalogCheckUpdate(
+        namespace="default", node="rds", check_id="service:db1", status="passing", output="ok"
+    ),
 ]
 
 

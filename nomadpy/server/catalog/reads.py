@@ -1,0 +1,321 @@
+"""Catalog.* reads: Consul's catalog, health and agent listings, with blocking queries and filters."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from nomadpy.acl.principal import Principal
+from nomadpy.models import calls
+from nomadpy.models.consul.catalog import (
+    CATALOG_FORMAT,
+    CLUSTER_SERVICES,
+    DEFAULT_DATACENTER,
+    SERF_HEALTH,
+)
+from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.rpc.authorization import namespace_of, require
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import Method
+from nomadpy.rpc.methods import catalog
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.server.catalog import wire
+from nomadpy.server.catalog.servers import ServerList
+from nomadpy.server.catalog.view import Host, View
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.reads import filter_expression
+from nomadpy.server.reads.filter_values import SlowMatchError
+from nomadpy.server.reads.list_pacing import Steps
+from nomadpy.server.reads.listing import COMPARISONS, STEP, beside_the_loop
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.response_cache import Body, SharedBodies, encode
+from nomadpy.state import schema
+from nomadpy.state.catalog import claims
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables import sharing
+
+TABLES = tuple(
+    spec.name
+    for spec in (
+        schema.SERVICES,
+        schema.SERVICE_DETAILS,
+        schema.NAME_CLAIMS,
+        schema.SHARES,
+        schema.NODES,
+        schema.CATALOG_NODES,
+    )
+)
+"""Everything that the view depends on."""
+_NODE_TABLES = (schema.NODES.name, schema.CATALOG_NODES.name, schema.SHARES.name)
+MAX_FLAG_VALUES = 64
+
+
+class _Query:
+    """One request's view, and the flags that narrow it."""
+
+    def __init__(self, view: View, request: calls.Read) -> None:
+        """Raises InvalidRequestError."""
+        self.view, self.id, self.flags = view, request.id, request.flags
+        self._tags = {tag.lower() for tag in _values(request, "tag")}
+        self._meta = [pair.partition(":")[::2] for pair in _values(request, "node-meta")]
+        self._datacenter = _datacenter(view, request.flags.get("dc", ""))
+
+    def on(self, node: wire.Node) -> bool:
+        """Whether a node matches `dc` and `node-meta`."""
+        meta = node.meta or {}
+        in_datacenter = self._datacenter in ("", node.datacenter)
+        return in_datacenter and all(meta.get(key) == value for key, value in self._meta)
+
+    def matching(self, instances: Iterable[wire.ServiceHealth]) -> Iterator[wire.ServiceHealth]:
+        """Yield the instances that match `dc`, `node-meta` and `tag`."""
+        for one in instances:
+            if self.on(one.node) and self._tags.issubset(map(str.lower, one.service.tags)):
+                yield one
+
+    def host(self, name: str) -> Host | None:
+        found = self.view.host(name)
+        return found if found is not None and self.on(found.node) else None
+
+    def instances_on(self, name: str) -> Iterable[wire.ServiceHealth]:
+        host = self.host(name)
+        return () if host is None else self.view.instances_on(host)
+
+
+class _Route(NamedTuple):
+    """rows: what a filter sees. body: builds the response from the rows that pass it. scope: service, nodes or all."""
+
+    method: Method[calls.Read, Answer]
+    rows: Callable[[_Query], Iterable[Any]]
+    body: Callable[[_Query, list[Any]], object] = lambda _, rows: rows
+    scope: str = "all"
+
+
+class CatalogReads:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._servers = ServerList(services.members)
+        self._bodies = SharedBodies()
+        for route in _ROUTES:
+            services.router.register(route.method, functools.partial(self._serve, route))
+
+    async def _serve(self, route: _Route, context: CallContext, request: calls.Read) -> Answer:
+        principal, namespace, options = context.principal, namespace_of(request), request.options
+        if not self._is_exempt(principal, namespace):
+            require(context.needs, principal.rights, namespace)
+        matches = filter_expression.parse(options.filter) if options.filter else None
+        name = request.id.lower()
+        by_name = route.scope == "service" and name not in CLUSTER_SERVICES
+        if by_name and self._core.log_format() >= CATALOG_FORMAT:
+            found = await self._wait_for_service(options, namespace, name)
+        else:
+            found = await self._wait_for(
+                options, _NODE_TABLES if route.scope == "nodes" else TABLES
+            )
+        snapshot: Snapshot = found.value
+        servers = self._servers.at(snapshot.index)
+        # A job can already read the metadata of the nodes that it can be placed on.
+        with_meta = principal.kind == "workload" or principal.rights.allows("node:read")
+
+        async def build() -> Body:
+            query = _Query(View(snapshot, namespace, servers, with_meta=with_meta), request)
+            rows: list[Any] = []
+            await self._queries.pace.finish(_filtered(route.rows(query), matches, rows))
+            return Body(encode(route.body(query, rows)), "")
+
+        flags = tuple(sorted(request.flags.items()))
+        body = await self._bodies.get(
+            (route.method.name, namespace, with_meta, request.id, options.filter, flags),
+            (self._servers.version, *map(snapshot.table_index, TABLES)),
+            build,
+        )
+        return self._queries.reply(options, Found(index=found.index, value=body.body))
+
+    def _is_exempt(self, principal: Principal, namespace: str) -> bool:
+        """As in Nomad's view, tasks need no permission in their own namespace, nor in others unless lookups are restricted."""
+        if principal.kind != "workload":
+            return False
+        own = (principal.claims or {}).get("nomad_namespace")
+        return namespace == own or not self._core.settings.restrict_service_lookups
+
+    async def _wait_for_service(self, options: QueryOptions, namespace: str, name: str) -> Found:
+        def read(snapshot: Snapshot) -> Found:
+            key = (claims.owner_of(snapshot, namespace, name), name)
+            claim = snapshot.rows(schema.NAME_CLAIMS).get(key)
+            index = claim.modify_index if claim else snapshot.table_index(schema.NAME_CLAIMS.name)
+            others = snapshot.table_index(schema.SHARES.name, schema.RESTORED)
+            return Found(index=max(index, others), value=snapshot)
+
+        watched: list[Key] = [("by", schema.NAME_CLAIMS.name, "name", name), sharing.WATCH]
+        return await self._queries.find(options, watched, read)
+
+    async def _wait_for(self, options: QueryOptions, tables: tuple[str, ...]) -> Found:
+        def read(snapshot: Snapshot) -> Found:
+            self._servers.at(snapshot.index)
+            index = max(snapshot.table_index(*tables, schema.RESTORED), self._servers.changed_at)
+            return Found(index=index, value=snapshot)
+
+        return await self._queries.find(options, [("table", name) for name in tables], read)
+
+
+def _filtered(
+    rows: Iterable[Any], matches: filter_expression.Filter | None, passed: list[Any]
+) -> Steps:
+    """Append the rows that match to `passed`, with pauses for other requests."""
+    compared = 0
+    for number, row in enumerate(rows, 1):
+        if number % STEP == 0 or compared > COMPARISONS:
+            compared = 0
+            yield None
+        try:
+            found, work = (True, 0) if matches is None else matches.weigh(row)
+        except SlowMatchError:
+            assert matches is not None
+            found, work = (yield from beside_the_loop(matches, row)), 0
+        compared += work
+        if found:
+            passed.append(row)
+
+
+def _values(request: calls.Read, flag: str) -> list[str]:
+    values = [one for one in request.flags.get(flag, "").split("\n") if one]
+    if len(values) > MAX_FLAG_VALUES:
+        raise InvalidRequestError(
+            f"the parameter {flag} can be given at most {MAX_FLAG_VALUES} times"
+        )
+    return values
+
+
+def _datacenter(view: View, asked: str) -> str:
+    """Return the datacenter to narrow to, or "" for the whole region."""
+    if not asked:
+        return ""
+    known = view.datacenters()
+    if asked in known:
+        return asked
+    if asked == DEFAULT_DATACENTER:
+        return ""
+    raise InvalidRequestError(
+        f'No path to datacenter "{asked[:64]}": this region has {", ".join(known)}', status=500
+    )
+
+
+# -- routes -----------------------------------------------------------------------------------------------
+
+
+def _service_names(_: _Query, rows: list[wire.CatalogService]) -> dict[str, list[str]]:
+    tags: dict[str, dict[str, None]] = {}
+    for row in rows:
+        tags.setdefault(row.service_name, {}).update(dict.fromkeys(row.service_tags))
+    return {name: list(tags[name]) for name in sorted(tags)}
+
+
+def _healthy_instances(query: _Query) -> Iterator[wire.ServiceHealth]:
+    passing = query.flags.get("passing", "false").lower()
+    if passing not in ("", "1", "t", "true", "0", "f", "false"):
+        raise InvalidRequestError("Invalid value for ?passing: use true or false")
+    every = passing in ("0", "f", "false")
+    for one in query.matching(query.view.instances(query.id)):
+        if every or all(check.status == "passing" for check in one.checks):
+            yield one
+
+
+def _by_node(_: _Query, rows: list[wire.ServiceHealth]) -> list[wire.ServiceHealth]:
+    return sorted(rows, key=lambda row: (row.node.node, row.service.id))
+
+
+def _service_checks(instances: Iterable[wire.ServiceHealth]) -> Iterator[wire.Check]:
+    return (check for one in instances for check in one.checks if check.service_id)
+
+
+def _node_checks(query: _Query, name: str) -> Iterator[wire.Check]:
+    host = query.host(name)
+    if host is not None:
+        yield from host.checks
+        yield from _service_checks(query.view.instances_on(host))
+
+
+def _checks_in_state(query: _Query) -> Iterator[wire.Check]:
+    for host in query.view.hosts():
+        if query.on(host.node):
+            yield from (check for check in host.checks if query.id in ("any", check.status))
+    for check in _service_checks(query.matching(query.view.all_instances())):
+        if query.id in ("any", check.status):
+            yield check
+
+
+def _by_check_id(_: _Query, rows: list[wire.Check]) -> list[wire.Check]:
+    return sorted(rows, key=lambda row: (row.node, row.check_id))
+
+
+def _node_services(query: _Query) -> Iterator[wire.Service]:
+    return (one.service for one in query.instances_on(query.id))
+
+
+def _node_with_map(query: _Query, rows: list[wire.Service]) -> object:
+    host = query.host(query.id)
+    return host and {"Node": host.node, "Services": {row.id: row for row in rows}}
+
+
+def _node_with_list(query: _Query, rows: list[wire.Service]) -> object:
+    host = query.host(query.id)
+    return {"Node": host and host.node, "Services": rows or None}
+
+
+def _agent_services(query: _Query) -> Iterator[wire.AgentService]:
+    services = (one.service for one in query.instances_on(query.flags.get("node", "")))
+    return (wire.agent_service(service) for service in services if service.id != "consul")
+
+
+def _one_agent_service(query: _Query, rows: list[wire.AgentService]) -> wire.AgentService:
+    for row in rows:
+        if row.id == query.id:
+            digest = hashlib.blake2b(encode(row), digest_size=8).hexdigest()
+            return msgspec.structs.replace(row, content_hash=digest)
+    raise NotFoundError(f"unknown service ID: {query.id[:128]}")
+
+
+_ROUTES = (
+    _Route(catalog.DATACENTERS, lambda q: q.view.datacenters(), scope="nodes"),
+    _Route(
+        catalog.NODES,
+        lambda q: (host.node for host in q.view.hosts() if q.on(host.node)),
+        scope="nodes",
+    ),
+    _Route(
+        catalog.SERVICES,
+        lambda q: map(wire.catalog_service, q.matching(q.view.all_instances())),
+        _service_names,
+    ),
+    _Route(
+        catalog.SERVICE,
+        lambda q: map(wire.catalog_service, q.matching(q.view.instances(q.id))),
+        lambda _, rows: sorted(rows, key=lambda row: (row.node, row.service_id)),
+        scope="service",
+    ),
+    _Route(catalog.NODE, _node_services, _node_with_map),
+    _Route(catalog.NODE_SERVICES, _node_services, _node_with_list),
+    _Route(catalog.HEALTH_SERVICE, _healthy_instances, _by_node, scope="service"),
+    _Route(
+        catalog.HEALTH_CHECKS,
+        lambda q: _service_checks(q.matching(q.view.instances(q.id))),
+        _by_check_id,
+        scope="service",
+    ),
+    _Route(catalog.HEALTH_NODE, lambda q: _node_checks(q, q.id), _by_check_id),
+    _Route(catalog.HEALTH_STATE, _checks_in_state, _by_check_id),
+    _Route(catalog.AGENT_SERVICES, _agent_services, lambda _, rows: {row.id: row for row in rows}),
+    _Route(catalog.AGENT_SERVICE, _agent_services, _one_agent_service),
+    _Route(
+        catalog.AGENT_CHECKS,
+        lambda q: _node_checks(q, q.flags.get("node", "")),
+        lambda _, rows: {row.check_id: row for row in rows if row.check_id != SERF_HEALTH},
+    ),
+)
