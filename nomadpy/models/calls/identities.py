@@ -32,9 +32,13 @@ class NodeIdentityReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AccessRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ACL.Identify: resolves a token. "" resolves the anonymous caller."""
+    """ACL.Identify: resolves a token. "" resolves the anonymous caller.
+
+    With `without_acls`, a workload identity is verified even if ACLs are disabled.
+    """
 
     token: str = ""
+    without_acls: bool = False
 
     def __repr__(self) -> str:
         """What may be logged: no secret."""
