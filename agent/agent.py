@@ -41,8 +41,11 @@ from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.template.watches import Watches
 from nomadpy.agent.template.worker_client import ProcessRenderer, Renderer
+from nomadpy.agent.vault.session import SessionParts
+from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
+from nomadpy.config.vault import VaultCluster
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
@@ -116,6 +119,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     pressure: PressureLimits | None = None
     artifacts: ArtifactSettings = ArtifactSettings()
     templates: TemplateSettings = TemplateSettings()
+    vault: dict[str, VaultCluster] = {}
 
 
 class Metadata:
@@ -187,12 +191,13 @@ class Agent:
         more_hooks: HookOrder | None = None,
         devices: Devices | None = None,
         renderer: Renderer | None = None,
+        connect_vault: Connect | None = None,
         inside: Callable[[str], str] = lambda _: "",
         local_addresses: Callable[[], list[str]] = list,
         observers: Sequence[TaskObserver] = (),
         before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
     ) -> None:
-        """state, directories, credentials, renderer: None uses the real ones; the simulator passes its own.
+        """state, directories, credentials, renderer, connect_vault: None uses the real ones; the simulator passes its own.
 
         caller: connects to the servers. servers: updated with addresses from heartbeats. fingerprint: fingerprints
         the host. more_hooks: run after the standard hooks. inside: see agent/services/probes.py. Raises OSError if
@@ -269,7 +274,16 @@ class Agent:
         self.services = NodeServices(
             self._reports, Checks(clock, entropy, allowed, inside), clock, self.host_ip
         )
+        sessions = SessionParts(
+            sign=signed.named_identity,
+            directories=self._directories,
+            clock=clock,
+            entropy=entropy,
+            poll_s=config.templates.vault_poll_s,
+        )
+        self._vaults = TaskVaults(config.vault, sessions, self.say, connect_vault)
         self._templates = TemplateParts(
+            vault=self._vaults.reader,
             settings=config.templates,
             watches=Watches(config.templates, entropy),
             renderer=renderer or ProcessRenderer(),
@@ -302,6 +316,7 @@ class Agent:
                 Path(config.data_dir) / "artifacts" if config.data_dir else None,
             ),
             templates=self._templates,
+            vaults=self._vaults,
         )
         context = RunnerContext(
             drivers=drivers,
@@ -389,6 +404,7 @@ class Agent:
                 group.create_task(self.volumes.run(), name="host-volumes")
                 group.create_task(self.devices.run(self._changed), name="devices")
                 group.create_task(self._templates.watches.run(), name="template inputs")
+                group.create_task(self._vaults.run(), name="vault")
                 group.create_task(self.sync.run(), name="alloc-sync")
                 # Do not register until the node's allocations and resources are known.
                 await self.sync.restored.wait()

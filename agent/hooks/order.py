@@ -1,6 +1,6 @@
 """The client's hooks, in order. Each hook can use what earlier hooks prepared.
 
-The order is identity, secrets, network, artifacts, templates, services. Allocation hooks run before task hooks, so
+The order is identity, Vault, secrets, network, artifacts, templates, services. Allocation hooks run before task hooks, so
 shared resources such as the network are ready for every task.
 """
 
@@ -24,11 +24,12 @@ from nomadpy.agent.hooks.payload import PayloadHook
 from nomadpy.agent.hooks.secrets import SecretsHook
 from nomadpy.agent.hooks.services import AllocServicesHook, NodeServices, TaskServicesHook
 from nomadpy.agent.hooks.templates import AllocTemplatesHook, TemplatesHook
-from nomadpy.agent.hooks.unsupported import UnsupportedBlocks
 from nomadpy.agent.hooks.values import ValuesHook
+from nomadpy.agent.hooks.vault import AllocVaultHook, VaultHook
 from nomadpy.agent.hooks.volumes import VolumesHook
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
+from nomadpy.agent.vault.task_vaults import TaskVaults
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock
@@ -55,6 +56,7 @@ def standard_hooks(
     node: Callable[[], Node],
     services: NodeServices,
     templates: TemplateParts,
+    vaults: TaskVaults,
     clock: Clock,
     artifacts: Fetcher,
     disk_enforced: bool = True,
@@ -72,14 +74,15 @@ def standard_hooks(
                 evict_percent=disk_evict_percent,
                 host_stats=host_stats,
             ),
+            AllocVaultHook(vaults),
             AllocTemplatesHook(templates),
             AllocServicesHook(services),
             MaxRunHook(clock),
         ),
         tasks=(
-            UnsupportedBlocks(),
             IdentityHook(credentials),
-            SecretsHook(),
+            VaultHook(vaults),
+            SecretsHook(templates),
             PayloadHook(directories),
             DevicesHook(devices),
             VolumesHook(node),

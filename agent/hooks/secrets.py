@@ -1,4 +1,4 @@
-"""Read the variables in a task's `secret` blocks, so the task definition can use `${secret.NAME.KEY}`.
+"""Read the variables and Vault secrets in a task's `secret` blocks, so the task definition can use `${secret.NAME.KEY}`.
 
 The values never appear in a job, plan or event. Only the running task gets them, wherever its definition uses them.
 """
@@ -8,7 +8,9 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
+from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.variable_access import explain_denial
+from nomadpy.agent.vault.secret_blocks import read_items
 from nomadpy.models import calls
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.envelope import QueryOptions
@@ -27,15 +29,22 @@ _decoder = msgspec.json.Decoder(Variable)
 
 
 class SecretsHook(TaskHook):
-    """Reads Nomad variables with the task's identity before each start."""
+    """Reads the secrets with the task's identity before each start."""
 
     name = "secrets"
+
+    def __init__(self, parts: TemplateParts) -> None:
+        self._parts = parts
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
         """See Hook."""
         found: dict[str, str] = {}
         for secret in subject.task.secrets or []:
-            items = await _read(subject, secret)
+            if secret.provider == "vault":
+                read = self._parts.reads(subject).vault()
+                items = await read_items(subject, secret, read, self._parts.entropy)
+            else:
+                items = await _read(subject, secret)
             found |= {f"secret.{secret.name}.{key}": value for key, value in items.items()}
         return Prepared(names=found)
 

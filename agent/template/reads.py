@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -18,7 +19,7 @@ from nomadpy.agent.template.paths import place
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.watches import Read, Reading
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.jobspec.template.inputs import Input, Kind
+from nomadpy.jobspec.template.inputs import VAULT_KINDS, Input, Kind
 from nomadpy.jobspec.template.limits import MAX_FILE
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions
@@ -35,23 +36,37 @@ _METHODS: dict[Kind, Method[calls.Read, Answer]] = {
 FILES_S = 2.0
 """How often files are polled."""
 
+VaultReader = Callable[[HookedTask, Read], Read]
+"""Returns what reads a task's Vault secrets, given what reads its variables. Raises SetupError if it cannot use Vault."""
+
 
 class TaskReads:
     """Reads template inputs on behalf of one task."""
 
     def __init__(
-        self, subject: HookedTask, directories: TaskDirectories, settings: TemplateSettings
+        self,
+        subject: HookedTask,
+        directories: TaskDirectories,
+        settings: TemplateSettings,
+        vault: VaultReader,
     ) -> None:
         self._subject = subject
         self._directories = directories
         self._settings = settings
+        self._vault = vault
 
     def of(self, wanted: Input) -> tuple[object, Read]:
         """Return an input's permission key and its reader. Allocations of one task group have the same permissions."""
         alloc, task = self._subject.alloc, self._subject.task.name
         if wanted.kind == "file":
             return (alloc.id, task), self._file
+        if wanted.kind in VAULT_KINDS:
+            return (alloc.id, task), self.vault()
         return (alloc.namespace, alloc.job_id, alloc.task_group, task), self._cluster
+
+    def vault(self) -> Read:
+        """Return the reader of Vault secrets. Raises SetupError if the task cannot use Vault."""
+        return self._vault(self._subject, self._cluster)
 
     async def _cluster(self, wanted: Input, index: int) -> Reading:
         options = QueryOptions(

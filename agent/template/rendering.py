@@ -22,6 +22,7 @@ from nomadpy.jobspec.template.functions.scratch import METHODS, in_parentheses
 from nomadpy.jobspec.template.functions.text import to_bytes
 from nomadpy.jobspec.template.inputs import TemplateError
 
+_SECRET_KINDS = ("variable", "file", "secret", "pkiCert")
 _PUBLIC_NAMES = ("node.", "attr.", "meta.")
 
 
@@ -39,7 +40,7 @@ def render(request: RenderRequest) -> Rendered:
     except TemplateSyntaxError as cause:
         error = failures.syntax_error(cause)
     except (TemplateExecutionError, TemplateError, RecursionError) as cause:
-        has_secrets = any(one.kind in ("variable", "file") for one in lookups.used) or any(
+        has_secrets = any(one.kind in _SECRET_KINDS for one in lookups.used) or any(
             not name.startswith(_PUBLIC_NAMES) for name in lookups.names
         )
         error = failures.execution_error(cause, call, request.source.text, has_secrets=has_secrets)

@@ -20,7 +20,7 @@ class TemplateSettings(msgspec.Struct, frozen=True, kw_only=True):
     wait: the default for templates that do not set one. bounds: the range that a template may request, or None for
     any. denied: disabled functions. host_files: whether `file` can read outside the task's directories. query_s:
     the blocking query wait time. retry_s, retry_most_s: backoff after failed reads. private: never read, even with
-    host_files.
+    host_files. vault_poll_s: the interval between reads of a Vault secret without a lease.
     """
 
     wait: Wait = Wait()
@@ -31,3 +31,4 @@ class TemplateSettings(msgspec.Struct, frozen=True, kw_only=True):
     query_s: float = 300.0
     retry_s: float = 0.25
     retry_most_s: float = 60.0
+    vault_poll_s: float = 300.0

@@ -19,7 +19,7 @@ from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, definitions
 from nomadpy.agent.template.environment_file import EnvironmentFileError, parse
 from nomadpy.agent.template.messages import Rendered, RenderRequest
-from nomadpy.agent.template.reads import TaskReads
+from nomadpy.agent.template.reads import TaskReads, VaultReader
 from nomadpy.agent.template.saved_state import Memory
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
@@ -55,11 +55,16 @@ class TemplateParts:
     directories: TaskDirectories
     clock: Clock
     entropy: Entropy
+    vault: VaultReader
     seen: dict[tuple[str, str], dict[Input, Any]] = field(default_factory=dict)
     """Inputs by allocation and task, so that a task can start again while servers are away."""
 
     written: dict[tuple[str, str], Memory] = field(default_factory=dict)
     """By allocation and task, with digests of the files as last written, so that a restart can leave them alone."""
+
+    def reads(self, subject: HookedTask) -> TaskReads:
+        """Return what reads a task's inputs."""
+        return TaskReads(subject, self.directories, self.settings, self.vault)
 
     def forget(self, alloc_id: str) -> None:
         """The allocation has ended."""
@@ -76,7 +81,7 @@ class TaskTemplates:
         self._parts = parts
         self._subject = subject
         self._state = state
-        self._reads = TaskReads(subject, parts.directories, parts.settings)
+        self._reads = parts.reads(subject)
         self._key = (subject.alloc.id, subject.task.name)
         self._followed = Followed(parts.watches, self._reads.of, parts.seen.get(self._key, {}))
         self._last_message = ""
@@ -342,7 +347,7 @@ class TaskTemplates:
         used = {needed for result in rendered for needed in result.used}
         if len(used) > limits.MAX_INPUTS:
             raise SetupError(
-                f"templates read {len(used)} variables, services and files; the limit is {limits.MAX_INPUTS}"
+                f"templates read {len(used)} variables, secrets, services and files; the limit is {limits.MAX_INPUTS}"
             )
         self._followed.follow(sorted(used))
         return rendered

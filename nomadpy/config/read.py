@@ -152,9 +152,10 @@ class _Reader:
             for part in parts:
                 _deep(out, self._free(part))
         elif name in ("consul", "vault") and not entry.labels and not _holds_labels(parts):
-            # These may stand without a label, which then is "default".
-            for part in parts:
-                _deep(out.setdefault("default", {}), self._free(part))
+            # These may stand without a label, which then is "default". Nomad names Vault clusters with a setting.
+            for block in map(self._free, parts):
+                label = str(block.get("name") or "") if name == "vault" else ""
+                _deep(out.setdefault(label or "default", {}), block)
         else:
             for label, part in self._labeled(entry, value_kind):
                 if isinstance(value_kind, type) and issubclass(value_kind, msgspec.Struct):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.config.consul import consul_warnings
 from nomadpy.config.identities import identity_warnings
 from nomadpy.config.model import Config
+from nomadpy.config.vault import vault_warnings
 
 _ENTERPRISE = "it is a Nomad Enterprise setting"
 _GOSSIP = "servers discover each other over RPC and do not use gossip"
@@ -12,7 +13,6 @@ _LOGS = "the agent writes a single log, to standard error and log_file"
 _CSI = "CSI volumes are not supported"
 _RIGHTS = "policy and role changes take effect immediately and reach all agents within seconds"
 _OF_FEDERATION = ("acl.replication_token", "server.authoritative_region")
-_CONSUL = "Consul and Vault are not supported"
 _SINKS = "metrics are not pushed; scrape /v1/metrics instead"
 _RAFT_STORE = "the Raft log store is not configurable"
 _GETTERS = "artifacts can be downloaded only from HTTP, HTTPS, Git and S3 sources"
@@ -69,8 +69,7 @@ REASONS: dict[str, str] = {
     "client.template.consul_retry": "nomad_retry also applies to reads from Consul",
     "client.template.max_stale": "templates always read the latest value",
     "client.template.nomad_retry.attempts": "reads are retried for as long as a task needs them",
-    "client.template.vault_default_lease_duration": _CONSUL,
-    "client.template.vault_retry": _CONSUL,
+    "client.template.vault_retry": "nomad_retry also applies to reads from Vault",
     "disable_anonymous_signature": "nomadpy never sends usage data",
     "disable_update_check": "nomadpy never checks for updates",
     "enable_syslog": _LOGS,
@@ -146,8 +145,7 @@ REASONS: dict[str, str] = {
     "ui.consul": "the web UI does not link to Consul's",
     "ui.content_security_policy": _UI,
     "ui.show_cli_hints": "the web UI always shows its CLI hints",
-    "ui.vault": _CONSUL,
-    "vault": _CONSUL,
+    "ui.vault": "the web UI does not link to Vault's",
 }
 """Maps a dotted path, or a prefix of one, to the reason it has no effect."""
 
@@ -163,7 +161,7 @@ def unused_settings(config: Config) -> list[str]:
             reason = "server.federated_regions lists no other regions"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
-    return lines + consul_warnings(config) + identity_warnings(config)
+    return lines + consul_warnings(config) + identity_warnings(config) + vault_warnings(config)
 
 
 def _reason(path: str) -> str | None:

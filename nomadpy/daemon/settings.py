@@ -24,6 +24,7 @@ from nomadpy.config.cluster_defaults import inherited_settings
 from nomadpy.config.consul import consul_of
 from nomadpy.config.identities import identity_settings
 from nomadpy.config.model import Config
+from nomadpy.config.vault import vault_clusters
 from nomadpy.daemon.setup.private_paths import private_paths
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.models.cluster.operator import PreemptionConfig
@@ -285,6 +286,7 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         acl_token_ttl_s=config.acl.token_ttl / 1e9,
         artifacts=_artifact_settings(config, private),
         templates=template_settings(config.client.template, private),
+        vault=vault_clusters(config),
     )
 
 
@@ -315,6 +317,7 @@ def template_settings(
         query_s=configured.block_query_wait / 1e9,
         retry_s=configured.nomad_retry.backoff / 1e9,
         retry_most_s=configured.nomad_retry.max_backoff / 1e9,
+        vault_poll_s=configured.vault_default_lease_duration / 1e9 or 300.0,
     )
 
 

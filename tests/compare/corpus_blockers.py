@@ -12,14 +12,14 @@ from collections.abc import Iterator
 from tests.compare.corpus_probe import CONSUL_OR_VAULT, actions_of, functions_of, tasks_of
 
 DRIVERS = {"docker", "exec", "raw_exec"}
+VAULT = {"secret", "secrets", "pkiCert"}
 _IN_TEXT = {
     "Consul DNS": (r"\.(service|node|query|virtual|connect)\.([\w-]+\.)?consul\b", "Consul DNS"),
     "Consul API": (
         r':850[01]\b|:8600\b|\bconsul (config|kv|connect) |bin/consul"|CONSUL_HTTP_|fabiolb/fabio|consul_sd_config|(?i:providers\.consul)',
         "Consul's API",
     ),
-    "Vault token": (r'env \\"VAULT_TOKEN|\$\{?VAULT_TOKEN', "(?i)vault"),
-    "Consul or cloud attribute": (r"attr\.(unique\.)?(consul|vault|platform)\.", "is never set"),
+    "Consul or cloud attribute": (r"attr\.(unique\.)?(consul|platform)\.", "is never set"),
 }
 
 Blocker = tuple[str, str]
@@ -45,14 +45,14 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
     for task in tasks:
         if task["Driver"] not in DRIVERS:
             yield "driver", f'driver "{re.escape(task["Driver"])}"'
-        if task.get("Vault"):
-            yield "Vault", "vault is not supported"
         if task.get("CSIPluginConfig"):
             yield "CSI", "csi_plugin"
-        if any(one["Provider"] != "nomad" for one in task.get("Secrets") or ()):
+        if any(one["Provider"] not in ("nomad", "vault") for one in task.get("Secrets") or ()):
             yield "secret provider", "secret provider"
         for template in task.get("Templates") or ():
-            for name in functions_of(template) & CONSUL_OR_VAULT - {"service", "services"}:
+            if functions_of(template) & VAULT and not task.get("Vault"):
+                yield "Vault function without a vault block", "no vault block|syntax error"
+            for name in functions_of(template) & CONSUL_OR_VAULT - VAULT - {"service", "services"}:
                 yield "template function", f"function '{name}'|syntax error"
             if any(
                 re.search(r'\bservice "(consul|nomad|nomad-client|vault)"', one)

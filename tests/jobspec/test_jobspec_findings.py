@@ -38,11 +38,11 @@ def service(**fields):
         (env("--providers.consulcatalog=true"), "Consul's API"),
         (env("${attr.unique.platform.aws.public-ipv4}"), "cloud metadata"),
         (template("set -e\nconsul config write a.hcl"), 'line 2: "consul config"'),
-        (template("vault kv get secret/db"), "uses Vault"),
+        ({"Vault": {"Policies": ["db"]}}, 'token_policies = "db"'),
         (template('{{ range service "a" }}{{ .ServiceMeta.x }}{{ end }}'), "Consul's catalog"),
         (env("${NOMAD_ENVOY_ADMIN_ADDR_web}"), "Envoy"),
         (env("${node.name}"), "node.unique.name"),
-        (template('{{ env "VAULT_TOKEN" }}'), "uses Vault"),
+        (template('{{ env "VAULT_TOKEN" }}'), "no vault block"),
         (template('{{ range service "nomad-client" }}{{ end }}'), "agents register in Consul"),
         (
             template('a\n[[ ls "x" ]] {{ ls }}', LeftDelim="[[", RightDelim="]]"),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.jobspec import vault_paths
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
@@ -68,6 +69,10 @@ def _group(group: TaskGroup) -> TaskGroup:
             ),
             once_per_target=True,
         )
+    for cluster in sorted({task.vault.cluster for task in group.tasks or [] if task.vault}):
+        # Nomad requires a version here, which a node does not know until it has reached Vault.
+        target = f"${{attr.{vault_paths.attribute(cluster, 'accessible')}}}"
+        require(Constraint(l_target=target, operand="is_set"), once_per_target=True)
     native = [service for service in _services(group) if service.provider == "nomad"]
     if native:
         require(SERVICE_DISCOVERY)

@@ -1,4 +1,4 @@
-"""Find a job's dependencies on Consul or Vault: DNS names, API addresses, and service tags and fields."""
+"""Find a job's dependencies on Consul: DNS names, API addresses, and service tags and fields."""
 
 from __future__ import annotations
 
@@ -17,12 +17,9 @@ _CONSUL_API = re.compile(
     r'|\b(?:storage|backend|service_registration) "consul"|(?:^|bin/)consul(?:-template|-esm)?$'
     r"|(?<![\w-])consul (?:acl|agent|catalog|config|connect|intention|kv|lock|members|services|snapshot|watch)\b"
 )
-_VAULT_API = re.compile(
-    r"VAULT_(?:ADDR|TOKEN)\b|(?<![\w-])vault (?:kv|login|read|write|token|operator) "
-)
 _ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
 _CATALOG_FIELD = re.compile(r"\.((?:Service|Node)(?:Meta|TaggedAddresses))\b")
-_HINTS = ("consul", "vault", "envoy", ":8", "/v1/", "fabio")
+_HINTS = ("consul", "envoy", ":8", "/v1/", "fabio")
 _AGENT_SERVICE = re.compile(r'\bservice\s+"((?:[\w-]+\.)?(?:consul|nomad|nomad-client|vault))["@|]')
 _CONSUL_ONLY = {
     "Meta": "meta",
@@ -47,11 +44,6 @@ def in_text(text: str) -> Iterator[str]:
             yield (
                 f"{quoted(api[0])} suggests that the task uses Consul's API, which nomadpy does not provide; "
                 "read services from /v1/services or with nomadService, and keys from variables"
-            )
-        if api := _VAULT_API.search(text):
-            yield (
-                f"{quoted(api[0].strip())} suggests that the task uses Vault, for which nomadpy issues no tokens; "
-                "have the task log in to Vault itself, or store the secrets in variables"
             )
         if envoy := _ENVOY.search(text):
             yield f"{quoted(envoy[0])} is never set, because Consul's Envoy sidecar is not used; remove it"

@@ -20,8 +20,8 @@ _REPLACEMENTS = {
     "podman": 'use driver = "docker"',
     "qemu": 'run QEMU with driver = "raw_exec"',
 }
-_NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?(consul|vault|platform)\.")
-_SOURCES = {"consul": "Consul", "vault": "Vault", "platform": "cloud metadata"}
+_NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?(consul|platform)\.")
+_SOURCES = {"consul": "Consul", "platform": "cloud metadata"}
 _REFERENCE = re.compile(r"(?<!\$)\$\{\s*(attr|meta|node)\.([\w./-]+)\s*\}")
 _IN_TEMPLATE = re.compile(r'\b(?:env|mustEnv)\s+["`](attr|meta|node)\.([\w./-]+)["`]')
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from nomadpy.jobspec.findings import consul, nodes, variables
 from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
+from nomadpy.jobspec.findings.vault import VaultFindings
 
 MAX_FINDINGS = 100
 
@@ -22,9 +23,13 @@ _WITHOUT_SUPPORT = {
 def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> list[str]:
     """Return what will not work in a decoded job. more: checks that need code of a higher layer, such as drivers."""
     blocks = blocks_of(job)
+    vault = VaultFindings(blocks, cluster)
     every = itertools.chain(
         (one for block in blocks for one in _of_block(block, cluster, more)),
-        variables.in_templates([one for one in blocks if one.text("EmbeddedTmpl")], cluster),
+        (one for block in blocks for one in vault.in_block(block)),
+        variables.in_templates(
+            [one for one in blocks if one.text("EmbeddedTmpl")], cluster, vault.in_template
+        ),
     )
     found: dict[str, None] = {}
     for one in every:

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from nomadpy.jobspec.findings.blocks import Block, quoted
 from nomadpy.jobspec.findings.cluster import Cluster
+from nomadpy.jobspec.vault_paths import VARIABLE_PREFIX
+
+if TYPE_CHECKING:
+    from nomadpy.jobspec.template.check import TemplateCheck
 
 MAX_CHARACTERS = 4 << 20
 MAX_ACTIONS = 10_000
 """With MAX_CHARACTERS, bounds the time spent parsing the distinct templates of one job."""
 
 
-def in_templates(templates: list[Block], cluster: Cluster) -> Iterator[str]:
-    """Findings, with their places. Each function is reported once per template."""
+def in_templates(
+    templates: list[Block], cluster: Cluster, more: Callable[[Block, TemplateCheck], Iterator[str]]
+) -> Iterator[str]:
+    """Findings, with their places. Each function is reported once per template. more: checks a parsed template."""
     if not templates:
         return
-    from nomadpy.jobspec.template.check import TemplateCheck, check_template
+    from nomadpy.jobspec.template.check import check_template
 
     checked: dict[tuple[str, str, str], TemplateCheck] = {}
     characters = actions = 0
@@ -42,11 +49,12 @@ def in_templates(templates: list[Block], cluster: Cluster) -> Iterator[str]:
                 reported.add(problem.message)
                 prefix = "syntax error: " if problem.kind == "syntax" else ""
                 yield block.finding(prefix + problem.message[:500], problem.line)
+        yield from more(block, checked[key])
         reads = [one for one in checked[key].variables if one.path and not one.is_prefix]
         optional = {(one.namespace, one.path) for one in reads if one.function == "nomadVarExists"}
         for one in reads:
             required = (one.namespace, one.path) not in optional
-            if message := _unreadable(block, one.namespace, one.path, cluster, required=required):
+            if message := unreadable(block, one.namespace, one.path, cluster, required=required):
                 yield block.finding(message, one.line)
 
 
@@ -54,23 +62,27 @@ def in_secret(secret: Block, cluster: Cluster) -> Iterator[str]:
     """Messages about a `secret` block."""
     provider, path = secret.text("Provider"), secret.text("Path")
     namespace = str((secret.fields.get("Config") or {}).get("namespace") or "")
+    if provider == "vault":
+        return
     if provider != "nomad":
         yield (
             f"secret provider {quoted(provider)} is not supported, so the task will fail to start; "
             'store the secret in a variable and use provider = "nomad"'
         )
-    elif "${" not in path and (message := _unreadable(secret, namespace, path, cluster)):
+    elif "${" not in path and (message := unreadable(secret, namespace, path, cluster)):
         yield message
 
 
-def _unreadable(
+def unreadable(
     block: Block, namespace: str, path: str, cluster: Cluster, *, required: bool = True
 ) -> str:
+    """Return why the block's task cannot read a variable, or "". required: a missing variable counts."""
     shown = quoted(path) + (f" in namespace {quoted(namespace)}" if namespace else "")
     if cluster.task_may_read(block, namespace, path) is False:
+        move = "" if path.startswith(VARIABLE_PREFIX) else "move it to nomad/jobs/JOB, or "
         return (
-            f"the task is not permitted to read variable {shown}; move it to nomad/jobs/JOB, "
-            "or grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
+            f"the task is not permitted to read variable {shown}; {move}"
+            "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
         )
     if required and cluster.variable_exists(namespace, path) is False:
         return f"variable {shown} does not exist, and the task needs it; create it with `nomadpy var put`"

@@ -34,7 +34,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """A problem that fails the template when rendering reaches it.
 
     line: 1-based, within the template. function: "" for a syntax error. feature: what an `unsupported` function
-    requires, such as "Consul" or "Vault".
+    requires, such as "host access".
     """
 
     kind: Literal["syntax", "unknown", "unsupported", "denied", "argument"]
@@ -57,11 +57,21 @@ class VariableRead(msgspec.Struct, frozen=True, kw_only=True):
     is_prefix: bool = False
 
 
+class SecretRead(msgspec.Struct, frozen=True, kw_only=True):
+    """A call to a Vault function. path: "" unless it is a string literal. is_write: it has parameters."""
+
+    line: int
+    function: str
+    path: str = ""
+    is_write: bool = False
+
+
 class TemplateCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a check. Both lists are sorted by line. A syntax error suppresses all other results."""
+    """The result of a check. The lists are sorted by line. A syntax error suppresses all other results."""
 
     problems: list[Problem] = []
     variables: list[VariableRead] = []
+    secrets: list[SecretRead] = []
 
 
 def check_template(
@@ -89,8 +99,9 @@ def check_template(
     problems: dict[str, Problem] = {}
     found: list[Problem] = []
     variables: list[VariableRead] = []
+    secrets: list[SecretRead] = []
     line, position = 1, 0
-    for name_node, argument in calls:
+    for name_node, arguments in calls:
         line += encoded.count(b"\n", position, name_node.start)
         position, name = name_node.start, name_node.name
         if name in problems:
@@ -98,14 +109,17 @@ def check_template(
         elif problem := _problem(name, line, patterns, suggest=len(problems) < 20):
             problems[name] = problem
             found.append(problem)
-        elif name in VARIABLE_FUNCTIONS and argument is not None:
+        else:
             try:
-                variables.append(_variable(name, argument, line))
+                if name in inputs.VAULT_KINDS:
+                    secrets.append(_secret(name, arguments, line))
+                elif name in VARIABLE_FUNCTIONS and len(arguments) == 1 and arguments[0]:
+                    variables.append(_variable(name, arguments[0], line))
             except inputs.TemplateError as error:
                 found.append(
                     Problem(kind="argument", line=line, function=name, message=f"{name}: {error}")
                 )
-    return TemplateCheck(problems=list(dict.fromkeys(found)), variables=variables)
+    return TemplateCheck(problems=list(dict.fromkeys(found)), variables=variables, secrets=secrets)
 
 
 @functools.cache
@@ -158,8 +172,13 @@ def _variable(function: str, argument: str, line: int) -> VariableRead:
     )
 
 
-def _calls(tree: nodes.ParsedTemplate) -> Iterator[tuple[nodes.IdentifierNode, str | None]]:
-    """Every use of a function, with its argument if that is a single string literal, given directly or piped in."""
+def _secret(function: str, arguments: list[str | None], line: int) -> SecretRead:
+    path = inputs.vault_path(arguments[0]) if arguments and arguments[0] else ""
+    return SecretRead(line=line, function=function, path=path, is_write=len(arguments) > 1)
+
+
+def _calls(tree: nodes.ParsedTemplate) -> Iterator[tuple[nodes.IdentifierNode, list[str | None]]]:
+    """Every use of a function, with its arguments, given directly or piped in. One that is not a string literal is None."""
     pending: list[object] = [tree]
     while pending:
         node = pending.pop()
@@ -168,17 +187,17 @@ def _calls(tree: nodes.ParsedTemplate) -> Iterator[tuple[nodes.IdentifierNode, s
             for command in node.commands:
                 first, *rest = command.arguments
                 if isinstance(first, nodes.IdentifierNode):
-                    match (*rest, *piped):
-                        case (nodes.StringNode(value=literal),):
-                            yield first, literal
-                        case _:
-                            yield first, None
+                    given = (*rest, *piped)
+                    yield (
+                        first,
+                        [n.value if isinstance(n, nodes.StringNode) else None for n in given],
+                    )
                     pending += rest
                 else:
                     pending += command.arguments
                 piped = (first,)
         elif isinstance(node, nodes.IdentifierNode):
-            yield node, None
+            yield node, []
         elif isinstance(node, tuple):
             pending += node
         elif dataclasses.is_dataclass(node):

@@ -1,4 +1,4 @@
-"""Identify a template's inputs: variables, services, and files.
+"""Identify a template's inputs: variables, services, files and Vault secrets.
 
 The syntax is consul-template's: `path@namespace` for variables and `tag.name?ns=namespace` for services.
 """
@@ -10,7 +10,11 @@ from typing import Literal
 
 import msgspec
 
-Kind = Literal["variable", "variables", "service", "services", "file"]
+VaultKind = Literal["secret", "secrets", "pkiCert"]
+Kind = Literal["variable", "variables", "service", "services", "file", VaultKind]
+
+VAULT_KINDS: tuple[VaultKind, ...] = ("secret", "secrets", "pkiCert")
+MAX_VAULT_PATH = 1024
 
 _NAMESPACE = r"[a-zA-Z0-9-]{1,128}"
 _VARIABLE = re.compile(rf"([^@]*)(?:@({_NAMESPACE}|\*)(?:\.([\w-]+))?)?")
@@ -31,17 +35,21 @@ class TemplateError(Exception):
 
 
 class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order=True):
-    """One template input. name: a path, a prefix, or a service. choose: `number|key`, for a service."""
+    """One template input. name: a path, a prefix, or a service. choose: `number|key`, for a service.
+
+    body: the JSON parameters of a write to Vault, which may be secret.
+    """
 
     kind: Kind
     name: str = ""
     namespace: str = ""
     choose: str = ""
+    body: str = ""
 
     def __str__(self) -> str:
         """As users know it; for events."""
         place = f"{self.name}@{self.namespace}" if self.namespace else self.name
-        return f"{_SHOWN[self.kind]} {place}"
+        return f"{_SHOWN.get(self.kind, self.kind)} {place}"
 
 
 def variable(
@@ -80,3 +88,14 @@ def services(text: str, namespace: str) -> Input:
             f"{text!r} does not specify a namespace; use ?ns=namespace or omit the query"
         )
     return Input(kind="services", namespace=found[1] or namespace)
+
+
+def vault_path(text: str) -> str:
+    """Return a Vault path, with its query if any, without redundant slashes. Raises TemplateError."""
+    if len(text) > MAX_VAULT_PATH:
+        raise TemplateError(f"the Vault path is longer than {MAX_VAULT_PATH} characters")
+    path, mark, query = text.strip().partition("?")
+    segments = [one for one in path.split("/") if one]
+    if not segments or {".", ".."} & set(segments) or not text.strip().isprintable():
+        raise TemplateError(f"invalid Vault path {text!r}; use MOUNT/PATH")
+    return "/".join(segments) + mark + query

@@ -13,10 +13,6 @@ from nomadpy.models.jobs.service import ConsulUpstream, Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 
-NO_VAULT = (
-    "vault is not supported: the task will fail to start; store the secrets in variables, read them with nomadVar, "
-    "and remove the block"
-)
 NO_CONNECT = (
     "which is not supported; remove it. The built-in proxy supports connect { sidecar_service "
     "{ proxy { upstreams } } }"
@@ -89,7 +85,7 @@ def _group(group: TaskGroup) -> list[str]:
 
 
 def _task(task: Task) -> list[str]:
-    notes = [NO_VAULT] if task.vault else []
+    notes: list[str] = []
     if task.resources and task.resources.secrets_mb > 1:
         notes.append("resources.secrets has no effect: the secrets/ directory is fixed at 1 MiB")
     return notes

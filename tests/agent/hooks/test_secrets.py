@@ -60,7 +60,11 @@ async def test_a_task_gets_the_values_that_its_definition_names() -> None:
 
 @pytest.mark.parametrize(
     ("provider", "said"),
-    [("vault", 'provider = "nomad"'), ("nomad", "does not support workload identities")],
+    [
+        ("aws", 'provider = "nomad"'),
+        ("vault", "no vault block"),
+        ("nomad", "does not support workload identities"),
+    ],
 )
 async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(provider, said) -> None:
     world = a_world()

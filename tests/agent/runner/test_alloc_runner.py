@@ -236,7 +236,7 @@ async def test_an_update_in_place_changes_what_comes_next_and_restarts_nothing()
         await world.servers.until(lambda: world.driver.started == ["task", "task"])
 
 
-async def test_blocks_that_this_agent_cannot_honour_fail_the_task_with_a_reason() -> None:
+async def test_a_vault_block_on_a_node_without_vault_fails_the_task_with_a_reason() -> None:
     world = World()
     alloc = allocation(task(vault=Vault()))
     async with world.running():
@@ -245,7 +245,7 @@ async def test_blocks_that_this_agent_cannot_honour_fail_the_task_with_a_reason(
     states = world.servers.reported[alloc.id].task_states
     assert states is not None
     failure = next(e for e in states["task"].events or [] if e.type == "Setup Failure")
-    assert "vault" in failure.setup_error
+    assert 'Vault cluster "default" is not configured' in failure.setup_error
     assert world.driver.started == []
 
 

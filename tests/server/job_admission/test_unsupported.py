@@ -30,10 +30,9 @@ def test_a_job_that_is_acted_on_wholly_is_not_warned_of() -> None:
 def test_what_is_only_stored_is_told_with_its_place() -> None:
     update = {"Canary": 1, "MaxParallel": 1, "AutoPromote": True, "AutoRevert": True}
     assert notes({"Update": update}, Type="service") == []
-    (note,) = notes(task={"Vault": {"Policies": ["p"]}})
-    assert note.startswith('group "g": task "t": vault is not supported')
+    assert notes(task={"Vault": {}}) == []
     (note,) = notes(task={"Resources": {"SecretsMB": 5}})
-    assert "resources.secrets has no effect" in note
+    assert note.startswith('group "g": task "t": resources.secrets has no effect')
     assert notes(task={"Templates": [{"EmbeddedTmpl": "x", "DestPath": "local/f"}]}) == []
 
 

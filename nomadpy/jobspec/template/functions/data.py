@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any, NoReturn
 
 from nomadpy.jobspec.template.functions import yaml_text
-from nomadpy.jobspec.template.functions.values import is_nil
+from nomadpy.jobspec.template.functions.values import JsonNumber, is_nil
 from nomadpy.jobspec.template.inputs import TemplateError
 
 MAX_DEPTH = 200
@@ -88,6 +88,8 @@ def plain(value: Any, depth: int = 0) -> Any:
         return {str(key): plain(item, depth + 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [plain(item, depth + 1) for item in value]
+    if isinstance(value, JsonNumber):
+        return json.loads(value)
     if isinstance(value, str):
         return str(value)
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:

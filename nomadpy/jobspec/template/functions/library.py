@@ -26,6 +26,7 @@ from nomadpy.jobspec.template.engine import (
 from nomadpy.jobspec.template.functions import builtins, data, numbers, text, unsupported
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import Scratch
+from nomadpy.jobspec.template.functions.vault import VaultLookups
 from nomadpy.jobspec.template.inputs import TemplateError
 
 _BCRYPT = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
@@ -85,6 +86,7 @@ def functions(
         **numbers.FUNCTIONS,
         **data.FUNCTIONS,
         **lookups.functions(),
+        **VaultLookups(lookups).functions(),
         "scratch": lambda: scratch,
         "loop": loop,
         "timestamp": timestamp,

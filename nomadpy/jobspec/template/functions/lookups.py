@@ -169,7 +169,7 @@ class Lookups:
         if not path:
             return Items({})
         wanted = inputs.variable(path, "variable", self._namespace, self._region)
-        found = self._get(wanted)
+        found = self.get(wanted)
         if found is None:
             self.missing[wanted] = None
         return Items(found or {}, strict=self._strict and found is not None)
@@ -178,7 +178,7 @@ class Lookups:
         if not path:
             return False
         return (
-            self._get(inputs.variable(path, "variable", self._namespace, self._region)) is not None
+            self.get(inputs.variable(path, "variable", self._namespace, self._region)) is not None
         )
 
     def variables(self, *prefix: str) -> list[Metadata]:
@@ -197,13 +197,13 @@ class Lookups:
                 "nomadVarList: expected one prefix, or no arguments to list all variables"
             )
         wanted = inputs.variable("".join(prefix), "variables", self._namespace, self._region)
-        return wanted, [Metadata(row) for row in self._get(wanted) or ()]
+        return wanted, [Metadata(row) for row in self.get(wanted) or ()]
 
     def file(self, path: str) -> str:
         if not path:
             return ""
         wanted = Input(kind="file", name=path)
-        found = self._get(wanted)
+        found = self.get(wanted)
         if found is None:
             self.missing[wanted] = None
         return found or ""
@@ -231,7 +231,7 @@ class Lookups:
 
     def _instances(self, text: str, choose: str) -> list[dict[str, Any]]:
         wanted, tag, place = inputs.service(text, self._namespace, choose)
-        rows = [_instance(row) for row in self._get(wanted) or ()]
+        rows = [_instance(row) for row in self.get(wanted) or ()]
         return [
             row
             for row in rows
@@ -239,11 +239,12 @@ class Lookups:
         ]
 
     def services(self, *words: str) -> list[dict[str, Any]]:
-        found = self._get(inputs.services("".join(words), self._namespace)) or ()
+        found = self.get(inputs.services("".join(words), self._namespace)) or ()
         rows = [row for one in found for row in one.get("Services") or ()]
         return [Fields(Name=row["ServiceName"], Tags=sorted(row["Tags"] or ())) for row in rows]
 
-    def _get(self, wanted: Input) -> Any:
+    def get(self, wanted: Input) -> Any:
+        """Return an input's value, or None if it has not been read or does not exist."""
         self.used[wanted] = None
         if wanted in self._known:
             return self._known[wanted]

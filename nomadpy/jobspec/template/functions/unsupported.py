@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 _CONSUL = "it requires Consul"
-_VAULT = "it requires Vault"
 _CERTIFICATE = "a task's own certificate is in ${NOMAD_TASK_CERT_FILE}"
 
 _GROUPS = (
@@ -20,12 +19,6 @@ _GROUPS = (
     ),
     ("Consul", "partitions peerings exportedServices importedServices", _CONSUL),
     ("Consul", "byMeta", f"{_CONSUL} service metadata; use byTag"),
-    (
-        "Vault",
-        "secret secrets",
-        f"{_VAULT}; store the secret in a variable and read it with nomadVar",
-    ),
-    ("Vault", "pkiCert", f"{_VAULT}; {_CERTIFICATE}"),
     (
         "host access",
         "sockaddr",

@@ -38,6 +38,12 @@ class Fields(dict[str, Any]):
         return self[name]
 
 
+class JsonNumber(str):
+    """Go's `json.Number`, which Vault's responses use: text in a template, but a number in JSON and YAML."""
+
+    __slots__ = ()
+
+
 class Moment(str):
     """A time in UTC, with the common methods of Go's `time.Time`."""
 

@@ -99,7 +99,7 @@ def test_without_an_agent_each_finding_has_its_line_and_a_fix(capsys, tmp_path, 
 def test_yaml_and_json_files_get_lines_too(capsys, tmp_path):
     found = by_line(validate(capsys, tmp_path, YAML, "job.yaml")[2])
     assert sorted(found) == [6, 11]
-    assert "requires Vault" in found[11]
+    assert "no vault block" in found[11]
     job = {
         "Job": {"ID": "j", "TaskGroups": [{"Name": "g", "Tasks": [{"Name": "t", "Driver": "lxc"}]}]}
     }

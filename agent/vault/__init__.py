@@ -1,0 +1,1 @@
+"""Vault for tasks: logging in, reading secrets and renewing leases. Start at `task_vaults.TaskVaults`."""

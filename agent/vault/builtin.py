@@ -1,0 +1,113 @@
+"""Serve a task's Vault KV reads from the variables in its job's namespace.
+
+The servers check each read against the task's workload identity, so a job's Vault `role` or `policies` grant nothing.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any
+from urllib.parse import unquote
+
+from nomadpy.agent.hooks.base import HookedTask
+from nomadpy.agent.template.watches import Read, Reading
+from nomadpy.jobspec import vault_paths
+from nomadpy.jobspec.template.inputs import Input
+from nomadpy.jobspec.vault_paths import KvPath
+from nomadpy.runtime.errors import InvalidRequestError
+
+_NEEDS_VAULT = "requires a real Vault; the built-in mode only reads KV secrets"
+
+
+class BuiltinSecrets:
+    """The built-in secrets of one task."""
+
+    def __init__(self, subject: HookedTask, versions: Mapping[str, int], read: Read) -> None:
+        """versions: the KV version of each configured mount. read: reads variables with the task's identity."""
+        self._subject = subject
+        self._versions = versions
+        self._read = read
+        self._reported: set[str] = set()
+
+    async def read(self, wanted: Input, index: int) -> Reading:
+        """See watches.Read. The value is the response that Vault would return."""
+        path, _, query = wanted.name.partition("?")
+        if wanted.body:
+            what = "issuing certificates" if wanted.kind == "pkiCert" else "a write"
+            raise InvalidRequestError(f"{what} {_NEEDS_VAULT}")
+        if query not in ("", "version=0"):
+            raise InvalidRequestError(f"reading a specific version {_NEEDS_VAULT}")
+        is_list = wanted.kind == "secrets"
+        place = vault_paths.builtin_path(unquote(path), self._versions, listing=is_list)
+        if len(place.variable) > vault_paths.MAX_VARIABLE_PATH:
+            raise InvalidRequestError(
+                f"the path of its variable is longer than {vault_paths.MAX_VARIABLE_PATH} characters"
+            )
+        namespace = self._subject.alloc.namespace
+        if is_list:
+            prefix = f"{place.variable}/"
+            found = await self._read(
+                Input(kind="variables", name=prefix, namespace=namespace), index
+            )
+            return _reading({"keys": _keys(found.value or (), prefix)}, found.index)
+        variable = Input(kind="variable", name=place.variable, namespace=namespace)
+        found = await self._read(variable, index)
+        if found.value is None:
+            self._report_missing(wanted, place)
+            return found
+        return _reading(_data(place, found.value), found.index)
+
+    def _report_missing(self, wanted: Input, place: KvPath) -> None:
+        if place.variable in self._reported:
+            return
+        self._reported.add(place.variable)
+        hint = (
+            f"a secrets engine other than KV {_NEEDS_VAULT}"
+            if vault_paths.is_other_engine(wanted.name)
+            else "create it with `nomadpy var put`"
+        )
+        self._subject.say(
+            f"Secret {wanted.name} is read from variable {place.variable}, which does not exist; {hint}"
+        )
+
+
+def _reading(data: Mapping[str, Any], index: int) -> Reading:
+    return Reading(value=json.dumps({"data": data}, sort_keys=True), index=index)
+
+
+def _keys(variables: Any, prefix: str) -> list[str]:
+    below = (one["Path"].removeprefix(prefix).partition("/") for one in variables)
+    return sorted({vault_paths.unescape(name) + slash for name, slash, _ in below})
+
+
+def _data(place: KvPath, variable: Mapping[str, Any]) -> dict[str, Any]:
+    """Variables keep no history, so the modify index stands in for the version."""
+    data = vault_paths.from_items(variable.get("Items") or {})
+    version, modified = variable["ModifyIndex"], _timestamp(variable["ModifyTime"])
+    metadata = {
+        "created_time": modified,
+        "custom_metadata": None,
+        "deletion_time": "",
+        "destroyed": False,
+        "version": version,
+    }
+    match place.endpoint:
+        case "data":
+            return {"data": data, "metadata": metadata}
+        case "subkeys":
+            return {"subkeys": dict.fromkeys(data), "metadata": metadata}
+        case "metadata":
+            return {
+                "created_time": _timestamp(variable["CreateTime"]),
+                "updated_time": modified,
+                "current_version": version,
+                "custom_metadata": None,
+            }
+    return data
+
+
+def _timestamp(nanoseconds: int) -> str:
+    seconds, fraction = divmod(nanoseconds, 1_000_000_000)
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{fraction:09d}Z"

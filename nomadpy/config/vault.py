@@ -1,0 +1,143 @@
+"""The agent's `vault` blocks, which connect tasks to an existing Vault or serve its KV paths from variables.
+
+Released versions ignored these blocks, so nothing in them is an error: an invalid setting is skipped with a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+
+from nomadpy.config.free_blocks import decode_block
+from nomadpy.config.model import Config
+
+DEFAULT_CLUSTER = "default"
+
+
+class VaultCluster(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of one `vault` block.
+
+    `create_from_role` is the role for jobs that do not name one. `builtin` is None only before `vault_clusters` applies
+    its default. `kv_versions` comes from the `mount` blocks, by mount path.
+    """
+
+    name: str = DEFAULT_CLUSTER
+    enabled: bool | None = None
+    address: str = "https://vault.service.consul:8200"
+    namespace: str = ""
+    jwt_auth_backend_path: str = "jwt-nomad"
+    create_from_role: str = ""
+    ca_file: str = ""
+    ca_path: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    tls_server_name: str = ""
+    tls_skip_verify: bool = False
+
+    builtin: bool | None = None
+    kv_versions: dict[str, int] = {}
+
+
+class _Mount(msgspec.Struct, frozen=True):
+    version: int = 2
+
+
+_USE_IDENTITY = "tasks log in with their workload identity; run `nomadpy setup vault` to allow that"
+_WITHOUT_EFFECT = {
+    "token": _USE_IDENTITY,
+    "allow_unauthenticated": "job submissions do not carry a Vault token",
+    "task_token_ttl": "the Vault role sets the TTL of task tokens",
+}
+
+
+def vault_clusters(config: Config) -> dict[str, VaultCluster]:
+    """Return the clusters that tasks can use, by name. A dev agent is `builtin` unless its block sets `enabled`."""
+    blocks: dict[str, Mapping[str, Any]] = {DEFAULT_CLUSTER: {}, **config.vault}
+    clusters = [_decoded(config, name, raw)[0] for name, raw in blocks.items()]
+    return {one.name: one for one in clusters if one.builtin or one.enabled}
+
+
+def vault_warnings(config: Config) -> list[str]:
+    """Return one line for each setting that is invalid or has no effect."""
+    lines: list[str] = []
+    for name, raw in config.vault.items():
+        cluster, problems = _decoded(config, name, raw)
+        lines += problems
+        lines += _conflicts(cluster, _path(name), {key.lower() for key in raw})
+    return [config.origin("vault") + line for line in lines]
+
+
+def is_valid_address(address: str) -> bool:
+    """Whether this is an HTTP or HTTPS URL with a host and without credentials."""
+    try:
+        url = urlsplit(address)
+        has_host = bool(url.hostname) and url.port != 0
+    except ValueError:
+        return False
+    return has_host and url.scheme in ("http", "https") and "@" not in url.netloc
+
+
+def _path(name: str) -> str:
+    return "vault" if name == DEFAULT_CLUSTER else f"vault.{name}"
+
+
+def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCluster, list[str]]:
+    path = _path(name)
+    skipped = {*_WITHOUT_EFFECT, "mount", "default_identity"}  # identities.py reads the last one.
+    plain = {key: value for key, value in raw.items() if key.lower() not in skipped}
+    cluster, problems = decode_block(VaultCluster, plain, path)
+    versions: dict[str, int] = {}
+    for label, block in _labeled(raw.get("mount", {})):
+        place = f"{path}.mount.{label}"
+        mount, more = decode_block(_Mount, block, place)
+        problems += more
+        if mount.version in (1, 2):
+            versions[label.strip("/")] = mount.version
+        else:
+            problems.append(f"{place}.version must be 1 or 2")
+    builtin = cluster.builtin
+    if builtin is None:
+        builtin = config.dev_mode and name == DEFAULT_CLUSTER and cluster.enabled is None
+    effective = msgspec.structs.replace(cluster, name=name, builtin=builtin, kv_versions=versions)
+    return effective, problems
+
+
+def _labeled(blocks: Any) -> Iterator[tuple[str, Any]]:
+    """JSON files may wrap blocks in a list."""
+    for one in blocks if isinstance(blocks, list) else [blocks]:
+        yield from one.items() if isinstance(one, Mapping) else [("", one)]
+
+
+def _conflicts(cluster: VaultCluster, path: str, names: set[str]) -> Iterator[str]:
+    if cluster.kv_versions and not cluster.builtin:
+        yield f"{path}.mount has no effect: it requires builtin = true"
+    if cluster.builtin:
+        if "address" in names:
+            yield f"{path}.address has no effect: secrets are read from variables; set enabled = true and remove builtin to use your Vault"
+        return
+    if not cluster.enabled:
+        if "address" in names and cluster.enabled is None:
+            yield f"{path}.address has no effect: set enabled = true to use your Vault"
+        return
+    for name, reason in _WITHOUT_EFFECT.items():
+        if name in names:
+            yield f"{path}.{name} has no effect: {reason}"
+    waits = "tasks that use Vault will wait"
+    if not is_valid_address(cluster.address):
+        yield f"{path}.address must be a URL such as https://vault.example.com:8200; {waits}"
+    if bool(cluster.cert_file) != bool(cluster.key_file):
+        yield f"{path}.cert_file and {path}.key_file must be set together"
+    for name in ("ca_file", "ca_path", "cert_file", "key_file"):
+        if (file := getattr(cluster, name)) and not _exists(file):
+            yield f"{path}.{name} {file!r} does not exist; {waits}"
+
+
+def _exists(file: str) -> bool:
+    try:
+        return Path(file).exists()
+    except OSError:
+        return False
