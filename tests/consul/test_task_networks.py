@@ -124,9 +124,9 @@ def test_other_hosts_reach_the_addresses_that_the_operator_listed(cluster, neigh
 
 
 def test_a_host_network_task_authenticates_with_its_workload_identity(cluster):
-    put = 'curl -s -XPUT -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" 127.0.0.1:8500/v1/kv/host'
+    put = 'curl -s -w " %{http_code}" -XPUT -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" 127.0.0.1:8500/v1/kv/host'
     fields = {"Identity": {"Env": True}, "Env": {"CONSUL_HTTP_TOKEN": "${NOMAD_TOKEN}"}}
-    assert start(cluster, "on-host", put, {"Mode": "host"}, **fields) == "true"
+    assert start(cluster, "on-host", put, {"Mode": "host"}, **fields) == "true 200"
 
 
 def test_a_group_that_declares_port_8500_keeps_it(cluster):

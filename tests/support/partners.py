@@ -20,3 +20,13 @@ def partner(name, package=""):
         check=True,
     )
     return installed
+
+
+def python_partner(name, requirement):
+    """Return the path of a program from PyPI, installed in an environment of its own that every user can run."""
+    installed = HOME / name / "bin" / name
+    if not installed.exists():
+        uv = shutil.which("uv", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+        subprocess.run([uv, "venv", "-q", "-p", "/usr/bin/python3", HOME / name], check=True)
+        subprocess.run([uv, "pip", "install", "-q", "-p", HOME / name, requirement], check=True)
+    return installed

@@ -20,6 +20,8 @@ from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
 
+_FINGERPRINT_POLLS = 200
+
 
 class BuiltinConsul:
     """An agent's Consul API listeners."""
@@ -78,7 +80,9 @@ class BuiltinConsul:
         if not self._is_serving:
             return
         # The node's address is known after the first fingerprint, which precedes the first task.
-        while self._agent is not None and not self._agent.registration.node.attributes:  # noqa: ASYNC110
+        for _ in range(_FINGERPRINT_POLLS):
+            if self._agent is None or self._agent.host_ip():
+                break
             await asyncio.sleep(0.05)
         await self._node.run()
 
