@@ -28,6 +28,7 @@ from nomadpy.fsm import commands
 from nomadpy.fsm.commands import Applied, Command
 from nomadpy.models.access.variable import Written
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
@@ -43,6 +44,8 @@ SERVER_MUTATIONS = {
     "ignore-check-and-set": "ignore the check-and-set index on variable writes",
     "double-lock": "grant a variable lock that is already held",
     "no-fence": "ignore the lock ID on variable writes",
+    "kv-ignore-check-and-set": "ignore the check-and-set index on KV writes",
+    "kv-double-lock": "grant a KV lock that another session holds",
     "lose-job": "drop every 10th job shortly after acknowledging it",
     "lost-wake": "make every 4th blocking query miss its change",
     "index-goes-back": "return an outdated index for every 10th blocking query",
@@ -105,6 +108,8 @@ def break_server(server: Server, name: str) -> None:
             "ignore-check-and-set": _ignore_check,
             "double-lock": _lock_twice,
             "no-fence": _open_locks,
+            "kv-ignore-check-and-set": _kv_ignore_check,
+            "kv-double-lock": _kv_lock_twice,
             "lose-job": _lose_jobs,
             "place-twice": _place_twice,
             "overcommit": _overcommit,
@@ -199,6 +204,29 @@ def _lock_twice(server: Server, propose: Propose) -> Propose:
                         reason="released",
                     )
                 )
+        return await propose(command, **options)
+
+    return broken
+
+
+def _kv_ignore_check(_: Server, propose: Propose) -> Propose:
+    async def broken(command: Command, **options: Any) -> Applied:
+        if isinstance(command, commands.KVApply):
+            operations = [
+                msgspec.structs.replace(one, verb="set") if one.verb == "cas" else one
+                for one in command.operations
+            ]
+            command = msgspec.structs.replace(command, operations=operations)
+        return await propose(command, **options)
+
+    return broken
+
+
+def _kv_lock_twice(_: Server, propose: Propose) -> Propose:
+    async def broken(command: Command, **options: Any) -> Applied:
+        if isinstance(command, commands.KVApply) and command.operations[0].verb == "lock":
+            evict = SealedOperation(verb="delete", key=command.operations[0].key)
+            command = msgspec.structs.replace(command, operations=[evict, *command.operations])
         return await propose(command, **options)
 
     return broken

@@ -96,6 +96,8 @@ SUITES: dict[str, tuple[Plan, ...]] = {
                 ("register", "power-all", 30.0, "skip-fsync", "register"),
                 ("lock", "none", 20.0, "double-lock", "lock"),
                 ("lock", "none", 20.0, "no-fence", "lock"),
+                ("kv-register", "none", 10.0, "kv-ignore-check-and-set", "register"),
+                ("kv-lock", "none", 20.0, "kv-double-lock", "lock"),
                 ("jobs-set", "none", 10.0, "lose-job", "set"),
                 ("blocking", "none", 20.0, "lost-wake", "blocking"),
                 ("blocking", "none", 10.0, "index-goes-back", "blocking"),
@@ -143,6 +145,8 @@ SUITES: dict[str, tuple[Plan, ...]] = {
         Plan("jobs-set", "kill-all,partition-bridge,power-all", 120.0),
         Plan("lock", "kill-leader,pause-leader,clock", 120.0),
         Plan("lock", "partition,restart-all", 120.0),
+        Plan("kv-register", "kill-leader,pause-leader,partition", 120.0),
+        Plan("kv-lock", "kill-leader,pause-leader,partition", 120.0),
         Plan("blocking", "kill,restart-rolling", 120.0),
         Plan("blocking", "partition,packet-slow"),
         Plan("placement", "kill-agent,stop-agent,pause-agent,partition-agents", 120.0),
@@ -162,7 +166,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
 
 
 # Workloads whose reads --reads changes.
-_READ_AS_ASKED = ("register", "counter", "append", "jobs-set", "blocking")
+_READ_AS_ASKED = ("register", "counter", "append", "jobs-set", "blocking", "kv-register")
 
 
 def check_reads(reads: Reads, workload: str) -> None:

@@ -230,6 +230,25 @@ class VariableRequest(Wire, frozen=True, kw_only=True):
         return f"VariableRequest({self.namespace!r})"
 
 
+class SessionCheck(Wire, frozen=True, kw_only=True):
+    """A service check that a session depends on."""
+
+    id: str = ""
+
+
+class SessionRequest(Wire, frozen=True, kw_only=True):
+    """The body that creates a session. `checks` is the older name of `node_checks`."""
+
+    name: str = ""
+    node: str = ""
+    lock_delay: Any = None
+    behavior: str = ""
+    ttl: str = ""
+    checks: list[str] | None = None
+    node_checks: list[str] | None = None
+    service_checks: list[SessionCheck] | None = None
+
+
 class SearchRequest(Wire, frozen=True, kw_only=True):
     prefix: str = ""
     context: str = ""

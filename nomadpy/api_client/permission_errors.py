@@ -16,7 +16,7 @@ from nomadpy.api_client.errors import CliError
 
 DENIED = "Permission denied"
 
-_VARIABLE = re.compile(r"(\w+) for variable ([\w~/*-]+) in namespace ([\w-]+)")
+_PATH_RULE = re.compile(r"(\w+) for (variable|key) ([\w~/*.-]+) in namespace ([\w-]+)")
 _NOT_GOOD = {
     EXPIRED: "Your token has expired. Request a new one, or log in again with `nomadpy login`.",
     UNKNOWN: (
@@ -74,12 +74,13 @@ def explained(client: Client, reason: str) -> str:
             "nomadpy acl policy self"
         )
     advice = f"Your token lacks {lacks}. To list its policies, run: nomadpy acl policy self"
-    if variable := _VARIABLE.fullmatch(lacks):
-        capability, path, namespace = variable.groups()
+    if rule := _PATH_RULE.fullmatch(lacks):
+        capability, kind, path, namespace = rule.groups()
+        block = "kv" if kind == "key" else "variables"
         advice += (
             "\nThis policy would allow it:\n\n"
             f'  namespace "{namespace}" {{\n'
-            "    variables {\n"
+            f"    {block} {{\n"
             f'      path "{path}" {{ capabilities = ["{capability}"] }}\n'
             "    }\n"
             "  }"

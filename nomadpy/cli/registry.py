@@ -134,6 +134,12 @@ COMMANDS: dict[str, Entry] = {
     "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
     "job usage": Entry("usage", "job_usage", "Show a job's usage history"),
     "job validate": Entry("job.plan", "validate", "Validate a job file"),
+    "kv delete": Entry("kv", "delete", "Delete a key or a tree of keys"),
+    "kv export": Entry("kv", "export", "Export keys in Consul's format"),
+    "kv get": Entry("kv", "get", "Print a key's value"),
+    "kv import": Entry("kv", "import_", "Import keys in Consul's format"),
+    "kv list": Entry("kv", "list_", "List keys"),
+    "kv put": Entry("kv", "put", "Create or update a key"),
     "login": Entry("acl.login", "login", "Log in with an identity provider"),
     "mapreduce": Entry("mapreduce.command", "mapreduce", "Run a MapReduce job over a set of files"),
     "migrate-from": Entry(

@@ -40,6 +40,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--claims", action="store_true", help="add tenants that compete for ports and host names"
     )
+    parser.add_argument("--kv", action="store_true", help="add KV transactions, sessions and locks")
     parser.add_argument(
         "--graphs",
         action="store_true",
@@ -116,6 +117,7 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
             options.frameworks,
             options.planners,
             options.claims,
+            options.kv,
         )
         for seed in seeds
     ]
@@ -159,7 +161,7 @@ def _world(options: argparse.Namespace) -> str:
     found += "" if options.clients is None else f" --clients {options.clients}"
     found += "" if options.seconds is None else f" --seconds {options.seconds:g}"
     found += " --agents real" if options.agents == "real" else ""
-    for name in ("claims", "crowded", "frameworks", "graphs", "planners", "updates"):
+    for name in ("claims", "crowded", "frameworks", "graphs", "kv", "planners", "updates"):
         found += f" --{name}" if getattr(options, name) else ""
     return found
 
@@ -184,10 +186,12 @@ def _seeds(text: str) -> range:
 
 
 def _one(
-    arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool, bool, bool, bool],
+    arguments: tuple[
+        int, int, int | None, float | None, bool, bool, bool, bool, bool, bool, bool, bool
+    ],
 ) -> Verdict:
     seed, servers, clients, seconds, *switches = arguments
-    crowded, updates, real, graphs, frameworks, planners, claims = switches
+    crowded, updates, real, graphs, frameworks, planners, claims, kv = switches
     return run_seed(
         seed,
         servers=servers,
@@ -200,6 +204,7 @@ def _one(
         frameworks=frameworks,
         planners=planners,
         claims=claims,
+        kv=kv,
     )
 
 

@@ -29,6 +29,7 @@ from nomadpy.simulator.workloads.frameworks import FrameworkWorkload
 from nomadpy.simulator.workloads.job_dependencies import GraphUser, GraphWatch
 from nomadpy.simulator.workloads.job_health import HealthReceiver
 from nomadpy.simulator.workloads.jobs import Promise, User
+from nomadpy.simulator.workloads.kv import KVWorkload
 from nomadpy.simulator.workloads.port_claims import ClaimUsers
 from nomadpy.simulator.workloads.preemption import (
     JOBS,
@@ -79,6 +80,7 @@ def run_seed(
     frameworks: bool = False,
     planners: bool = False,
     claims: bool = False,
+    kv: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed to its verdict. The same arguments give the same verdict, always.
@@ -89,7 +91,7 @@ def run_seed(
     that fail and hang, see real_agents/; not with crowded. graphs: also jobs that wait for others, and queued dispatches, see
     graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
     passes are slow and batches small, so that evaluations queue up and faults strike during passes. claims: also tenants
-    that compete for ports and host names, see claims.py.
+    that compete for ports and host names, see claims.py. kv: also KV transactions and locks, see kv.py.
     """
 
     async def main() -> Verdict:
@@ -106,6 +108,7 @@ def run_seed(
             frameworks=frameworks,
             planners=planners,
             claims=claims,
+            kv=kv,
             wire=wire,
         )
 
@@ -126,6 +129,7 @@ async def _run(
     frameworks: bool,
     planners: bool,
     claims: bool,
+    kv: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -133,6 +137,8 @@ async def _run(
     def attach(server: SimServer) -> None:
         watches[0].attach(server)
         health.attach(server)
+        if keys is not None:
+            keys.attach(server)
         if wire is not None:
             wire(server)
 
@@ -149,6 +155,7 @@ async def _run(
     health = HealthReceiver(cluster, SeededEntropy(f"{seed}-health"))
     watch = Watch(cluster, updates=updates)
     watches.append(watch)
+    keys = KVWorkload(cluster, seed, watch.violations) if kv else None
     agents = AgentWatch(cluster) if real_agents else None
     faults = (AgentFaults if real_agents else Faults)(cluster, SeededEntropy(f"{seed}-faults"))
     make, count = (PreemptionUser, len(JOBS)) if crowded else (TaskUser if real_agents else User, 5)
@@ -188,6 +195,8 @@ async def _run(
                 group.create_task(dependents.run(stop), name="graphs")
             if tenants is not None:
                 group.create_task(tenants.run(stop), name="claims")
+            if keys is not None:
+                group.create_task(keys.run(stop), name="kv")
             await asyncio.sleep(trouble_s)
             stop.set()
         await faults.heal()
@@ -210,6 +219,8 @@ async def _run(
             await volumes.settle()
         if tenants is not None:
             await tenants.stop_jobs()
+        if keys is not None:
+            await until(keys.unsettled, SETTLE_S, "abandoned sessions to expire")
         if operator is not None:
             await operator.settle()
         if dependents is not None:

@@ -38,6 +38,7 @@ TOGETHER = 16
 POLICIES = {
     "reader": """
         namespace "red" { policy = "read"
+          kv { path "*" { capabilities = ["read"] } }
           variables { path "*" { capabilities = ["list", "read"] } } }
         node { policy = "read" }
         agent { policy = "read" }
@@ -47,6 +48,7 @@ POLICIES = {
         node_pool "*" { policy = "read" }""",
     "writer": """
         namespace "red" { policy = "write"
+          kv { path "*" { capabilities = ["write"] } }
           variables { path "*" { capabilities = ["list", "read", "write", "destroy"] } } }
         node { policy = "write" }
         agent { policy = "write" }
@@ -56,13 +58,14 @@ POLICIES = {
         node_pool "*" { policy = "write" }""",
     "outsider": """
         namespace "blue" { policy = "write"
+          kv { path "*" { capabilities = ["write"] } }
           variables { path "*" { capabilities = ["list", "read", "write", "destroy"] } } }""",
 }
 LEVELS = ("node", "agent", "operator", "quota")
 GRANTED: dict[str, set[str]] = {
     "reader": {f"namespace:{one}" for one in (*READ_CAPABILITIES, "*")}
     | {f"{one}:read" for one in (*LEVELS, "node_pool", "variables")}
-    | {"operator:keyring-read", "plugin:list"},
+    | {"operator:keyring-read", "plugin:list", "kv:list", "kv:read"},
     "writer": {f"namespace:{one}" for one in (*WRITE_CAPABILITIES, "*")}
     | {
         f"{one}:{level}"
@@ -72,6 +75,9 @@ GRANTED: dict[str, set[str]] = {
     | {
         "node_pool:delete",
         "variables:destroy",
+        "kv:list",
+        "kv:read",
+        "kv:write",
         "operator:snapshot-save",
         "plugin:list",
         "plugin:read",

@@ -100,7 +100,7 @@ _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
         text(
             "workload",
             "Also run a read/write workload against the servers and check it for consistency: "
-            "register, counter, append, jobs-set, lock, or blocking.",
+            "register, counter, append, jobs-set, lock, blocking, kv-register, or kv-lock.",
             "name",
         ),
         Flag(

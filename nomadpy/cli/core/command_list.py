@@ -28,6 +28,7 @@ GROUPS = {
     "event": "Stream cluster events",
     "framework": "Manage scheduling frameworks and their roles",
     "job": "Run, inspect, scale, and revert jobs",
+    "kv": "Read and write the Consul-compatible KV store",
     "namespace": "Manage namespaces",
     "node": "Inspect and drain nodes, and manage node pools",
     "operator": "Manage snapshots, Raft, keyrings, and the scheduler",

@@ -43,6 +43,7 @@ class Lock(Workload):
         "locks with a TTL: leases do not overlap, and the ModifyIndex fences former holders"
     )
     pace_s: ClassVar[float] = 0.05
+    lease_s: ClassVar[int] = TTL_S
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
@@ -131,12 +132,11 @@ class Lock(Workload):
         elif refused:
             del self._held[worker]
 
-    @staticmethod
-    def _manner(number: int) -> tuple[str, int]:
+    def _manner(self, number: int) -> tuple[str, int]:
         if number % 8 == 0:
             return "forgetful", 0
         # At the clients' pace of about 20 a second: two leases and more.
-        return ("lasting", 300) if number % 4 == 1 else ("brief", 5)
+        return ("lasting", 30 * self.lease_s) if number % 4 == 1 else ("brief", 5)
 
     def finals(self) -> list[Request]:
         still = [h for h in self._held.values() if not h.released and h.manner != "forgetful"]
@@ -145,7 +145,7 @@ class Lock(Workload):
         return [*given_back, *(Request(f="take", key=f"lock-{k}") for k in range(KEYS))]
 
     def check(self, history: History) -> list[Result]:
-        return [check_lock(history, ttl_s=TTL_S, delay_s=DELAY_S)]
+        return [check_lock(history, ttl_s=self.lease_s, delay_s=DELAY_S)]
 
     def clean(self, client: NodeClient) -> int:
         return self._remove_variables(client)

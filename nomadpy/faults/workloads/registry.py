@@ -7,9 +7,10 @@ from nomadpy.faults.workloads.base import Workload
 from nomadpy.faults.workloads.blocking import Blocking
 from nomadpy.faults.workloads.counter import Counter
 from nomadpy.faults.workloads.jobs_set import JobsSet
+from nomadpy.faults.workloads.kv import KVLock, KVRegister
 from nomadpy.faults.workloads.lock import Lock
 from nomadpy.faults.workloads.register import Register
 
 API_WORKLOADS: dict[str, type[Workload]] = {
-    w.name: w for w in (Register, Counter, Append, JobsSet, Lock, Blocking)
+    w.name: w for w in (Register, Counter, Append, JobsSet, Lock, Blocking, KVRegister, KVLock)
 }

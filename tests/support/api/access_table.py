@@ -47,6 +47,7 @@ class Row(NamedTuple):
 
 
 _JOB = {"ID": "made", "Name": "made", "TaskGroups": []}
+_NO_SESSION = "00000000-0000-0000-0000-000000000000"
 _SUBMIT = "namespace:submit-job"
 _RECOMMEND = f"namespace:submit-recommendation|{_SUBMIT}"
 _CSI_LIST = "namespace:csi-list-volume|namespace:csi-read-volume|namespace:csi-mount-volume|namespace:list-jobs"
@@ -491,6 +492,15 @@ ROWS = [
     Row("PUT POST", "/v1/var/app", "variables:write", 400, body={"Items": {"k": "x" * 70_000}}),
     Row("DELETE", "/v1/var/none", "variables:destroy", 204),
     Row("PATCH", "/v1/var/none", OPEN, 400),
+    # -- the KV store, which is our own
+    Row("GET", "/v1/kv/keys", "kv:list"),
+    Row("GET", "/v1/kv/entries", "kv:read"),
+    Row("GET", "/v1/kv/entry", "kv:read", 404, query="key=none"),
+    Row("PUT POST", "/v1/kv/txn", "kv:write", body=[{"KV": {"Verb": "delete", "Key": "none"}}]),
+    Row("GET", "/v1/kv/sessions", "kv:read"),
+    Row("PUT POST", "/v1/kv/sessions", "kv:write", 500, body={"Node": "none"}),
+    Row("PUT POST", f"/v1/kv/session/{_NO_SESSION}", "kv:write", 404),
+    Row("DELETE", f"/v1/kv/session/{_NO_SESSION}", "kv:write"),
     # -- volumes
     Row("GET", "/v1/volumes", "namespace:host-volume-read", query="type=host"),
     Row("GET", "/v1/volumes/claims", "namespace:host-volume-read"),

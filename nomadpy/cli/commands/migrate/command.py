@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
+from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.migration import consul_kv
 from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
 from nomadpy.migration.kinds import Setting
 from nomadpy.migration.reading import rows_of
@@ -20,6 +22,14 @@ _ADDRESS = re.compile(
     r"https?://([\w-]{1,63}(\.[\w-]{1,63})*\.?|\[[\da-f]*:[\da-f:]+\])(:\d+)?/?", re.I | re.A
 )
 _KIND_NAMES = [kind.name for kind in KINDS]
+_NOMAD_ONLY_FLAGS = (
+    "stopped",
+    "consul-services",
+    "only",
+    "node",
+    "source-namespace",
+    "source-region",
+)
 _ADVICE_FOR_SOURCE = {
     "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev": "Check NOMAD_ADDR",
     "NOMAD_ADDR": "the source address",
@@ -36,6 +46,8 @@ _ADVICE_FOR_SOURCE = {
     "running Nomad cluster.\n\n"
     "The source cluster is not modified. Service and periodic jobs will run in both clusters unless you "
     "use -stopped. The general options apply to the destination cluster.\n\n"
+    "With -consul-kv, the address is a Consul agent instead, and its KV store is copied into one "
+    "namespace.\n\n"
     "The exit code is 2 if any object could not be copied. The report gives the reason.",
     flags=(
         Flag("dry-run", "Report what would be copied without making changes."),
@@ -47,6 +59,10 @@ _ADVICE_FOR_SOURCE = {
         Flag(
             "consul-services",
             "Copy jobs that use Consul services, and switch them to built-in service discovery.",
+        ),
+        Flag(
+            "consul-kv",
+            "Copy the KV store of the Consul agent at the address, using -source-token or CONSUL_HTTP_TOKEN.",
         ),
         many(
             "only",
@@ -79,11 +95,16 @@ _ADVICE_FOR_SOURCE = {
         JSON,
     ),
     operands=(1, 1),
-    examples=("nomadpy migrate-from -dry-run https://nomad.example.com:4646",),
+    examples=(
+        "nomadpy migrate-from -dry-run https://nomad.example.com:4646",
+        "nomadpy migrate-from -consul-kv http://127.0.0.1:8500",
+    ),
 )
 def migrate_from(call: Call) -> int:
     """Copy the objects and print the report, even if a cluster stops responding."""
     options = call.options
+    if options.on("consul-kv"):
+        return _copy(call, _consul_keys(call), [])
     only = [name for given in options.many("only") for name in given.split(",")]
     if unknown := [name for name in only if name not in _KIND_NAMES]:
         raise UsageError(
@@ -106,8 +127,32 @@ def migrate_from(call: Call) -> int:
         consul_services=options.on("consul-services"),
         nodes=nodes,
     )
+    return _copy(call, copy_all(setting, namespaces, only), outcomes)
+
+
+def _consul_keys(call: Call) -> Iterator[Outcome]:
+    """Read Consul's KV store now, and return the steps that copy it."""
+    options = call.options
+    for name in _NOMAD_ONLY_FLAGS:
+        if name in options.given:
+            raise UsageError(
+                f"-{name} applies to a Nomad cluster, so it cannot be used with -consul-kv"
+            )
+    settings = _source_settings(call, "CONSUL_HTTP_TOKEN")
     try:
-        outcomes.extend(copy_all(setting, namespaces, only))
+        source = consul_kv.read_source(
+            Client(settings._replace(token=""), answer_s=ANSWER_S), settings.token
+        )
+    except CliError as error:
+        raise CliError(_about_source(str(error))) from error
+    return consul_kv.copy_keys(
+        source, call.client, dry_run=options.on("dry-run"), overwrite=options.on("overwrite")
+    )
+
+
+def _copy(call: Call, steps: Iterator[Outcome], outcomes: list[Outcome]) -> int:
+    try:
+        outcomes.extend(steps)
     except CliError as error:
         cause = str(error).partition("\n")[0]
         raise CliError(
@@ -132,9 +177,7 @@ def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Ou
                 "The source denied the request. Set NOMAD_SOURCE_TOKEN to a management token for the source "
                 "cluster."
             )
-        for general, own in _ADVICE_FOR_SOURCE.items():
-            message = message.replace(general, own)
-        raise CliError(message) from error
+        raise CliError(_about_source(message)) from error
     if namespace and namespace not in names:
         raise CliError(
             f'Namespace "{namespace}" not found in the source. Available namespaces: {", ".join(names)}'
@@ -147,10 +190,16 @@ def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Ou
     return source, [namespace] if namespace else names, outcomes
 
 
-def _source_settings(call: Call) -> Settings:
+def _about_source(message: str) -> str:
+    for general, own in _ADVICE_FOR_SOURCE.items():
+        message = message.replace(general, own)
+    return message
+
+
+def _source_settings(call: Call, variable: str = "NOMAD_SOURCE_TOKEN") -> Settings:
     """Build the source settings from scratch, so that the destination's token is never sent to the source."""
     options = call.options
-    token = (options.text("source-token") or os.environ.get("NOMAD_SOURCE_TOKEN", "")).strip()
+    token = (options.text("source-token") or os.environ.get(variable, "")).strip()
     if not (token.isascii() and token.isprintable()):
         raise CliError("The source token contains invalid characters.")
     if not _ADDRESS.fullmatch(call.operand()):
