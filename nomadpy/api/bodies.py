@@ -237,7 +237,7 @@ class SessionCheck(Wire, frozen=True, kw_only=True):
 
 
 class SessionRequest(Wire, frozen=True, kw_only=True):
-    """The body that creates a session. `checks` is the older name of `node_checks`."""
+    """The body that creates a session. `checks` is the older field for checks of either kind."""
 
     name: str = ""
     node: str = ""

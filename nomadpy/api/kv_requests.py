@@ -26,16 +26,19 @@ class UnknownVerbError(InvalidRequestError):
 
 def session_call(body: SessionRequest, own_node: str, options: WriteOptions) -> calls.SessionCreate:
     """Apply Consul's defaults: the session belongs to this agent's node, and ends if that fails."""
-    node_checks = [*(body.node_checks or ()), *(body.checks or ())]
-    if body.node_checks is None and body.checks is None:
-        node_checks = [NODE_CHECK]
+    node_checks, checks = body.node_checks, body.checks
+    if node_checks is None:
+        node_checks = [] if checks == [] else [NODE_CHECK]
+    if checks == node_checks:
+        checks = None
     return calls.SessionCreate(
         name=body.name,
         node=body.node or own_node,
         lock_delay_ns=_lock_delay_ns(body.lock_delay),
         behavior=body.behavior,
         ttl=body.ttl,
-        node_checks=tuple(dict.fromkeys(node_checks)),
+        checks=tuple(checks or ()),
+        node_checks=tuple(node_checks),
         service_checks=tuple(check.id for check in body.service_checks or ()),
         options=options,
     )

@@ -382,6 +382,10 @@ SESSIONS: TableSpec[SessionKey, Session] = TableSpec(
     indexes={
         "namespace": attrgetter("namespace"),
         "node": attrgetter("node_id"),
+        "catalog": lambda session: session.depends_on_catalog or None,
+        "catalog_node": lambda session: (
+            session.node.lower() if session.depends_on_catalog else None
+        ),
         "on_server": lambda session: session.on_server or None,
     },
 )

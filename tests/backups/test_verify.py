@@ -11,6 +11,7 @@ from nomadpy.backups.encryption import BackupKeys, generate_key
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
+from nomadpy.models.consul.kv import StoredEntry
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.keys import create_root_key
@@ -39,7 +40,9 @@ def rows():
     authority = RootKey(key_id="ca", ca_certificate_pem=certificate, ca_key_pem=key)
     sealed = keyring.encrypt(keyring.open(root), "default", "db", {"password": "hunter2"}, ENTROPY)
     variable = StoredVariable(namespace="default", path="db", sealed=sealed)
+    value = keyring.encrypt_value(keyring.open(root), "default", "app/db", b"hunter2", ENTROPY)
     return {
+        "kv": (("default", "app/db"), StoredEntry(namespace="default", key="app/db", sealed=value)),
         "cluster": (schema.ONLY, schema.ClusterMetadata(cluster_id="c1", log_format=9)),
         "root_keys": (root.key_id, root),
         "node_authority": (schema.ONLY, keyring.wrap(authority, ENTROPY)),
@@ -88,6 +91,7 @@ def test_the_command_verifies_an_encrypted_backup_given_both_keys(rows, key_file
     assert status == 0, error
     report = json.loads(output)
     assert (report["Encrypted"], report["Variables"], report["RootKeys"]) == (True, 1, 1)
+    assert report["KVEntries"] == 1
     assert report["CAExpiry"]
     assert "hunter2" not in output
     assert "would destroy" in run(capsys, "operator", "snapshot", "redact", str(backup))[2]
@@ -100,6 +104,7 @@ def test_intact_files_with_unusable_contents_fail(rows):
     for file, error in (
         (snapshot(rows, "variables", sealed=replace(sealed, data=bytes(40))), 'variable "db"'),
         (snapshot(rows, "variables", sealed=replace(sealed, key_id="deleted")), 'variable "db"'),
+        (snapshot(rows, "kv", sealed=sealed), 'key "app/db"'),
         (
             snapshot(rows, "node_authority", wrapped=replace(wrapped, data=bytes(40))),
             "cannot decrypt",

@@ -34,14 +34,14 @@ class KVTransactionReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class SessionCreate(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A new session on the node named `node`. `node_id` selects among nodes with the same name."""
+    """A new session on the node named `node`."""
 
     name: str = ""
     node: str = ""
-    node_id: str = ""
     lock_delay_ns: int = DEFAULT_LOCK_DELAY_NS
     behavior: str = ""
     ttl: str = ""
+    checks: tuple[str, ...] = ()
     node_checks: tuple[str, ...] = (NODE_CHECK,)
     service_checks: tuple[str, ...] = ()
     options: WriteOptions = WriteOptions()

@@ -177,7 +177,7 @@ class SessionTimers(Duty):
                 continue
             progress = core.raft.progress(session.node_id)
             silent_s = now - (self._leader_since or 0.0) if progress is None else progress[1]
-            failed = NODE_CHECK in session.node_checks and silent_s > SERVER_SILENCE_S
+            failed = NODE_CHECK in session.all_checks and silent_s > SERVER_SILENCE_S
             if failed or session.node_id not in members:
                 self._ttls.set((session.namespace, session.id), now)
 

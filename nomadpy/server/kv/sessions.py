@@ -14,11 +14,12 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
-from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.runtime.errors import NotFoundError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.kv.validation import check_session_id, session_of
 from nomadpy.server.reads.query import Found
 from nomadpy.state import schema
+from nomadpy.state.catalog.nodes import client_node
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
@@ -98,15 +99,8 @@ class KVSessions:
         return written(True, applied.index)
 
     def _on_node(self, session: Session, request: calls.SessionCreate) -> Session:
-        """Bind a session to the client with the requested name, or else to such a server."""
-        snapshot = self._core.snapshot()
-        node = snapshot.node(request.node_id)
-        if node is None:
-            named = (one for one in snapshot.nodes() if one.name == request.node)
-            # A host that was reinstalled has an older node with the same name.
-            node = max(
-                named, key=lambda one: (one.status == "ready", one.create_index), default=None
-            )
+        """Bind a session to the client or server with the requested name, or else to an external node."""
+        node = client_node(self._core.snapshot(), request.node)
         if node is not None:
             return msgspec.structs.replace(session, node=node.name, node_id=node.id)
         region = self._core.settings.region
@@ -115,7 +109,7 @@ class KVSessions:
                 return msgspec.structs.replace(
                     session, node=request.node, node_id=peer.id, on_server=True
                 )
-        raise InvalidRequestError("Missing node registration", status=500)
+        return msgspec.structs.replace(session, node=request.node)
 
 
 def _wire(session: Session) -> dict[str, Any]:
@@ -126,6 +120,7 @@ def _wire(session: Session) -> dict[str, Any]:
         "LockDelay": session.lock_delay_ns,
         "Behavior": session.behavior,
         "TTL": session.ttl,
+        **({"Checks": session.checks} if session.checks else {}),
         "NodeChecks": session.node_checks,
         "ServiceChecks": [{"ID": one, "Namespace": ""} for one in session.service_checks] or None,
         "CreateIndex": session.create_index,

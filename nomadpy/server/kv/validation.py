@@ -71,7 +71,7 @@ def check_session_id(session_id: str) -> None:
 
 def session_of(request: calls.SessionCreate, session_id: str, namespace: str) -> sessions.Session:
     """Validate a request, and return its session without a node. Raises InvalidRequestError."""
-    checks = (*request.node_checks, *request.service_checks)
+    checks = (*request.checks, *request.node_checks, *request.service_checks)
     texts = (request.name, request.node, request.behavior, request.ttl, *checks)
     if len(checks) > sessions.MAX_CHECKS or max(map(len, texts)) > sessions.MAX_NAME_LENGTH:
         raise InvalidRequestError(
@@ -88,6 +88,7 @@ def session_of(request: calls.SessionCreate, session_id: str, namespace: str) ->
         behavior="delete" if request.behavior == "delete" else "release",
         ttl=request.ttl,
         ttl_ns=_ttl_ns(request.ttl),
+        checks=request.checks,
         node_checks=request.node_checks,
         service_checks=request.service_checks,
     )

@@ -1,7 +1,7 @@
 """Resolve keys and prefixes across a caller's own namespace and those shared with it.
 
-The caller's own key wins. Among shared namespaces the oldest key wins, so a team cannot take over a
-key that another team already publishes.
+The caller's own key wins. Among shared namespaces the key that became visible first wins, so a
+team cannot take over a key that another team already publishes.
 
 Each result comes with the index for blocking queries: that of the last write or delete that could
 have affected it.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
+from nomadpy.models.access.namespace import EVERYONE
 from nomadpy.models.consul.kv import StoredEntry
 from nomadpy.state import schema
 from nomadpy.state.engine.table import LAST_CHARACTER
@@ -30,7 +31,9 @@ def one(reads: Reads, namespaces: Sequence[str], key: str) -> tuple[int, list[St
     tombstones = reads.rows(schema.KV_TOMBSTONES)
     deleted = [found.index for name in namespaces if (found := tombstones.get((name, key)))]
     index = max([_floor(reads, namespaces), *deleted, *(entry.modify_index for entry in shared)])
-    return index, [min(shared, key=lambda entry: entry.create_index)] if shared else []
+    return index, [
+        min(shared, key=lambda entry: _visible_since(reads, entry, namespaces[0]))
+    ] if shared else []
 
 
 def tree(
@@ -45,8 +48,10 @@ def tree(
                 continue
             index = max(index, entry.modify_index)
             rival = found.setdefault(entry.key, entry)
-            if rival.namespace != namespaces[0] and entry.create_index < rival.create_index:
-                found[entry.key] = entry
+            if rival.namespace not in (namespace, namespaces[0]):
+                found[entry.key] = min(
+                    rival, entry, key=lambda one: _visible_since(reads, one, namespaces[0])
+                )
     return index, [found[key] for key in sorted(found)]
 
 
@@ -76,6 +81,12 @@ def _children(
         yield name, entry
         if end >= 0 and entry.key < name + LAST_CHARACTER:
             rest = entries.tree(reads, namespace, prefix, name + LAST_CHARACTER)
+
+
+def _visible_since(reads: Reads, entry: StoredEntry, reader: str) -> int:
+    share = reads.rows(schema.SHARES).get(entry.namespace)
+    since = share.since if share else {}
+    return max(entry.create_index, since.get(reader, since.get(EVERYONE, 0)))
 
 
 def _deleted_at(reads: Reads, namespaces: Sequence[str], prefix: str) -> int:

@@ -6,7 +6,8 @@ and lock delays are timed by the leader (server/kv/session_timers.py), and end t
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import functools
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -14,13 +15,13 @@ from nomadpy.models.consul.kv import StoredEntry
 from nomadpy.models.consul.sessions import MAX_NAMESPACE_SESSIONS, NODE_CHECK, LockDelay, Session
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.state import schema
+from nomadpy.state.catalog.nodes import check_status, node_entry
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import entries
 from nomadpy.state.reads import Reads
-
-_UNRESPONSIVE = ("down", "disconnected")
+from nomadpy.state.tables.services import SILENT
 
 
 def create(tx: Transaction, session: Session) -> None:
@@ -32,7 +33,7 @@ def create(tx: Transaction, session: Session) -> None:
             f'namespace "{namespace}" has reached its limit of {MAX_NAMESPACE_SESSIONS} sessions; '
             "destroy unused sessions, or give them a TTL"
         )
-    problem = _problem(tx, session)
+    problem = _problem(tx, session, functools.partial(check_status, tx))
     if problem:
         raise InvalidRequestError(problem, status=500)
     stored = msgspec.structs.replace(session, create_index=tx.index)
@@ -70,32 +71,55 @@ def end_lock_delay(tx: Transaction, namespace: str, key: str, index: int) -> Non
 
 def follow(tx: Transaction, changes: Iterable[Change]) -> None:
     """End the sessions whose node, check or namespace these changes took away."""
-    sessions = tx.rows(schema.SESSIONS)
-    nodes: dict[str, None] = {}
+    suspects: list[Session] = []
     for change in changes:
         if change.table == schema.NODES.name:
-            if change.after is None or change.after.status in _UNRESPONSIVE:
-                nodes[change.key] = None
+            if change.after is None or change.after.status in SILENT:
+                suspects += select(tx.rows(schema.SESSIONS), "node", change.key)
         elif change.table == schema.NAMESPACES.name and change.after is None:
-            for name in sessions.members("namespace", change.key):
+            for name in tx.rows(schema.SESSIONS).members("namespace", change.key):
                 invalidate(tx, name)
             entries.drop_tombstones(tx, change.key)
-    for node_id in nodes:
-        for session in select(tx.rows(schema.SESSIONS), "node", node_id):
-            if _problem(tx, session):
-                invalidate(tx, (session.namespace, session.id))
+    if tx.rows(schema.SESSIONS).count("catalog", True):
+        # The catalog's own upkeep has added to the changes.
+        for node in dict.fromkeys(_node_of(tx, change).lower() for change in tx.changes()):
+            suspects += select(tx.rows(schema.SESSIONS), "catalog_node", node)
+    status_of = functools.cache(functools.partial(check_status, tx))
+    for session in suspects:
+        if _problem(tx, session, status_of):
+            invalidate(tx, (session.namespace, session.id))
 
 
-def _problem(reads: Reads, session: Session) -> str:
-    """Return why the session cannot exist, or ""."""
+def _node_of(reads: Reads, change: Change) -> str:
+    """Return the name of the node whose checks a change can affect, or ""."""
+    row = change.before or change.after
+    if change.table == schema.CATALOG_NODES.name:
+        return str(row.name)
+    if change.table == schema.SERVICE_DETAILS.name:
+        if row.node:
+            return str(row.node)
+        row = reads.service(*change.key)
+    elif change.table != schema.SERVICES.name:
+        return ""
+    node = row and reads.node(row.node_id)
+    return node.name if node else ""
+
+
+def _problem(
+    reads: Reads, session: Session, status_of: Callable[[str, str, str], str | None]
+) -> str:
+    """Return why the session cannot exist, or "". `status_of` takes a namespace, a node and a check."""
     node = reads.node(session.node_id)
-    if node is None and not session.on_server:
-        return "Missing node registration"
-    for check in (*session.node_checks, *session.service_checks):
-        if check == NODE_CHECK:
-            status = "critical" if node and node.status in _UNRESPONSIVE else "passing"
+    if not session.on_server:
+        found = node if session.node_id else node_entry(reads, session.namespace, session.node)
+        if found is None:
+            return "Missing node registration"
+    for check in session.all_checks:
+        status: str | None
+        if check == NODE_CHECK and session.node_id:
+            status = "critical" if node and node.status in SILENT else "passing"
         else:
-            status = None
+            status = status_of(session.namespace, session.node, check)
         if status is None:
             return f"Missing check '{check}' registration"
         if status == "critical":

@@ -190,6 +190,34 @@ def scenario_locks(consul):
     consul.put(f"/v1/session/destroy/{third}")
 
 
+def scenario_sessions_end_with_their_checks(consul):
+    check = {"ID": "kv-alive", "Name": "kv-alive", "TTL": "1h", "Status": "passing"}
+    consul.put("/v1/agent/check/register", check)
+    bound = session(consul, Checks=["serfHealth", "kv-alive"], LockDelay="0s")
+    consul.put(f"/v1/kv/checked?acquire={bound}")
+    consul.put("/v1/agent/check/warn/kv-alive")
+    consul.get(f"/v1/session/info/{bound}")
+    held = consul.get("/v1/kv/checked")
+    consul.put("/v1/agent/check/fail/kv-alive")
+    consul.get(f"/v1/kv/checked?index={held.index}&wait=30s")
+    consul.get(f"/v1/session/info/{bound}")
+    consul.put("/v1/session/create", {"Checks": ["kv-alive"]})
+    consul.put("/v1/agent/check/deregister/kv-alive")
+
+
+def scenario_sessions_of_external_nodes(consul):
+    node = {"Node": "kv-external", "Address": "192.0.2.1"}
+    consul.put("/v1/catalog/register", {**node, "Check": {"Name": "up", "Status": "passing"}})
+    consul.put("/v1/session/create", {"Node": "kv-external"})
+    session(consul, Node="kv-external", Checks=[], Name="unchecked")
+    checked = session(consul, Node="kv-external", NodeChecks=["up"])
+    consul.get(f"/v1/session/info/{checked}")
+    consul.put("/v1/catalog/deregister", {"Node": "kv-external", "CheckID": "up"})
+    consul.get("/v1/session/node/kv-external")
+    consul.put("/v1/catalog/deregister", {"Node": "kv-external"})
+    consul.get("/v1/session/node/kv-external")
+
+
 def scenario_transactions(consul):
     holder, other = session(consul), session(consul)
     for operations in (
