@@ -11,7 +11,14 @@ from aiohttp import web
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamRoute
 from nomadpy.api.cross_site import pages_may_use, refuse_foreign_pages
 from nomadpy.api.errors import error_response, text_response
-from nomadpy.api.listener.request_parser import HeadRequest, read_headers, read_url, split
+from nomadpy.api.listener.request_parser import (
+    HeadRequest,
+    WholeRequest,
+    read_headers,
+    read_url,
+    split,
+    split_write,
+)
 from nomadpy.api.messages import Reply, Request, to_aiohttp
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
@@ -36,6 +43,8 @@ class Entry:
     """Selects the handler for a path and method, and turns its exceptions into responses."""
 
     metric_prefix = "nomad.nomad.http"
+    has_fast_writes = False
+    """Whether small PUT requests bypass aiohttp too. Handlers then get the body from request.body_bytes alone."""
 
     def __init__(self, api: Api, routes: Iterable[AnyRoute]) -> None:
         self.api = api
@@ -59,6 +68,17 @@ class Entry:
             return None
         url, names, handler = target
         return HeadRequest(url, headers, names), handler
+
+    def plain_write(self, data: bytes, remote: str) -> tuple[WholeRequest, Handler] | None:
+        """Like `plain_read`, for one small PUT from the IP address `remote`."""
+        parts = split_write(data) if self.has_fast_writes and self.api.audit is None else None
+        if parts is None:
+            return None
+        target, headers = self._target(parts[0]), read_headers(parts[1])
+        if target is None or headers is None:
+            return None
+        url, names, handler = target
+        return WholeRequest(url, headers, names, parts[2], remote), handler
 
     async def answer(self, request: Request, handler: Callable[[Api, Any], Awaitable[Any]]) -> Any:
         """What the handler answers, or the error that it raised. Raises ConnectionError when the client has gone."""
@@ -134,7 +154,7 @@ class Entry:
         if url is None:
             return None
         found = self._router.find(url.raw_path) or _NOTHING
-        route = _route(found, "GET")
+        route = _route(found, line[:3].decode())
         return (url, found.names, route.handler) if isinstance(route, Route) else None
 
 

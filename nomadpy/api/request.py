@@ -16,6 +16,7 @@ from aiohttp import hdrs, web
 from multidict import istr
 
 from nomadpy.api.context import MEBIBYTE, Api
+from nomadpy.api.listener.request_parser import WholeRequest
 from nomadpy.api.messages import Request
 from nomadpy.jobspec.parsing.decode import decode_body
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, QueryOptions, WriteOptions
@@ -191,6 +192,8 @@ def go_duration(text: str) -> int | None:
 
 async def body_bytes(api: Api, request: Request) -> bytes:
     """The whole body. Raises TooLargeError above the limit, InvalidRequestError when it does not arrive in time."""
+    if isinstance(request, WholeRequest):
+        return request.body
     limit = api.config.max_body_bytes
     if request.content_length is not None and request.content_length > limit:
         raise _too_large(limit)

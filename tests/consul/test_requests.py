@@ -16,6 +16,7 @@ from nomadpy.api import ApiConfig, ApiServer
 from nomadpy.api.audit import AuditLog
 from nomadpy.api.consul.app import MAX_BODY_BYTES, create_consul_app
 from nomadpy.api.consul.context import ConsulApi, ConsulSettings, Workload
+from nomadpy.api.listener.request_parser import read_headers, split_write
 from nomadpy.api.rate_limit import ClientLimit
 from nomadpy.models.calls import AccessReply
 from nomadpy.runtime.clock import SystemClock
@@ -26,6 +27,7 @@ from tests.support.api.serving import FakeCaller, FakeLocal, Served, answer
 pytestmark = pytest.mark.real_time
 
 NODES, REGISTER = "/v1/catalog/nodes", "/v1/catalog/register"
+PUT = b"PUT /v1/catalog/register HTTP/1.1\r\nHost: localhost\r\n"
 ALICE = Principal(kind="token", rights=EVERYTHING, accessor_id="alice")
 
 
@@ -118,7 +120,7 @@ async def test_query_options_reach_the_servers_and_the_index_is_never_zero():
         options = api.caller.last.options
         assert (options.min_index, options.wait_ns) == (7, 1_500_000_000)
         assert (options.allow_stale, options.namespace) == (True, "shop")
-        assert api.caller.last.flags == {"node-meta": "a:1\nb:2"}
+        assert api.caller.last.flags == {"dc": "dc1", "node-meta": "a:1\nb:2"}
         assert headers["X-Consul-Index"] == "1"
 
 
@@ -183,6 +185,48 @@ async def test_bodies_and_write_rates_are_limited():
         assert (await api.ask("PUT", REGISTER, data=bytes(MAX_BODY_BYTES + 1)))[0] == 413
         assert (await api.ask("PUT", REGISTER))[0] == 429
         assert (await api.get(NODES))[0] == 200
+
+
+@pytest.mark.parametrize(
+    ("framing", "is_fast"),
+    [
+        (b"Content-Length: 7\r\n\r\n{\r\n\r\n} ", True),
+        (b"content-length: 7\r\n\r\n{\r\n\r\n} ", False),
+        (b"Content-Length: 7\r\nConnection: close\r\n\r\n{\r\n\r\n} ", False),
+        (b"Transfer-Encoding: chunked\r\n\r\n7\r\n{\r\n\r\n} \r\n0\r\n\r\n", False),
+    ],
+)
+async def test_a_body_is_the_same_on_the_fast_path(framing, is_fast):
+    async with serving(workload=CART) as api:
+        reader, writer = await asyncio.open_connection(*api.host_port)
+        with contextlib.closing(writer):
+            writer.write(PUT + framing)
+            assert (await reader.readuntil(b"true")).startswith(b"HTTP/1.1 200")
+        assert api.caller.last.body == b"{\r\n\r\n} "
+        assert is_plain_write(PUT + framing) == is_fast
+
+
+@pytest.mark.parametrize(
+    "framing",
+    [
+        b"\r\nContent-Length: 0\r\n\r\n",
+        b"Content-Length: 3\r\n\r\nab",
+        b"Content-Length: 1\r\n\r\naGET /v1/kv/b HTTP/1.1\r\n\r\n",
+        b"Content-Length: +1\r\n\r\na",
+        b"Content-Length: 1\r\nContent-Length: 1\r\n\r\na",
+        b"Content-Length: 1\r\n 0\r\n\r\na",
+        b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+        b"Content-Length: 1\r\nContent-Encoding: gzip\r\n\r\na",
+        b"Content-Length: 0\r\n",
+    ],
+)
+def test_ambiguous_framing_is_left_to_aiohttp(framing):
+    assert not is_plain_write(PUT + framing)
+
+
+def is_plain_write(data):
+    parts = split_write(data)
+    return parts is not None and read_headers(parts[1]) is not None
 
 
 async def test_a_blocking_query_ends_when_its_client_disconnects():

@@ -5,7 +5,6 @@ Consul keeps these in the local agent. Ours are in the replicated catalog, so th
 
 from __future__ import annotations
 
-import hashlib
 from typing import Any
 
 import msgspec
@@ -15,7 +14,7 @@ from nomadpy.api.consul.callers import require_access
 from nomadpy.api.consul.catalog import Handler, write, writer
 from nomadpy.api.messages import Reply
 from nomadpy.models import calls
-from nomadpy.models.consul.catalog import SERF_HEALTH
+from nomadpy.models.consul.catalog import NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import catalog
@@ -26,7 +25,7 @@ CONSUL_VERSION = "1.15.0"
 _ALIVE, _FAILED = 1, 4  # Serf's member statuses
 _SEVERITY = ("passing", "warning", "critical", "maintenance")
 _HEALTH_STATUS_CODES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
-_MAINTENANCE_CHECKS = ("_node_maintenance", "_service_maintenance:")
+_MAINTENANCE_CHECKS = (NODE_MAINTENANCE, SERVICE_MAINTENANCE)
 _NO_SERVICE, _NO_CHECK = "Missing service ID", "Missing check ID"
 
 Json = dict[str, Any]
@@ -102,10 +101,8 @@ def _local(method: Method[calls.Read, Answer]) -> Handler:
 async def service(call: Call) -> Reply:
     """GET /v1/agent/service/ID."""
     found = await _fetch(call, catalog.AGENT_SERVICE, call.name(_NO_SERVICE))
-    found.pop("ContentHash", None)
-    digest = hashlib.sha256(msgspec.json.encode(found)).hexdigest()[:16]
-    reply = await call.reply(found | {"ContentHash": digest})
-    reply.headers["X-Consul-Contenthash"] = digest
+    reply = await call.reply(found)
+    reply.headers["X-Consul-Contenthash"] = found["ContentHash"]
     return reply
 
 

@@ -20,7 +20,11 @@ from nomadpy.api.dispatch import ENTRY_KEY, Entry
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.routing import ANY_PATH
-from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError
+from nomadpy.models import calls
+from nomadpy.models.consul.catalog import DEFAULT_DATACENTER
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.rpc.methods.catalog import DATACENTERS
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 MAX_BODY_BYTES = 1024 * 1024
 
@@ -52,6 +56,7 @@ class _ConsulEntry(Entry):
     """Dispatches like the main API, with Consul's error forms. Each route checks its own requests."""
 
     metric_prefix = "nomad.consul.http"
+    has_fast_writes = True
 
     def __init__(self, api: ConsulApi, routes: Iterable[Route]) -> None:
         super().__init__(api, routes)
@@ -74,37 +79,43 @@ class _ConsulEntry(Entry):
 
 def _checked(api: ConsulApi, route: ConsulRoute) -> Route:
     supported = _COMMON_PARAMETERS.union(route.parameters)
+    local_names = (None, "", api.settings.datacenter, DEFAULT_DATACENTER)
 
     async def handle(_: Api, request: Request) -> Reply:
         identity = await identify(api, request)
         if identity.is_anonymous or identity.token != token_of(request):
             reject_web_pages(request, api.settings.node_name)
         if request.rel_url.raw_query_string:
-            _check_parameters(api, request, supported)
+            _check_parameters(request, supported)
         require_access(api, identity, route.access)
         if api.writes is not None and request.method != "GET":
             # An allocation has its own listener, and could use any of its loopback addresses.
             remote = getattr(request, "remote", "") if api.workload is None else ""
             api.writes.take(remote, asyncio.get_running_loop().time())
-        return await route.handler(Call(api, request, identity))
+        call = Call(api, request, identity)
+        if request.query.get("dc") not in local_names and "dc" not in route.parameters:
+            await _check_datacenter(call)
+        return await route.handler(call)
 
     return Route(route.methods, route.path, handle)
 
 
-def _check_parameters(api: ConsulApi, request: Request, supported: frozenset[str]) -> None:
+def _check_parameters(request: Request, supported: frozenset[str]) -> None:
     query = request.query
     for name in query:
         if name not in supported:
             raise InvalidRequestError(
                 f"Query parameter {name[:64]!a} is not supported on this route; remove it"
             )
-    if (datacenter := query.get("dc")) and datacenter != api.settings.datacenter:
-        raise DefiniteError(
-            f'No path to datacenter {datacenter[:64]!a}: this agent serves "{api.settings.datacenter}"',
-            status=500,
-        )
     if query.get("partition", "") not in ("", "default"):
         raise InvalidRequestError('Admin partitions are not supported; only "default" exists')
+
+
+async def _check_datacenter(call: Call) -> None:
+    """Have the servers reject a `dc` that is not in this region."""
+    options = QueryOptions(namespace=call.identity.namespace, token=call.identity.token)
+    request = calls.Read(options=options, flags={"dc": call.request.query["dc"]})
+    await call.api.caller.call(DATACENTERS, request)
 
 
 def _fallbacks(routes: Iterable[ConsulRoute]) -> list[Route]:

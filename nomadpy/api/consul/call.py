@@ -147,6 +147,7 @@ class ConsulRoute(NamedTuple):
     """An entry in a module's ROUTES. `methods` is space-separated, and `path` uses the syntax of routing.Router.
 
     `parameters` are the query parameters that it supports, besides those of every route. Any other is rejected by name.
+    A route that lists `dc` interprets it; the others serve the whole region under the name of any of its datacenters.
     """
 
     methods: str

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+import msgspec
+
 from nomadpy.api.consul.call import Call, ConsulRoute
 from nomadpy.api.messages import Reply
 from nomadpy.models import calls
@@ -14,7 +16,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 Handler = Callable[[Call], Awaitable[Reply]]
 
-_FLAGS = ("tag", "passing", "node-meta")
+_FLAGS = ("dc", "tag", "passing", "node-meta")
 # `near` sorts by round-trip time, which Consul also skips for nodes without coordinates.
 _LISTS = ("filter", "node-meta", "near")
 _INSTANCES = (*_LISTS, "tag", "merge-central-config")
@@ -71,16 +73,16 @@ def writer(
 def _get(
     path: str, method: Method[calls.Read, Answer], parameters: tuple[str, ...], missing: str = ""
 ) -> ConsulRoute:
-    return ConsulRoute("GET", path, reader(method, missing), "catalog:read", parameters)
+    return ConsulRoute("GET", path, reader(method, missing), "catalog:read", ("dc", *parameters))
 
 
 async def datacenters(call: Call) -> Reply:
-    """GET /v1/catalog/datacenters, which needs no token and has no index."""
-    return await call.reply([call.api.settings.datacenter])
+    """GET /v1/catalog/datacenters, which has no index."""
+    return await call.reply(msgspec.Raw((await call.read(catalog.DATACENTERS)).body))
 
 
 ROUTES = (
-    ConsulRoute("GET", "/v1/catalog/datacenters", datacenters, ""),
+    ConsulRoute("GET", "/v1/catalog/datacenters", datacenters, "catalog:read"),
     _get("/v1/catalog/nodes", catalog.NODES, _LISTS),
     _get("/v1/catalog/services", catalog.SERVICES, _LISTS),
     _get("/v1/catalog/service/{name:.*}", catalog.SERVICE, _INSTANCES, _NO_SERVICE),

@@ -13,7 +13,6 @@ from nomadpy.api.rate_limit import ClientLimit
 class ConsulSettings:
     """What the API reports about this agent, and what it allows.
 
-    - datacenter: the only value that `?dc=` accepts.
     - address: the IP address that this agent advertises.
     - anonymous: what callers without a token may do, such as `kv:read`. With ACLs, the `anonymous` policy must allow it too.
     - writes_per_s: the sustained write rate of one client address or allocation; 0 is unlimited.

@@ -1,6 +1,6 @@
 """An HTTP connection, with its limits and a fast path for simple reads.
 
-If a chunk contains exactly one simple GET and the connection is idle, the request is handled directly. Anything else goes to
+If a chunk contains exactly one simple GET (or PUT, for the Consul API) and the connection is idle, the request is handled directly. Anything else goes to
 aiohttp's protocol, which is created on first use and hands the connection back after a complete request. The idle timeout for
 both paths is enforced here.
 """
@@ -133,7 +133,8 @@ class Connection(asyncio.Protocol):
                 if len(self._waiting) > MAX_WAITING_BYTES:
                     self._transport.pause_reading()
                 return
-            plain = self._owner.entry.plain_read(data)
+            entry = self._owner.entry
+            plain = entry.plain_read(data) or entry.plain_write(data, self._client)
             if plain is not None:
                 self._seen_head = True
                 self._is_reading = True

@@ -1,6 +1,6 @@
-"""Parse simple GET requests for the fast path. Pure.
+"""Parse simple GET and PUT requests for the fast path. Pure.
 
-Only complete requests with no body and no connection-level headers are accepted. Anything else returns None and is left to
+Only complete requests with no connection-level headers are accepted. Anything else returns None and is left to
 aiohttp. Both parsers must agree on what is accepted here, and a test compares them.
 """
 
@@ -15,13 +15,15 @@ from multidict import CIMultiDict, CIMultiDictProxy, MultiMapping
 from yarl import URL
 
 MAX_HEAD_BYTES = 4096
+MAX_WRITE_BYTES = 16 * 1024
 START = b"GET /v1/"
 END = b"\r\n\r\n"
 
 _LINE = re.compile(
-    rb"GET (/v1/[A-Za-z0-9/._~%!$&'()*+,;=:@-]*)(?:\?([A-Za-z0-9/._~%!$&'()*+,;=:@?-]*))? HTTP/1\.1"
+    rb"(?:GET|PUT) (/v1/[A-Za-z0-9/._~%!$&'()*+,;=:@-]*)(?:\?([A-Za-z0-9/._~%!$&'()*+,;=:@?-]*))? HTTP/1\.1"
 )
 _FIELD = re.compile(rb"([A-Za-z0-9-]+):[ \t]*([!-~](?:[\t -~]*[!-~])?)?[ \t]*")
+_LENGTH = re.compile(rb"\r\nContent-Length: ([0-9]{1,5})(?=\r\n)")
 _MAX_FIELDS = 64
 _NOT_PLAIN = frozenset(
     {
@@ -64,6 +66,38 @@ class HeadRequest:
     def query(self) -> MultiMapping[str]:
         """Decoded."""
         return self.rel_url.query
+
+
+class WholeRequest(HeadRequest):
+    """A PUT request that arrived with its whole body. `remote` is the client's IP address."""
+
+    __slots__ = ("body", "remote")
+
+    method = "PUT"
+
+    def __init__(
+        self,
+        rel_url: URL,
+        headers: Headers,
+        match_info: Mapping[str, str],
+        body: bytes,
+        remote: str,
+    ) -> None:
+        super().__init__(rel_url, headers, match_info)
+        self.body = body
+        self.remote = remote
+
+
+def split_write(data: bytes) -> tuple[bytes, bytes, bytes] | None:
+    """Like `split`, for exactly one small PUT. Also returns the body, and omits the first Content-Length header."""
+    if not data.startswith(b"PUT /v1/") or len(data) > MAX_WRITE_BYTES:
+        return None
+    size = data.find(END, 0, MAX_HEAD_BYTES) + len(END)
+    length = _LENGTH.search(data, 0, size)
+    if length is None or int(length[1]) != len(data) - size:
+        return None
+    line, _, fields = (data[: length.start()] + data[length.end() : size]).partition(b"\r\n")
+    return line, fields, data[size:]
 
 
 def split(data: bytes) -> tuple[bytes, bytes] | None:

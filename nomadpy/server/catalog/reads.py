@@ -110,7 +110,7 @@ class CatalogReads:
         principal, namespace, options = context.principal, namespace_of(request), request.options
         if not self._is_exempt(principal, namespace):
             require(context.needs, principal.rights, namespace)
-        matches = filter_expression.parse(options.filter) if options.filter else None
+        matches = filter_expression.parse(options.filter, "Checks") if options.filter else None
         name = request.id.lower()
         by_name = route.scope == "service" and name not in CLUSTER_SERVICES
         if by_name and self._core.log_format() >= CATALOG_FORMAT:

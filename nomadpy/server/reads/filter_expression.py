@@ -62,16 +62,19 @@ class _Token(msgspec.Struct, frozen=True):
     at: int
 
 
-def parse(text: str) -> Filter:
-    """Return the predicate. Raises InvalidRequestError (400) that says line, column and what was expected."""
+def parse(text: str, any_item_of: str = "") -> Filter:
+    """Return the predicate. Raises InvalidRequestError (400) that says line, column and what was expected.
+
+    `any_item_of` names a list whose items' fields can be selected directly, as in Consul's `Checks.Status == "passing"`.
+    """
     if len(text) > MAX_LENGTH:
         raise InvalidRequestError(f"{_WHERE}longer than {MAX_LENGTH} characters")
-    return _parse_cached(text)
+    return _parse_cached(text, any_item_of)
 
 
 @functools.lru_cache(maxsize=256)
-def _parse_cached(text: str) -> Filter:
-    parser = _Parser(text)
+def _parse_cached(text: str, any_item_of: str) -> Filter:
+    parser = _Parser(text, any_item_of)
     test = parser.either(0)
     parser.expect_end()
     return Filter(test, parser.names)
@@ -80,8 +83,10 @@ def _parse_cached(text: str) -> Filter:
 class _Parser:
     """Parses a filter. `names` counts the variables bound by `any` and `all`."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, any_item_of: str) -> None:
         self._text = text
+        self._any_item_of = any_item_of
+        self._item_slot = 0
         self._tokens = list(_tokens(text))
         if problem := total_error(_patterns(self._tokens)):
             raise InvalidRequestError(f"{_WHERE}{problem}")
@@ -116,7 +121,12 @@ class _Parser:
             return grouped
         if self._at_collection():
             return self.collection(depth)
-        return self.match()
+        self._item_slot = 0
+        test = self.match()
+        if not self._item_slot:
+            return test
+        items = Selector(self._any_item_of, (self._any_item_of,))
+        return filter_values.each(items, [self._item_slot], test, 1, every=False)
 
     def collection(self, depth: int) -> Test:
         """`any SELECTOR as NAME { ... }`; the names hold between the braces, over those outside."""
@@ -186,6 +196,10 @@ class _Parser:
         else:
             parts = [plain or quoted for plain, quoted in _PART.findall(token.text)]
         slot = self._slots.get(parts[0], 0) if parts else 0
+        is_item_field = len(parts) > 1 and parts[0] == self._any_item_of and not parts[1].isdigit()
+        if self._any_item_of and is_item_field and not slot:
+            # No variable can have this name.
+            slot = self._item_slot = self._slots.get(".") or self._slot(".")
         return Selector(token.text, tuple(parts), slot)
 
     def _at_collection(self) -> bool:

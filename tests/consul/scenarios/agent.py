@@ -25,6 +25,7 @@ def scenario_description(consul):
 
 def scenario_ttl_check(consul):
     service = {"name": "ttl", "id": "ttl-1", "port": 80, "tags": ["a"], "check": {"ttl": "10m"}}
+    service["address"] = "192.0.2.9"
     consul.put("/v1/agent/service/register", service)
     consul.get("/v1/agent/services?filter=Service%20%3D%3D%20ttl")
     consul.get("/v1/agent/service/ttl-1", ignore=("ContentHash",))

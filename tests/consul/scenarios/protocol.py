@@ -15,6 +15,7 @@ def scenario_errors(consul):
     consul.get("/v1/catalog/nodes?wait=5")
     consul.get("/v1/catalog/nodes?stale&consistent")
     consul.get("/v1/catalog/nodes?dc=elsewhere")
+    consul.get("/v1/kv/key?dc=elsewhere")
     consul.get("/v1/catalog/service/")
     consul.get("/v1/catalog/node/")
     consul.get("/v1/health/service/")

@@ -47,7 +47,7 @@ class Recorder(ConsulClient):
         exchange = {"request": f"{method} {shown[:200]}", "status": response.status}
         if not status_only:
             # After a failed RPC, Consul sends the zero values of its query headers.
-            found = response.headers if response.status < 500 else {}
+            found = response.headers if response.status != 500 else {}
             exchange["headers"] = {name: found[name] for name in _HEADERS if name in found} | {
                 name: IGNORED for name in _HEADERS_BY_PRESENCE if name in found
             }
