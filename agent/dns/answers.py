@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 
 from nomadpy.agent.dns import messages
-from nomadpy.agent.dns.directory import ADDRESS, ZONES, Directory, Entry, hexadecimal
+from nomadpy.agent.dns.consul_directory import TOP as CONSUL
+from nomadpy.agent.dns.consul_directory import UnknownDatacenterError
+from nomadpy.agent.dns.directory import ADDRESS, ZONES, Directory, Entry, Place, hexadecimal
 from nomadpy.agent.dns.messages import MessageError, Question, Record
 
 TTL_S = 2
 MAX_PLACES = 500
 """The maximum number of instances per response. If there are more, a random subset is returned."""
+CONSUL_TTL_S = 0
+"""As in Consul, so that clients follow a failover at once."""
 _TOP = "nomad"
+_LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 Shuffle = Callable[[list[Any]], None]
 
@@ -21,6 +27,11 @@ def is_ours(question: Question) -> bool:
     """Whether the query is answered locally rather than forwarded."""
     labels = question.labels
     return len(labels) > 1 and labels[-1] == _TOP and labels[-2] in ZONES
+
+
+def is_consul(question: Question) -> bool:
+    """Whether the query is for the `consul` domain."""
+    return question.labels[-1:] == (CONSUL,)
 
 
 def read(data: bytes) -> Question | bytes:
@@ -38,22 +49,62 @@ def answer(
     question: Question, directory: Directory, came_to: str, shuffle: Shuffle, *, stream: bool
 ) -> bytes:
     """Build the response, truncated to fit a datagram unless it is for TCP. came_to: the address that was queried."""
-    most = messages.MOST if stream else min(question.payload, messages.PAYLOAD)
-    if question.edns > 0:
-        return messages.write(question, messages.BAD_VERSION, most=most)
-    if question.of_class != messages.INTERNET or not is_ours(question):
-        return messages.write(question, messages.REFUSED, most=most)
+    if refused := _refusal(question, known=is_ours(question), stream=stream):
+        return refused
     zone, labels = question.labels[-2], question.labels[:-2]
     entry = directory.find(zone, labels, came_to)
-    authority = messages.authority_record(messages.wire_name(zone, _TOP), TTL_S)
-    found, additional = _records(question.kind, entry, shuffle) if entry is not None else ([], [])
-    if question.kind == messages.SOA and not labels:
+    return _response(question, entry, (zone, _TOP), shuffle, stream=stream)
+
+
+def answer_consul(
+    question: Question,
+    find: Callable[[tuple[str, ...]], Entry | None],
+    shuffle: Shuffle,
+    *,
+    stream: bool,
+) -> bytes:
+    """Like `answer`, for the `consul` domain. find: looks up the labels in front of it."""
+    if refused := _refusal(question, known=is_consul(question), stream=stream):
+        return refused
+    try:
+        entry = find(question.labels[:-1])
+    except UnknownDatacenterError:
+        return messages.write(question, messages.SERVER_FAILURE, most=messages.LEAST)
+    return _response(question, entry, (CONSUL,), shuffle, stream=stream)
+
+
+def _size_limit(question: Question, *, stream: bool) -> int:
+    return messages.MOST if stream else min(question.payload, messages.PAYLOAD)
+
+
+def _refusal(question: Question, *, known: bool, stream: bool) -> bytes:
+    """Return the response to a query that cannot be answered, or "". known: whether the zone is served here."""
+    most = _size_limit(question, stream=stream)
+    if question.edns > 0:
+        return messages.write(question, messages.BAD_VERSION, most=most)
+    if question.of_class != messages.INTERNET or not known:
+        return messages.write(question, messages.REFUSED, most=most)
+    return b""
+
+
+def _response(
+    question: Question,
+    entry: Entry | None,
+    zone: tuple[str, ...],
+    shuffle: Shuffle,
+    *,
+    stream: bool,
+) -> bytes:
+    ttl_s = CONSUL_TTL_S if zone[-1] == CONSUL else TTL_S
+    authority = messages.authority_record(messages.wire_name(*zone), ttl_s)
+    found, additional = ([], []) if entry is None else _records(question, entry, shuffle)
+    if question.kind == messages.SOA and question.labels == zone:
         found = [authority]
     return messages.write(
         question,
         messages.NO_ERROR if entry is not None else messages.NO_NAME,
-        most=most,
-        ttl_s=TTL_S,
+        most=_size_limit(question, stream=stream),
+        ttl_s=ttl_s,
         flags=messages.AUTHORITATIVE,
         answers=found,
         authority=[] if found else [authority],
@@ -61,16 +112,18 @@ def answer(
     )
 
 
-def _records(kind: int, entry: Entry, shuffle: Shuffle) -> tuple[list[Record], list[Record]]:
+def _records(
+    question: Question, entry: Entry, shuffle: Shuffle
+) -> tuple[list[Record], list[Record]]:
     """Return the answer records and additional records for a question."""
-    places = list(entry.places)
+    kind, places = question.kind, list(entry.places)
     shuffle(places)
     places = places[:MAX_PLACES]
     if kind == messages.SRV:
-        places = [one for one in places if one.port]
-        targets = {one.address: _target(one.address) for one in places}
+        places = [one for one in places if one.port or entry.with_ports]
+        targets = {one.address: _target(one, question.labels[-1]) for one in places}
         return (
-            [messages.service_record(one.port, targets[one.address]) for one in places],
+            [messages.service_record(one.port, targets[one.address], one.weight) for one in places],
             [messages.address_record(target, address) for address, target in targets.items()],
         )
     if entry.ports_only:
@@ -84,5 +137,6 @@ def _records(kind: int, entry: Entry, shuffle: Shuffle) -> tuple[list[Record], l
     return [one for one in records if one.kind == kind], []
 
 
-def _target(address: str) -> bytes:
-    return messages.wire_name(hexadecimal(address), ADDRESS, _TOP)
+def _target(place: Place, top: str) -> bytes:
+    datacenter = [place.datacenter] if _LABEL.fullmatch(place.datacenter) else []
+    return messages.wire_name(hexadecimal(place.address), ADDRESS, *datacenter, top)

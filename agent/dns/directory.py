@@ -28,17 +28,23 @@ _PROTOCOLS = ("_tcp", "_udp")
 
 
 class Place(NamedTuple):
-    """An instance's address. port: 0 if unknown."""
+    """An instance's address. port: 0 if unknown. Only Consul's names have a weight and a datacenter."""
 
     address: str
     port: int
+    weight: int = 1
+    datacenter: str = ""
 
 
 class Entry(NamedTuple):
-    """The records for a name. ports_only: it has SRV records but no address records."""
+    """The records for a name. ports_only: it has SRV records but no address records.
+
+    with_ports: it has an SRV record for every place, even one without a port, as in Consul.
+    """
 
     places: list[Place]
     ports_only: bool = False
+    with_ports: bool = False
 
 
 _NOTHING = Entry([])

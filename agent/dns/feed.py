@@ -7,9 +7,10 @@ from collections.abc import Callable
 
 import msgspec
 
+from nomadpy.agent.dns.consul_feed import ConsulFeed
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.controller.local_allocations import Residents
-from nomadpy.agent.proxy.controller.table_watcher import tables
+from nomadpy.agent.proxy.controller.table_watcher import NAMES_WAIT_S, pause_s, tables
 from nomadpy.agent.proxy.listen_addresses import Names
 from nomadpy.agent.proxy.messages import ListenerError, Status
 from nomadpy.agent.proxy.table import Table
@@ -22,10 +23,6 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
-
-WAIT_S = 60.0
-"""The blocking query wait time. Load balancer hostnames are resolved again after each query."""
-INSTANCES_PER_S = 2000
 
 
 class NameFeed:
@@ -41,8 +38,10 @@ class NameFeed:
         residents: Residents,
         settings: DnsSettings | None,
         places: Callable[[DnsSettings], DnsSettings],
+        consul: ConsulFeed | None = None,
     ) -> None:
-        """settings: None if DNS is disabled. places: adds the current gateways; may block."""
+        """settings: None if DNS is disabled. places: adds the current gateways; may block. consul: None if that domain is forwarded."""
+        self._consul = consul
         self._caller = caller
         self._proof = proof
         self._entropy = entropy
@@ -53,32 +52,41 @@ class NameFeed:
         self._known: list[ProxiedService] | None = None
         self._problems: list[ListenerError] = []
         self._old_servers = False
-        self.changes = ChangeNotifier()
+        self.changes = ChangeNotifier() if consul is None else consul.changes
 
     @property
     def is_ready(self) -> bool:
         """Whether the names have been fetched, or are not needed."""
-        return self._known is not None or self._old_servers or not self._is_wanted
+        has_consul = self._consul is None or self._consul.known is not None
+        return (self._known is not None and has_consul) or self._old_servers or not self._is_wanted
 
     @property
     def _is_wanted(self) -> bool:
-        """Whether DNS has possible users: a task with its own network, or an address configured by the operator."""
-        return self._settings is not None and bool(self._settings.listen or self._residents.all())
+        """Whether DNS has possible users: a task with its own network, a container, or an address configured by the operator."""
+        users = self._residents.containers or self._residents.all()
+        return self._settings is not None and bool(self._settings.listen or users)
 
     async def follow(self) -> None:
-        """Watch the servers for name changes once DNS is needed. Returns immediately if DNS is disabled."""
-        if self._settings is None:
-            return
+        """Watch the servers for name changes once DNS is needed."""
         await self._registered.wait()
+        async with asyncio.TaskGroup() as group:
+            if self._consul is not None:
+                group.create_task(self._consul.follow(), name="consul-names")
+            if self._settings is not None:
+                await self._follow_nomad()
+
+    async def _follow_nomad(self) -> None:
         while True:
             upcoming = self._residents.changes.upcoming
             if self._is_wanted:
                 break
             await upcoming.wait()
+        if self._consul is not None:
+            self._consul.wanted.set()
         resolver = Names()
         services: list[ProxiedService] = []
         async for table in tables(
-            proxies.NAMES, self._caller, self._proof, self._entropy, wait_s=WAIT_S
+            proxies.NAMES, self._caller, self._proof, self._entropy, wait_s=NAMES_WAIT_S
         ):
             if table is None:
                 self._old_servers = True
@@ -97,7 +105,12 @@ class NameFeed:
         if self._settings is None or self._known is None or not self._is_wanted:
             return table
         settings = await asyncio.to_thread(self._places, self._settings)
-        return msgspec.structs.replace(table, dns=settings, names=self._known)
+        table = msgspec.structs.replace(table, dns=settings, names=self._known)
+        if self._consul is None:
+            return table
+        # Each allocation gets a listener of its own.
+        residents = self._residents.all()
+        return msgspec.structs.replace(table, consul=self._consul.known, residents=residents)
 
     def take(self, status: Status) -> None:
         """Log what could not be opened, once."""
@@ -109,8 +122,3 @@ class NameFeed:
                     reason=problem.reason,
                 )
         self._problems = status.name_errors
-
-
-def pause_s(services: list[ProxiedService]) -> float:
-    """The delay between queries, which keeps a large cluster's names from saturating its network."""
-    return 0.5 + sum(len(one.instances) for one in services) / INSTANCES_PER_S

@@ -187,9 +187,9 @@ def address_record(owner: bytes, address: str) -> Record:
     return Record(owner, A if len(data) == 4 else AAAA, data)
 
 
-def service_record(port: int, target: bytes) -> Record:
+def service_record(port: int, target: bytes, weight: int = 1) -> Record:
     """SRV of the name that was asked for."""
-    return Record(b"", SRV, struct.pack(">HHH", 1, 1, port) + target)
+    return Record(b"", SRV, struct.pack(">HHH", 1, min(weight, 65_535), port) + target)
 
 
 def authority_record(owner: bytes, ttl_s: int) -> Record:

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import ipaddress
 import socket
 import sys
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, NamedTuple
 
 from nomadpy.agent.dns import answers
-from nomadpy.agent.dns.directory import Directory
+from nomadpy.agent.dns.consul_directory import ConsulDirectory
+from nomadpy.agent.dns.directory import DEFAULT, Directory, Entry, Place
 from nomadpy.agent.dns.forward import Forwarder
 from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
 from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.agent.proxy.lookups import readable
+from nomadpy.agent.proxy.lookups import ALL, readable
 from nomadpy.agent.proxy.table import Resident, Table
+from nomadpy.models.nodes.proxy import ConsulNames
 from nomadpy.runtime.entropy import SystemEntropy
 
 MAX_AT_ONCE = 64
@@ -27,11 +31,23 @@ IDLE_S = 10.0
 _MAX_DATAGRAM = 65_535
 
 
+class _Origin(NamedTuple):
+    """The network namespace of a query's listener or "", the address that was queried, and the sender's."""
+
+    inside: str
+    came_to: str
+    source: str
+
+
 class NameServer:
     """Serves DNS on all configured sockets."""
 
-    def __init__(self, tasks: asyncio.TaskGroup) -> None:
-        """tasks: for questions that take time; they are cancelled when the process ends."""
+    def __init__(self, tasks: asyncio.TaskGroup, *, consul_only: bool = False) -> None:
+        """tasks: for questions that take time; they are cancelled when the process ends. consul_only: refuse other domains."""
+        self._consul_only = consul_only
+        self._settings = DnsSettings()
+        self._inside: dict[str, Resident] = {}
+        self._consul: dict[str | None, ConsulDirectory] = {}
         self._loop = asyncio.get_running_loop()
         self._tasks = tasks
         self._shuffle = SystemEntropy().shuffle
@@ -49,29 +65,31 @@ class NameServer:
         self._table = table
         # The first resident with an address wins, as in `caller_at`.
         self._callers = {at: one for one in reversed(table.residents) for at in one.addresses}
-        self._readable, self._directories = {}, {}
+        self._inside = {one.inside: one for one in table.residents}
+        self._settings = settings
+        self._readable, self._directories, self._consul = {}, {}, {}
         self._forwards = settings.forward is not None
         self._forwarder.chosen = settings.forward or ()
         self._forwarder.own = settings.listen
 
-    def datagrams(self, sock: socket.socket) -> Datagrams:
-        """Answer at a UDP socket."""
-        return Datagrams(self._loop, sock, self._take)
+    def datagrams(self, sock: socket.socket, inside: str = "") -> Datagrams:
+        """Answer at a UDP socket. inside: the network namespace that it is in, or "" for the node's."""
+        return Datagrams(self._loop, sock, functools.partial(self._take, inside))
 
-    def accept(self, client: socket.socket) -> None:
-        """Answer a TCP connection."""
+    def accept(self, client: socket.socket, inside: str = "") -> None:
+        """Answer a TCP connection. inside: as for `datagrams`."""
         if self._streams >= MAX_STREAMS:
             client.close()
             return
         self._streams += 1
-        self._start(self._converse(client))
+        self._start(self._converse(client, inside))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.create_task(_alone(work), name="dns")
 
-    def _directory(self, source: str) -> Directory:
-        """The names that exist for queries from an address. Other namespaces' names do not, so nothing can be probed."""
-        table, caller = self._table, self._callers.get(source)
+    def _directory(self, caller: Resident | None) -> Directory:
+        """The names that exist for a caller. Other namespaces' names do not, so nothing can be probed."""
+        table = self._table
         key = caller.alloc_id if caller is not None else ""
         if key not in self._readable:
             self._readable[key] = readable(table, caller)
@@ -84,21 +102,43 @@ class NameServer:
             self._directories[namespaces] = Directory(names, proxied, table.addresses)
         return self._directories[namespaces]
 
-    def _answer(self, data: bytes, came_to: str, source: str, *, stream: bool) -> bytes | None:
+    def _find_consul(
+        self, owner: Resident | None, came_to: str, labels: tuple[str, ...]
+    ) -> Entry | None:
+        """owner: the allocation whose listener got the query. A source address is never trusted to choose the namespace."""
+        table, names = self._table, self._table.consul or ConsulNames()
+        reader: str | None = DEFAULT if owner is None else owner.namespace
+        if owner is None and names.restricted and not {ALL, DEFAULT} & {*table.unattributed}:
+            reader = None
+        if reader not in self._consul:
+            self._consul[reader] = ConsulDirectory(names, reader)
+        api = None
+        if self._settings.consul_api is not None:
+            address, port = self._settings.consul_api
+            # A container cannot reach a dev agent's address, which is loopback.
+            usable = address and not ipaddress.ip_address(address).is_loopback
+            api = Place(address if usable else came_to, port)
+        return self._consul[reader].find(labels, api, {})
+
+    def _answer(self, data: bytes, origin: _Origin, *, stream: bool) -> bytes | None:
         """The answer, "" for none; None where another server is to be asked."""
         question = answers.read(data)
         if isinstance(question, bytes):
             return question
+        owner = self._inside.get(origin.inside) if origin.inside else None
+        came_to = origin.came_to if owner is None else owner.gateway
+        if self._consul_only or (self._settings.consul and answers.is_consul(question)):
+            find = functools.partial(self._find_consul, owner, came_to)
+            return answers.answer_consul(question, find, self._shuffle, stream=stream)
         if self._forwards and not answers.is_ours(question):
             return None
-        return answers.answer(
-            question, self._directory(source), came_to, self._shuffle, stream=stream
-        )
+        directory = self._directory(owner or self._callers.get(origin.source))
+        return answers.answer(question, directory, came_to, self._shuffle, stream=stream)
 
     # -- datagrams --------------------------------------------------------------------------------
 
-    def _take(self, sock: socket.socket, data: bytes, client: Any) -> None:
-        answer = self._answer(data, sock.getsockname()[0], client[0], stream=False)
+    def _take(self, inside: str, sock: socket.socket, data: bytes, client: Any) -> None:
+        answer = self._answer(data, _Origin(inside, sock.getsockname()[0], client[0]), stream=False)
         if answer is not None:
             if answer:
                 _send(sock, answer, client)
@@ -117,9 +157,9 @@ class NameServer:
 
     # -- connections ------------------------------------------------------------------------------
 
-    async def _converse(self, client: socket.socket) -> None:
+    async def _converse(self, client: socket.socket, inside: str) -> None:
         try:
-            came_to, source = client.getsockname()[0], client.getpeername()[0]
+            origin = _Origin(inside, client.getsockname()[0], client.getpeername()[0])
             client.setblocking(False)
             reader, writer = await asyncio.open_connection(sock=client)
             try:
@@ -127,7 +167,7 @@ class NameServer:
                     async with asyncio.timeout(IDLE_S):
                         size = int.from_bytes(await reader.readexactly(2), "big")
                         data = await reader.readexactly(size)
-                    answer = await self._whole(data, came_to, source)
+                    answer = await self._whole(data, origin)
                     if not answer:
                         return
                     writer.write(len(answer).to_bytes(2, "big") + answer)
@@ -141,8 +181,8 @@ class NameServer:
         finally:
             self._streams -= 1
 
-    async def _whole(self, data: bytes, came_to: str, source: str) -> bytes:
-        answer = self._answer(data, came_to, source, stream=True)
+    async def _whole(self, data: bytes, origin: _Origin) -> bytes:
+        answer = self._answer(data, origin, stream=True)
         if answer is None:
             answer = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)
         return answer

@@ -7,6 +7,8 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
+Address = tuple[str, int]
+
 ENABLED = "dns.enabled"
 """The client option that disables DNS."""
 ADDRESSES = "dns.addresses"
@@ -14,15 +16,20 @@ ADDRESSES = "dns.addresses"
 FORWARD = "dns.forward"
 """The client option that lists upstream DNS servers to use instead of the host's, or `none`."""
 PORT = 53
-
-Address = tuple[str, int]
+INSIDE: Address = ("127.0.0.1", 62_999)
+"""Where an allocation's queries are redirected to within its own network. That listener identifies the allocation."""
 
 
 class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """listen: addresses to serve on. forward: upstream servers; empty uses the host's, and None refuses other names."""
+    """listen: addresses to serve on. forward: upstream servers; empty uses the host's, and None refuses other names.
+
+    consul: answer the `consul` domain instead of forwarding it. consul_api: where this node serves Consul's HTTP API.
+    """
 
     listen: tuple[Address, ...] = ()
     forward: tuple[Address, ...] | None = ()
+    consul: bool = False
+    consul_api: Address | None = None
 
 
 def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettings | None:

@@ -98,6 +98,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     device plugins. log_max_files, log_max_file_mb: rotation limits for `<task>.<stdout|stderr>.<n>` under
     paths.logs. fetched: the result of the driver's `make_ready`; see MakesReady. volumes: set only when starting.
 
+    name_server: the DNS server for a container outside that namespace, unless its config names one.
     network_namespace: path of the namespace to start in (see JoinsNetworks). hostname: the hostname in that
     network. For both, "" lets the driver choose. kill_timeout_s, kill_signal: used at host shutdown; `stop` takes
     its own.
@@ -124,6 +125,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     volumes: list[TaskVolume] = []
     fetched: dict[str, str] = {}
     network_namespace: str = ""
+    name_server: str = ""
     hostname: str = ""
     log_max_files: int = 10
     log_max_file_mb: int = 10

@@ -67,7 +67,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True):
     env: environment variables that the job's `Env` overrides. chosen_env: variables that the job loads from
     elsewhere, which override its `Env`. device_env: variables that the job cannot override. names: extra values for
     `${...}` interpolation; the task gets only those that its definition uses. network: set by an allocation hook;
-    tasks start in that namespace.
+    tasks start in that namespace. name_server: the DNS server for a container whose job names none.
     """
 
     env: dict[str, str] = {}
@@ -78,6 +78,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True):
     devices: list[TaskDevice] = []
     volumes: list[TaskVolume] = []
     network: HookNetwork | None = None
+    name_server: str = ""
 
 
 def combined(parts: Iterable[Prepared]) -> Prepared:
@@ -92,6 +93,7 @@ def combined(parts: Iterable[Prepared]) -> Prepared:
         devices=[one for part in known for one in part.devices],
         volumes=[one for part in known for one in part.volumes],
         network=next((part.network for part in reversed(known) if part.network), None),
+        name_server=next((part.name_server for part in known if part.name_server), ""),
     )
 
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.agent import task_env
-from nomadpy.agent.dns.settings import PORT
+from nomadpy.agent.dns.settings import INSIDE, PORT
 from nomadpy.agent.drivers.base import DriverError, TaskMount
 from nomadpy.agent.hooks.base import (
     AllocHook,
@@ -28,6 +28,7 @@ from nomadpy.agent.hooks.base import (
     Prepared,
     SetupError,
 )
+from nomadpy.agent.hooks.consul_api import uses_port
 from nomadpy.agent.network import chains, names
 from nomadpy.agent.network.alloc_networks import (
     AllocNetworks,
@@ -36,6 +37,7 @@ from nomadpy.agent.network.alloc_networks import (
     addresses,
     gateways,
 )
+from nomadpy.agent.network.firewall import Diversion
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.proxy.controller.local_allocations import (
@@ -75,8 +77,15 @@ class NetworkHook(AllocHook):
         *,
         region: str,
         residents: Residents | None = None,
+        resolves_consul: bool = False,
+        consul_port: int = 0,
     ) -> None:
-        """residents: told of each network, for the node's proxy."""
+        """residents: told of each network, for the node's proxy.
+
+        resolves_consul: whether the node answers `.consul` names. consul_port: where it does so besides port 53, or 0.
+        """
+        self._resolves_consul = resolves_consul
+        self._consul_port = consul_port
         self._settings = settings
         self._networks = networks
         self._node = node
@@ -94,10 +103,13 @@ class NetworkHook(AllocHook):
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
                 await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
                 namespace = self._networks.namespace(subject.alloc.id)
-                await self._residents.join(subject.alloc, namespace, addresses(record))
+                gateway = next(iter(gateways(record)), "") if record.bridge else ""
+                await self._residents.join(subject.alloc, namespace, addresses(record), gateway)
                 if record.bridge and not record.name_server and not has_servers(wanted):
                     await self._residents.until_names(subject.alloc.id)
                     record = await self._with_name_server(record, state)
+                if record.bridge:
+                    record = await self._divert_dns(subject.alloc, record, state)
             prepared = await asyncio.to_thread(self._describe, subject, wanted, record)
         except (PluginError, NamespaceError) as cause:
             raise SetupError(
@@ -121,6 +133,8 @@ class NetworkHook(AllocHook):
                     record = await self._with_name_server(record, state)
                     if record.name_server:
                         await asyncio.to_thread(self._write_resolv_conf, wanted, record)
+                if not record.diverts_dns:
+                    record = await self._divert_dns(subject.alloc, record, state)
                 rules = await asyncio.to_thread(self._networks.rules)
                 if not await asyncio.to_thread(self._networks.is_whole, record, rules):
                     await self._mend(record, state)
@@ -202,6 +216,37 @@ class NetworkHook(AllocHook):
         found = self._residents.name_server(gateways(record))
         if found:
             record = msgspec.structs.replace(record, name_server=found)
+            await self._keep(record, state)
+        return record
+
+    async def _divert_dns(self, alloc: Allocation, record: Record, state: HookState) -> Record:
+        """Send DNS queries to the listener inside the network, which tells whose `.consul` names they ask for."""
+        if not self._resolves_consul and not record.diverts_dns:
+            return record
+        places: list[tuple[str, int]] = []
+        if self._resolves_consul:
+            await self._residents.until_names(alloc.id)
+            servers = self._residents.redirected_name_servers(self._networks.namespace(alloc.id))
+            if not servers and record.diverts_dns:
+                # The proxy outlives the agent, and may not have been asked yet.
+                return record
+            places = [(one, PORT) for one in servers]
+            if servers and self._consul_port and not uses_port(alloc, self._consul_port):
+                own = (self._node().attributes or {}).get("unique.network.ip-address", "")
+                hosts = dict.fromkeys(one for one in (INSIDE[0], own, *servers) if "." in one)
+                places += [(one, self._consul_port) for one in hosts]
+        rules = [
+            Diversion(f"{address}/32", protocol, port, INSIDE[1])
+            for address, port in places
+            for protocol in ("udp", "tcp")
+        ]
+        if rules:
+            record = msgspec.structs.replace(record, diverts_dns=True)
+            await self._keep(record, state)
+        if record.diverts_dns:
+            await asyncio.to_thread(self._networks.divert, record, "dns", rules)
+        if record.diverts_dns and not rules:
+            record = msgspec.structs.replace(record, diverts_dns=False)
             await self._keep(record, state)
         return record
 

@@ -24,7 +24,7 @@ import msgspec
 import psutil
 
 from nomadpy.agent.network import chains, namespaces
-from nomadpy.agent.network.firewall import Firewall, belonging
+from nomadpy.agent.network.firewall import Diversion, Firewall, belonging
 from nomadpy.agent.network.namespaces import NamespaceError
 from nomadpy.agent.network.plugins import (
     TIMEOUT_S,
@@ -61,6 +61,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     bridge: str = ""
     subnets: list[str] = []
     name_server: str = ""
+    diverts_dns: bool = False
 
 
 class AllocNetworks:
@@ -151,6 +152,10 @@ class AllocNetworks:
     ) -> None:
         """See Firewall.redirect_to_loopback, for the namespace of an allocation. Raises PluginError."""
         self._firewall.redirect_to_loopback(self.namespace(record.container), addresses, port, to)
+
+    def divert(self, record: Record, purpose: str, rules: list[Diversion]) -> None:
+        """See Firewall.divert, for the namespace of an allocation. Raises PluginError."""
+        self._firewall.divert(self.namespace(record.container), purpose, rules)
 
     def remove(self, record: Record) -> None:
         """Tear down the network, even if setup was incomplete. Raises PluginError or NamespaceError if anything remains."""

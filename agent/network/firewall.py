@@ -18,6 +18,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
 from nomadpy.agent.network.chains import ADMIN_CHAIN
 from nomadpy.agent.network.plugins import PluginError, PluginTimeoutError, search_path
@@ -38,6 +39,15 @@ _SHARED_CHAINS = {
     "CNI-FORWARD": (),
     "CNI-HOSTPORT-DNAT": ("CNI-HOSTPORT-SETMARK", "CNI-HOSTPORT-MASQ"),
 }
+
+
+class Diversion(NamedTuple):
+    """Sends what tasks address to an IPv4 network in CIDR notation to a port on their loopback. port: 0 for all."""
+
+    network: str
+    protocol: str
+    port: int
+    to: int
 
 
 class Firewall:
@@ -145,6 +155,22 @@ class Firewall:
         if missing := [one for one in addresses if f"-d {one}/32 {rule}" not in present]:
             append = ["iptables", "-w", "-t", "nat", "-A", "OUTPUT", "-d", ",".join(missing)]
             self._run([*append, *rule.split()], inside)
+
+    def divert(self, inside: str, purpose: str, rules: list[Diversion]) -> None:
+        """Within a namespace, replace the diversions that were set for one purpose. Raises PluginError."""
+        nat = ["iptables", "-w", "-t", "nat"]
+        listed = (self._run([*nat, "-S", "OUTPUT"], inside) or "").splitlines()
+        present = [line for line in listed if f"--comment {purpose} " in line]
+        wanted = [
+            f"-A OUTPUT -d {one.network} -p {one.protocol} "
+            + (f"-m {one.protocol} --dport {one.port} " if one.port else "")
+            + f"-m comment --comment {purpose} -j DNAT --to-destination 127.0.0.1:{one.to}"
+            for one in rules
+        ]
+        changes = [line for line in wanted if line not in present]
+        changes += [line.replace("-A", "-D", 1) for line in present if line not in wanted]
+        for line in changes:
+            self._run([*nat, *line.split()], inside)
 
     def rules(self) -> frozenset[str]:
         """Every rule of the host. Raises PluginError."""

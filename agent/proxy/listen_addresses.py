@@ -85,14 +85,25 @@ def local_addresses(bridge: str) -> tuple[str, ...]:
     return tuple(found)
 
 
+def docker_gateways() -> list[str]:
+    """This host's IPv4 addresses on Docker's default bridge."""
+    entries = psutil.net_if_addrs().get("docker0", ())
+    return [entry.address for entry in entries if entry.family == socket.AF_INET]
+
+
 class Names:
     """Resolves instances that are registered with a hostname, such as a load balancer's."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[float, str]] = {}
+        self._deadline_s = 0.0
 
     async def resolved(self, services: list[ProxiedService]) -> list[ProxiedService]:
-        """The same services with addresses only. An instance whose name is not known now is left out."""
+        """The same services with addresses only. An instance whose name is not known now is left out.
+
+        Lookups stop after a while, so that slow names cannot delay all others. The next call continues with the rest.
+        """
+        self._deadline_s = asyncio.get_running_loop().time() + _LOOKUP_S
         return [
             service
             if all(map(_is_address, (one.address for one in service.instances)))
@@ -112,7 +123,7 @@ class Names:
             return name
         loop = asyncio.get_running_loop()
         asked_s, address = self._known.get(name, (-RESOLVED_S, ""))
-        if loop.time() - asked_s >= RESOLVED_S:
+        if asked_s + RESOLVED_S <= loop.time() < self._deadline_s:
             try:
                 async with asyncio.timeout(_LOOKUP_S):
                     rows = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)

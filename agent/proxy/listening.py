@@ -31,7 +31,7 @@ class Datagrams(Protocol):
         ...
 
 
-ServeDatagrams = Callable[[socket.socket, Callable[[], ServiceKey]], Datagrams]
+ServeDatagrams = Callable[[socket.socket, Callable[[], ServiceKey], Listener], Datagrams]
 """Serves a UDP socket. The port may later be reassigned to another service."""
 
 
@@ -92,7 +92,9 @@ class Listening:
         sock.setblocking(False)
         self._sockets[listener] = sock
         if listener.protocol == "udp":
-            self._datagrams[listener] = self._serve_datagrams(sock, lambda: self._wanted[listener])
+            self._datagrams[listener] = self._serve_datagrams(
+                sock, lambda: self._wanted[listener], listener
+            )
             return
         self._loop.add_reader(sock, self._accept_from, listener, sock)
 

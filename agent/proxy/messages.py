@@ -45,7 +45,8 @@ class ListenerError(msgspec.Struct, frozen=True, kw_only=True):
 class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """version: the proxy's code version. alarms: how many times a connection had to wait for a service with no instances.
 
-    names_at: addresses that serve DNS on port 53. name_errors: DNS listeners that failed to open. table, listeners:
+    names_at: addresses that serve DNS on port 53. names_inside: network namespaces with a DNS listener of their own.
+    name_errors: DNS listeners that failed to open. table, listeners:
     only in the response to `hand_over`; listeners are in the same order as the file descriptors.
     """
 
@@ -56,6 +57,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # The wire names are those of proxy processes from earlier releases.
     problems: list[ListenerError] = msgspec.field(default_factory=list, name="faults")
     names_at: list[str] = []
+    names_inside: list[str] = []
     name_errors: list[ListenerError] = msgspec.field(default_factory=list, name="name_faults")
     table: Table | None = None
     listeners: list[Listener] = []

@@ -77,8 +77,8 @@ class ProxyProcess:
         self._names = NameServer(tasks)
         self._name_listening = Listening(
             self._around.loop,
-            lambda _key, client, _listener, _address: self._names.accept(client),
-            lambda sock, _key: self._names.datagrams(sock),
+            lambda _key, client, listener, _address: self._names.accept(client, listener.inside),
+            lambda sock, _key, listener: self._names.datagrams(sock, listener.inside),
         )
         self._web = WebPort(self._around, self._named, self._may_name)
         self._peers = Peers(
@@ -167,6 +167,11 @@ class ProxyProcess:
                 for one in self._name_listening.open()
                 if (one.protocol, one.port) == ("udp", PORT)
             ],
+            names_inside=[
+                one.inside
+                for one in self._name_listening.open()
+                if one.inside and one.protocol == "udp"
+            ],
             name_errors=[
                 ListenerError(listener=listener, reason=reason)
                 for listener, reason in self._name_listening.problems.items()
@@ -240,7 +245,9 @@ class ProxyProcess:
     def _may_name(self, service: Service, caller: Resident | None) -> bool:
         return service.spec.publish or may_find(self._table, caller, service.spec)
 
-    def _datagrams(self, sock: socket.socket, key: Callable[[], ServiceKey]) -> Datagrams:
+    def _datagrams(
+        self, sock: socket.socket, key: Callable[[], ServiceKey], _listener: Listener
+    ) -> Datagrams:
         return Datagrams(sock, lambda: self._services[key()], self._around.selector)
 
     def _named(self, name: str, address: str) -> Service | None:

@@ -10,8 +10,8 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.models.nodes.proxy import LookupGrant, ProxiedInstance, ProxiedService
+from nomadpy.agent.dns.settings import INSIDE, DnsSettings
+from nomadpy.models.nodes.proxy import ConsulNames, LookupGrant, ProxiedInstance, ProxiedService
 
 LOOPBACK = ("127.0.0.1", "::1")
 ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - only for services that say `publish`
@@ -57,7 +57,7 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     identity: the name prefix of its task certificates. inside, made: its network namespace, as in Listener.
     addresses: its addresses in that namespace. ports: internal ports by service name. secrets: its tasks' secrets
     directories, one of which has a certificate. namespace, job, group, tasks: what workload policies are bound to;
-    job is the parent of a dispatched or periodic job.
+    job is the parent of a dispatched or periodic job. gateway: the address that its tasks send DNS queries to.
     """
 
     alloc_id: str
@@ -72,6 +72,7 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     job: str = ""
     group: str = ""
     tasks: list[str] = []
+    gateway: str = ""
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -83,6 +84,7 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     web_port: for services with hostnames. web_certificate: see web.py. peers: the listener for other nodes'
     proxies, or None if unneeded. dns: where to serve DNS, or None. names: all registered services, for DNS.
+    consul: the names of the `consul` domain, if this node answers it.
 
     lookups: None unless service lookups are restricted. unattributed: the namespaces then open to callers that are
     not residents. partial: the agent is still restoring allocations, so residents may be missing; see `completed`.
@@ -98,6 +100,7 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     web_certificate: str = ""
     dns: DnsSettings | None = None
     names: list[ProxiedService] = []
+    consul: ConsulNames | None = None
     lookups: list[LookupGrant] | None = None
     unattributed: tuple[str, ...] = ()
     partial: bool = False
@@ -111,7 +114,11 @@ def completed(table: Table, previous: Table) -> Table:
     missing = [one for one in previous.residents if one.alloc_id not in known]
     names = table if table.dns is not None else previous
     return msgspec.structs.replace(
-        table, residents=[*table.residents, *missing], dns=names.dns, names=names.names
+        table,
+        residents=[*table.residents, *missing],
+        dns=names.dns,
+        names=names.names,
+        consul=names.consul,
     )
 
 
@@ -165,6 +172,13 @@ def name_listeners(table: Table) -> dict[Listener, ServiceKey]:
     """Where names are answered, unless a service has the same address and port."""
     asked = table.dns.listen if table.dns is not None else ()
     wanted = [Listener(kind, *one) for one in asked for kind in ("udp", "tcp")]
+    if table.dns is not None and table.dns.consul:
+        wanted += [
+            Listener(kind, *INSIDE, one.inside, one.made)
+            for one in table.residents
+            if one.gateway
+            for kind in ("udp", "tcp")
+        ]
     taken = listeners(table)
     return {one: NAMES for one in wanted if one not in taken}
 

@@ -173,7 +173,7 @@ class Node:
                 )
             )
         self._consul: BuiltinConsul | None = (
-            self._build_consul() if consul_of(config).builtin else None
+            self._build_consul(client) if consul_of(config).builtin else None
         )
         self._gauges()
         report_expiry(self._tls.material, self.server, self.agent)
@@ -201,10 +201,10 @@ class Node:
             entropy=self._entropy,
         )
 
-    def _build_consul(self) -> BuiltinConsul:
+    def _build_consul(self, client: ClientParts | None) -> BuiltinConsul:
         from nomadpy.daemon.setup.consul_api import BuiltinConsul
 
-        return BuiltinConsul(self.config, self.api.context, self._http, self.agent)
+        return BuiltinConsul(self.config, self.api.context, self._http, client)
 
     def _serve_inspection(self) -> None:
         debug = self.config.enable_debug

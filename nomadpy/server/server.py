@@ -29,6 +29,7 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alloc_reports import AllocReports
+from nomadpy.server.catalog.dns_names import ConsulDnsNames
 from nomadpy.server.catalog.reads import CatalogReads
 from nomadpy.server.catalog.writes import CatalogWrites
 from nomadpy.server.core import Core, Replication
@@ -273,6 +274,7 @@ class Server:
         Snapshots(services, run_blocking)
         Tokens(services, run_blocking)
         ServiceNames(services, run_blocking)
+        ConsulDnsNames(services, run_blocking)
         self.planning = Planning(services, run_blocking)
         self.logins = Logins(services, run_blocking, web)
         self._leading = asyncio.Event()

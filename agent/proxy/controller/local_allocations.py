@@ -6,6 +6,7 @@ The network hook registers an allocation before its first task starts, so its up
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 from collections.abc import Collection, Iterator
@@ -43,7 +44,11 @@ class Residents:
         self._guarded: dict[str, str] = {}
         self._served: frozenset[str] = frozenset()
         self._names_at: frozenset[str] = frozenset()
+        self._names_inside: frozenset[str] = frozenset()
         self._progress = ChangeNotifier()
+        self._containers_served = False
+        self.containers = False
+        """Whether a container outside these networks has used the DNS server since the agent started."""
         self.changes = ChangeNotifier()
 
     def all(self) -> list[Resident]:
@@ -54,12 +59,16 @@ class Residents:
         """The network namespace from which alone an address is reached; "" for any other address."""
         return self._guarded.get(address, "")
 
-    async def join(self, alloc: Allocation, inside: str, addresses: list[str]) -> None:
-        """An allocation has its network. Returns when its upstreams are open, or have taken too long."""
+    async def join(
+        self, alloc: Allocation, inside: str, addresses: list[str], gateway: str = ""
+    ) -> None:
+        """An allocation has its network. Returns when its upstreams are open, or have taken too long. gateway: see Resident."""
         tasks = task_env.group_of(alloc).tasks or ()
         secrets = [f"{self._alloc_dir}/{alloc.id}/{task.name}" for task in tasks]
         found = resident_of(alloc, self._region, inside, addresses, secrets)
-        found = msgspec.structs.replace(found, made=await asyncio.to_thread(_number, inside))
+        found = msgspec.structs.replace(
+            found, gateway=gateway, made=await asyncio.to_thread(_number, inside)
+        )
         if guarded_ports(alloc):
             self._guarded.update(dict.fromkeys(addresses, inside))
         if self._known.get(alloc.id) != found:
@@ -73,6 +82,25 @@ class Residents:
         """Return when `name_server` can be asked for an allocation, or that has taken too long."""
         if self.names and not await self._is_served(alloc_id):
             log.warning("service DNS is not ready yet", alloc_id=alloc_id)
+
+    def want_names_for_containers(self) -> None:
+        """Serve DNS even while no allocation has a network of its own."""
+        if not self.containers:
+            self.containers = True
+            self.changes.beat()
+
+    async def until_names_for_containers(self) -> None:
+        """Like `until_names`, for a container outside these networks."""
+        self.want_names_for_containers()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SERVED_S):
+                while not self._containers_served:
+                    await self._progress.upcoming.wait()
+
+    def redirected_name_servers(self, inside: str) -> list[str]:
+        """Return the IPv4 addresses that a network's own DNS listener stands in for; none unless it has one."""
+        served = self._names_at if inside in self._names_inside else ()
+        return sorted(one for one in served if "." in one and not one.startswith("127."))
 
     def name_server(self, gateways: Collection[str]) -> str:
         """The first gateway of a network that serves DNS; "" if there is none."""
@@ -96,8 +124,17 @@ class Residents:
                 self._guarded.pop(address, None)
             self.changes.beat()
 
-    def served(self, residents: Collection[Resident], names_at: Collection[str]) -> None:
-        """The proxy has these. names_at: where it answers names."""
+    def served(
+        self,
+        residents: Collection[Resident],
+        names_at: Collection[str],
+        names_inside: Collection[str] = (),
+        *,
+        has_names: bool = False,
+    ) -> None:
+        """The proxy has these. names_at, names_inside: see Status. has_names: whether it was told to serve DNS."""
+        self._containers_served = has_names
+        self._names_inside = frozenset(names_inside)
         self._names_at = frozenset(names_at)
         self._served = frozenset(one.alloc_id for one in residents if self._is(one))
         self._progress.beat()

@@ -91,6 +91,7 @@ class NodeProxy:
         self._fed = ChangeNotifier()
         self._problems: list[ListenerError] = []
         self._names_at: list[str] = []
+        self._names_inside: list[str] = []
         self._runs = False
         self._restoring = True
         self.figures: list[ServiceFigures] = []
@@ -181,7 +182,9 @@ class NodeProxy:
             status = await self._client.ask(Request(op="table", table=table))
             self._take(status)
             self._fed.beat()
-        self._residents.served(residents, self._names_at)
+        self._residents.served(
+            residents, self._names_at, self._names_inside, has_names=table.dns is not None
+        )
         if not wanted:
             # The process exits on its own.
             self._runs = False
@@ -219,7 +222,7 @@ class NodeProxy:
     def _take(self, status: Status) -> None:
         self.figures = status.services
         self._on_stats(status.services)
-        self._names_at = status.names_at
+        self._names_at, self._names_inside = status.names_at, status.names_inside
         self._name_feed.take(status)
         if status.problems != self._problems:
             for problem in status.problems:

@@ -10,6 +10,7 @@ from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import NameTable, ProxyTable, ProxyTableRequest
 from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.method import Method
 from nomadpy.runtime import logs
@@ -20,6 +21,9 @@ log = logs.get(__name__)
 
 OLD_SERVERS_S = 60.0
 """The retry interval for servers that do not support the table."""
+NAMES_WAIT_S = 60.0
+"""The blocking query wait time for DNS names. Load balancer hostnames are resolved again after each query."""
+INSTANCES_PER_S = 2000
 _CALL_TIMEOUT_S = 15.0
 
 Answer = TypeVar("Answer", ProxyTable, NameTable)
@@ -63,3 +67,8 @@ async def tables(
             backoff.reset()
             mark = answer.mark
             yield answer
+
+
+def pause_s(services: list[ProxiedService]) -> float:
+    """The delay between queries, which keeps a large cluster's names from saturating its network."""
+    return 0.5 + sum(len(one.instances) for one in services) / INSTANCES_PER_S

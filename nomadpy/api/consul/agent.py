@@ -14,13 +14,15 @@ from nomadpy.api.consul.callers import require_access
 from nomadpy.api.consul.catalog import Handler, write, writer
 from nomadpy.api.messages import Reply
 from nomadpy.models import calls
-from nomadpy.models.consul.catalog import NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE
+from nomadpy.models.consul.catalog import (
+    CONSUL_VERSION,
+    NODE_MAINTENANCE,
+    SERF_HEALTH,
+    SERVICE_MAINTENANCE,
+)
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import catalog
-
-CONSUL_VERSION = "1.15.0"
-"""The version that clients see. They use it to choose routes and parameters."""
 
 _ALIVE, _FAILED = 1, 4  # Serf's member statuses
 _SEVERITY = ("passing", "warning", "critical", "maintenance")

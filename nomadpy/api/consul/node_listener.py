@@ -87,7 +87,7 @@ class NodeListener:
     async def _refresh(self) -> None:
         if sys.platform != "linux":
             return
-        gateways, indexes = await asyncio.to_thread(self._local_interfaces)
+        gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
         wanted = [
             host
             for host in dict.fromkeys((*self._node_addresses(), *gateways))
@@ -107,16 +107,6 @@ class NodeListener:
                 if host not in self._failed and cause.errno != errno.EADDRNOTAVAIL:
                     log.warning("cannot serve the consul api", address=host, error=str(cause))
                 self._failed.add(host)
-
-    def _local_interfaces(self) -> tuple[list[str], list[int]]:
-        """Return the IPv4 addresses of the container bridges, and the indexes of those bridges and loopback."""
-        gateways, indexes = [], [socket.if_nametoindex("lo")]
-        for name, addresses in network_interfaces().items():
-            if name == self._task_bridge or _CONTAINER_BRIDGE.fullmatch(name):
-                with contextlib.suppress(OSError):  # it was just removed
-                    indexes.append(socket.if_nametoindex(name))
-                    gateways += [address for address in addresses if ":" not in address]
-        return gateways, indexes
 
     def _is_covered(self, host: str) -> bool:
         return any(
@@ -138,3 +128,14 @@ class NodeListener:
             listening.close()
             raise
         return listening
+
+
+def local_interfaces(task_bridge: str) -> tuple[list[str], list[int]]:
+    """Return the IPv4 addresses of the container bridges, and the indexes of those bridges and loopback."""
+    gateways, indexes = [], [socket.if_nametoindex("lo")]
+    for name, addresses in network_interfaces().items():
+        if name == task_bridge or _CONTAINER_BRIDGE.fullmatch(name):
+            with contextlib.suppress(OSError):  # it was just removed
+                indexes.append(socket.if_nametoindex(name))
+                gateways += [address for address in addresses if ":" not in address]
+    return gateways, indexes

@@ -38,6 +38,7 @@ def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[Age
     ]
     if (consul := consul_of(config)).builtin:
         ports.append(AgentPort(CONSUL, ANY_ADDRESS, consul.http_port))
+        ports.append(AgentPort(DNS, ANY_ADDRESS, consul.dns_port))
     if proxy.peers is not None:
         ports.append(AgentPort(PEERS, ANY_ADDRESS, proxy.peers.port))
     ports.append(AgentPort(INGRESS, ANY_ADDRESS, proxy.web_port))

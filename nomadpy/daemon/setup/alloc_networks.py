@@ -27,7 +27,7 @@ class NodeNetworks:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._settings = network_settings(config)
         self._region = config.region
-        self._consul_port = consul_of(config).http_port
+        self._consul = consul_of(config)
         self._plugins = Plugins(self._settings.plugin_dirs)
         self._firewall = Firewall(self._settings.run_dir)
         self._networks = AllocNetworks(self._settings.run_dir, self._plugins, self._firewall, clock)
@@ -44,11 +44,17 @@ class NodeNetworks:
         NetworkHook for `residents`.
         """
         return NetworkHook(
-            self._settings, self._networks, node, region=self._region, residents=residents
+            self._settings,
+            self._networks,
+            node,
+            region=self._region,
+            residents=residents,
+            resolves_consul=residents.names and bool(self._consul.resolve_dns),
+            consul_port=self._consul.dns_port if self._consul.builtin else 0,
         )
 
     def consul_hook(
         self, listeners: Callable[[], ConsulListeners | None], node_address: Callable[[], str]
     ) -> ConsulApiHook:
         """Return the hook that serves the built-in Consul API in allocation networks."""
-        return ConsulApiHook(listeners, self._networks, node_address, self._consul_port)
+        return ConsulApiHook(listeners, self._networks, node_address, self._consul.http_port)

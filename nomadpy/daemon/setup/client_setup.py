@@ -5,20 +5,30 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
+
 from nomadpy.agent.agent import Agent
 from nomadpy.agent.alloc_dir.task_dir import let_through
+from nomadpy.agent.dns.consul_feed import ConsulFeed
 from nomadpy.agent.dns.feed import NameFeed
-from nomadpy.agent.dns.settings import dns_settings, with_gateways
+from nomadpy.agent.dns.settings import DnsSettings, dns_settings, with_gateways
 from nomadpy.agent.drivers.registry import build
+from nomadpy.agent.fingerprint.consul import consul_attributes
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
 from nomadpy.agent.hooks.consul_api import ConsulListeners
+from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
 from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
-from nomadpy.agent.proxy.listen_addresses import addresses_of, local_addresses, settings_of
+from nomadpy.agent.proxy.listen_addresses import (
+    addresses_of,
+    docker_gateways,
+    local_addresses,
+    settings_of,
+)
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.runner.task_spans import TaskSpans
 from nomadpy.agent.servers.known_servers import remember_servers
@@ -30,6 +40,7 @@ from nomadpy.agent.task_logs.receiver import NodeLabels
 from nomadpy.agent.task_logs.service import TaskLogService, live_logs
 from nomadpy.agent.usage.stats import HostSampler
 from nomadpy.api.listener.task_sockets import TaskSockets
+from nomadpy.config.consul import consul_of
 from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.config.model import Config
 from nomadpy.daemon.gauges.collect import (
@@ -145,6 +156,12 @@ class ClientParts:
         except ValueError as error:
             raise ConfigError(f"client {{ options }}: {error}") from error
         residents = Residents(config.region, settings.alloc_dir, names=dns is not None)
+        resolves = bool(consul_of(config).resolve_dns)
+        self.consul_names = (
+            ConsulFeed(caller, lambda: _proof(agent), self._entropy) if resolves else None
+        )
+        self.unattributed = node_settings.unattributed
+        containers = [ContainerDnsHook(residents, docker_gateways)] if resolves and dns else []
         self.task_logs = TaskLogService(
             config.client.task_logs,
             settings.data_dir,
@@ -188,10 +205,14 @@ class ClientParts:
                     networks.hook(self._known_node, residents),
                     networks.consul_hook(self._consul_listeners, self._node_address),
                 ),
-                tasks=(TaskApiHook(self._task_sockets),),
+                tasks=(
+                    TaskApiHook(self._task_sockets),
+                    *containers,
+                ),
             ),
         )
         agent.say("ports", agent_ports_attribute(own_ports(config, node_settings, dns)))
+        agent.say("builtin-consul", consul_attributes(config, serves_dns=dns is not None))
         agent.register_endpoints(self._calls)
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
@@ -211,7 +232,10 @@ class ClientParts:
                 registered=agent.registration.registered,
                 residents=residents,
                 settings=dns,
-                places=lambda found: with_gateways(found, local_addresses(bridge)),
+                places=lambda found: self._with_consul(
+                    with_gateways(found, local_addresses(bridge))
+                ),
+                consul=self.consul_names,
             ),
             region=config.region,
             settings=node_settings,
@@ -225,6 +249,11 @@ class ClientParts:
 
     def _node_address(self) -> str:
         return self.agent.host_ip()
+
+    def _with_consul(self, dns: DnsSettings) -> DnsSettings:
+        block = consul_of(self._config)
+        api = (self.agent.host_ip(), block.http_port) if block.builtin else None
+        return msgspec.structs.replace(dns, consul=bool(block.resolve_dns), consul_api=api)
 
     def _known_node(self) -> NodeFacts:
         return self.agent.registration.node

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 
-from nomadpy.agent.agent import Agent
 from nomadpy.api.consul.app import MAX_BODY_BYTES
 from nomadpy.api.consul.context import ConsulApi, ConsulSettings
 from nomadpy.api.consul.node_listener import NodeListener
@@ -15,6 +14,8 @@ from nomadpy.api.rate_limit import ClientLimit
 from nomadpy.config.addresses import is_ip, split_host_port
 from nomadpy.config.consul import anonymous_access, consul_of, is_builtin_required
 from nomadpy.config.model import Config
+from nomadpy.daemon.setup.client_setup import ClientParts
+from nomadpy.daemon.setup.consul_dns_port import ConsulDnsPort
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
 
@@ -26,12 +27,19 @@ _FINGERPRINT_POLLS = 200
 class BuiltinConsul:
     """An agent's Consul API listeners."""
 
-    def __init__(self, config: Config, api: Api, advertised: str, agent: Agent | None) -> None:
+    def __init__(
+        self, config: Config, api: Api, advertised: str, client: ClientParts | None
+    ) -> None:
         """`api` is the main API's context, and `advertised` its `host:port`."""
         block = consul_of(config)
         self._is_required = is_builtin_required(config)
         self._is_serving = False
-        self._agent = agent
+        self._agent = None if client is None else client.agent
+        self._dns: ConsulDnsPort | None = None
+        if client is not None and client.consul_names is not None:
+            self._dns = ConsulDnsPort(
+                config, client.consul_names, client.unattributed, client.agent.host_ip
+            )
         self.tasks: TaskListeners | None = None
         """The listeners in allocations' networks, once a client serves the API."""
         settings = ConsulSettings(
@@ -72,6 +80,8 @@ class BuiltinConsul:
             log.info("not serving the consul api", reason=error.message)
             return
         self._is_serving = True
+        if self._dns is not None:
+            self._dns.start()
         if self._agent is not None:
             self.tasks = TaskListeners(self._new_context, self._agent.credentials)
 
@@ -84,10 +94,15 @@ class BuiltinConsul:
             if self._agent is None or self._agent.host_ip():
                 break
             await asyncio.sleep(0.05)
-        await self._node.run()
+        async with asyncio.TaskGroup() as tasks:
+            if self._dns is not None:
+                tasks.create_task(self._dns.run(), name="consul-dns")
+            await self._node.run()
 
     async def stop(self) -> None:
         """Close every listener."""
+        if self._dns is not None:
+            self._dns.stop()
         await asyncio.gather(*(one.stop() for one in (self._node, self.tasks) if one is not None))
 
     def _new_context(self) -> ConsulApi:

@@ -8,6 +8,9 @@ import msgspec
 
 CATALOG_FORMAT = 10
 
+CONSUL_VERSION = "1.15.0"
+"""The version that clients see. They use it to choose routes and parameters."""
+
 SERF_HEALTH = "serfHealth"
 """The ID of the check that passes while a node's agent is alive."""
 NODE_MAINTENANCE = "_node_maintenance"
@@ -16,9 +19,6 @@ SERVICE_MAINTENANCE = "_service_maintenance:"
 
 CLUSTER_SERVICES = ("consul", "nomad", "nomad-client")
 """The services of the agents themselves, which every namespace sees."""
-
-DEFAULT_DATACENTER = "dc1"
-"""Consul's default. Where no agent is in a datacenter of this name, it means the whole region."""
 
 ALL_TENANTS = ""
 """The namespace of node checks that apply to the services of every namespace."""

@@ -15,6 +15,9 @@ REDIRECTED_PREFIX = "127.77."
 DEFAULT_WAIT_S = 30.0
 """How long a connection waits for an instance where the job does not say."""
 
+DEFAULT_DATACENTER = "dc1"
+"""Consul's default. Where no agent is in a datacenter of this name, it means the whole region."""
+
 PEER_ATTRIBUTE = "unique.proxy.address"
 """The attribute of a node that says where its proxy lets those of other nodes in."""
 
@@ -27,7 +30,8 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     """A service instance. `id` is its registration ID, and `job` is its job ID.
 
     `via` is the address of its node's proxy, for services that are reachable only through it. DNS also uses `index` (-1 if
-    there is none), `tags` and `failing`, which means that a check is failing or pending.
+    there is none), `tags` and `failing`, which means that a check is failing or pending. Names in the `consul` domain
+    use `weight` and `datacenter`.
     """
 
     id: str
@@ -40,12 +44,15 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     index: int = -1
     tags: list[str] = []
     failing: bool = False
+    weight: int = 1
+    datacenter: str = ""
 
 
 class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     """A service and its instances, sorted by ID, with the settings of ServiceProxy in models/jobs/service.py.
 
-    If `meshed`, remote instances are reached through their node's proxy over mutual TLS.
+    If `meshed`, remote instances are reached through their node's proxy over mutual TLS. `claimed_at` is the index at which
+    its namespace claimed the name in the `consul` domain.
     """
 
     namespace: str
@@ -59,6 +66,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     host_names: list[str] = []
     meshed: bool = False
     instances: list[ProxiedInstance] = []
+    claimed_at: int = 0
 
 
 class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):
@@ -71,7 +79,39 @@ class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):
     readable: list[str] = []
 
 
-def pack(services: list[ProxiedService]) -> bytes:
+class ConsulNode(_Part, frozen=True, kw_only=True, omit_defaults=True):
+    """An agent, or the external node of a namespace."""
+
+    namespace: str = ""
+    name: str
+    address: str
+    datacenter: str = ""
+
+
+class ConsulNames(_Part, frozen=True, kw_only=True, omit_defaults=True):
+    """The names of the `consul` domain.
+
+    services: every claimed name in lowercase, with its healthy instances; the agents' own have the namespace "". shares: for
+    each shared namespace, the index at which it was shared with each reader or with "*". restricted: see ProxyTable.lookups.
+    """
+
+    services: list[ProxiedService] = []
+    nodes: list[ConsulNode] = []
+    shares: dict[str, dict[str, int]] = {}
+    restricted: bool = False
+
+
+def shared_since(since: dict[str, int], reader: str) -> int | None:
+    """Return the index from which `reader` could see a shared namespace, or None if it cannot."""
+    return min((since[one] for one in (reader, "*") if one in since), default=None)
+
+
+def claim_age(claimed_at: int, since: dict[str, int], reader: str) -> tuple[int, int]:
+    """Return the sort key of a claim that `reader` can see. The lowest keeps the name; see state/catalog/claims.py."""
+    return max(claimed_at, shared_since(since, reader) or 0), claimed_at
+
+
+def pack(services: list[ProxiedService] | ConsulNames) -> bytes:
     """The form in which all nodes get the names of services: made once, and a tenth of the size."""
     return zlib.compress(msgspec.msgpack.encode(services), level=1)
 
@@ -79,3 +119,8 @@ def pack(services: list[ProxiedService]) -> bytes:
 def unpack(packed: bytes) -> list[ProxiedService]:
     """What `pack` was given."""
     return msgspec.msgpack.decode(zlib.decompress(packed), type=list[ProxiedService])
+
+
+def unpack_consul(packed: bytes) -> ConsulNames:
+    """Like `unpack`, for the names of the `consul` domain."""
+    return msgspec.msgpack.decode(zlib.decompress(packed), type=ConsulNames)

@@ -19,3 +19,10 @@ NAMES = Method(
     where="read",
     roles=AGENTS,
 )
+CONSUL_NAMES = Method(
+    name="Proxy.ConsulNames",
+    request=calls.ProxyTableRequest,
+    reply=calls.NameTable,
+    where="read",
+    roles=AGENTS,
+)

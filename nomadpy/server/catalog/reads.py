@@ -14,10 +14,10 @@ from nomadpy.models import calls
 from nomadpy.models.consul.catalog import (
     CATALOG_FORMAT,
     CLUSTER_SERVICES,
-    DEFAULT_DATACENTER,
     SERF_HEALTH,
 )
 from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import Method

@@ -84,11 +84,18 @@ class View:
 
     def hosts(self) -> Iterator[Host]:
         """Yield all nodes, by name."""
-        names = {*self._servers, *(node.name.lower() for node in self._reads.nodes())}
+        names = self._agent_names()
         for namespace in self._namespaces:
             keys = self._reads.rows(schema.CATALOG_NODES).members("namespace", namespace)
             names.update(name for _, name in keys)
         return filter(None, map(self.host, sorted(names)))
+
+    def agents(self) -> Iterator[Host]:
+        """Yield the nodes that are agents, by name."""
+        return filter(None, map(self.host, sorted(self._agent_names())))
+
+    def _agent_names(self) -> set[str]:
+        return {*self._servers, *(node.name.lower() for node in self._reads.nodes())}
 
     def _host(self, namespace: str, name: str, node_id: str = "") -> Host | None:
         key = (namespace, name, node_id)

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from nomadpy.models.access.namespace import EVERYONE
 from nomadpy.models.consul.catalog import CLUSTER_SERVICES, NameClaim, Share
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.proxy import claim_age, shared_since
 from nomadpy.state import schema
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
@@ -64,10 +65,8 @@ def _oldest(reads: Reads, claims: Iterable[NameClaim], reader: str) -> NameClaim
     ranked = []
     for claim in claims:
         since = _share(reads, claim.namespace).since
-        shared_at = [since[one] for one in (reader, EVERYONE) if one in since]
-        if shared_at:
-            age = (max(claim.create_index, min(shared_at)), claim.create_index, claim.namespace)
-            ranked.append((age, claim))
+        if shared_since(since, reader) is not None:
+            ranked.append(((claim_age(claim.create_index, since, reader), claim.namespace), claim))
     return min(ranked, key=lambda one: one[0])[1] if ranked else None
 
 

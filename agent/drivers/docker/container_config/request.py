@@ -101,6 +101,8 @@ def container_spec(
         **isolation_options(config, task, policy),
         **({} if joins else name_options(config)),
     }
+    if task.name_server and not joins and not config.dns_servers:
+        host["Dns"] = [task.name_server]
     inside = sorted(set(mapped.values()))
     if publishes:
         host["PortBindings"] = port_bindings(task, mapped)

@@ -1,0 +1,116 @@
+"""Resolve Consul's DNS names for the callers in one namespace. Pure.
+
+| Name | Records |
+|---|---|
+| `[TAG.]NAME.service[.DC].consul` | the instances that are not critical |
+| `_NAME._TAG[.service][.DC].consul` | the same; the tags `_tcp` and `_udp` match all |
+| `NAME.node[.DC].consul` | the node's address |
+| `HEX.addr[.DC].consul` | the address itself; targets of SRV |
+| `NAME.virtual.consul` | the address that a transparent proxy intercepts |
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from nomadpy.agent.dns.directory import ADDRESS, SERVICE, Entry, Place, address_of
+from nomadpy.models.nodes.proxy import (
+    DEFAULT_DATACENTER,
+    ConsulNames,
+    ConsulNode,
+    ProxiedInstance,
+    claim_age,
+    shared_since,
+)
+
+TOP = "consul"
+_NODE, _VIRTUAL = "node", "virtual"
+_ZONES = (SERVICE, _NODE, ADDRESS, _VIRTUAL)
+_HEX = re.compile(r"[0-9a-f]{8}|[0-9a-f]{32}")
+_NOTHING = Entry([])
+
+
+class UnknownDatacenterError(LookupError):
+    """A name has a datacenter that is not in this region. Consul answers SERVFAIL."""
+
+
+class ConsulDirectory:
+    """The names that one namespace sees, in lowercase."""
+
+    def __init__(self, names: ConsulNames, reader: str | None) -> None:
+        """reader: None for callers that may see only the agents."""
+        self._datacenters = {one.datacenter.lower() for one in names.nodes if not one.namespace}
+        self._services: dict[str, list[ProxiedInstance]] = {}
+        self._nodes: dict[str, ConsulNode] = {}
+        # The agents' rows have the namespace "".
+        order = ["", *([reader, *_shared_with(names, reader)] if reader else ())]
+        rank = {namespace: number for number, namespace in reversed(list(enumerate(order)))}
+        for node in sorted(names.nodes, key=lambda one: rank.get(one.namespace, -1)):
+            if node.namespace in rank:
+                self._nodes.setdefault(node.name.lower(), node)
+        shared = []
+        for service in names.services:
+            if service.namespace in ("", reader):
+                self._services.setdefault(service.name, []).extend(service.instances)
+            elif reader and service.namespace in rank:
+                age = claim_age(service.claimed_at, names.shares[service.namespace], reader)
+                shared.append((age, service.namespace, service))
+        for _, _, service in sorted(shared, key=lambda one: one[:2]):
+            self._services.setdefault(service.name, service.instances)
+
+    def find(
+        self, labels: tuple[str, ...], api: Place | None, virtual: Mapping[str, str]
+    ) -> Entry | None:
+        """Return the records at `LABELS.consul`, or None if there is no such name. Raises UnknownDatacenterError.
+
+        api: where the caller reaches Consul's HTTP API, if its node serves it. virtual: see `virtual_addresses`.
+        """
+        if len(labels) in (2, 3) and labels[0][0] == labels[1][0] == "_" and SERVICE not in labels:
+            labels = (*labels[:2], SERVICE, *labels[2:])
+        datacenter = ""
+        if len(labels) > 1 and labels[-1] not in _ZONES and labels[-2] in _ZONES:
+            labels, datacenter = labels[:-1], self._datacenter(labels[-1])
+        if len(labels) < 2:
+            # Names below these exist, so NXDOMAIN would mislead resolvers that minimize queries.
+            parents = (*_ZONES, *self._datacenters, DEFAULT_DATACENTER)
+            return _NOTHING if not labels or labels[0] in parents else None
+        zone, name = labels[-1], ".".join(labels[:-1])
+        places: list[Place] = []
+        if zone == SERVICE:
+            places = self._service(labels[:-1], datacenter, api)
+        elif zone == ADDRESS and _HEX.fullmatch(name):
+            places = [Place(address_of(name), 0)]
+        elif zone == _VIRTUAL and name in virtual:
+            places = [Place(virtual[name], 0)]
+        elif zone == _NODE and (node := self._nodes.get(name)):
+            found = node.address and datacenter in ("", node.datacenter.lower())
+            places = [Place(node.address, 0)] if found else []
+        return Entry(places, with_ports=zone == SERVICE) if places else None
+
+    def _service(self, labels: tuple[str, ...], datacenter: str, api: Place | None) -> list[Place]:
+        name, tag = labels[-1], ".".join(labels[:-1])
+        if len(labels) == 2 and labels[0][0] == labels[1][0] == "_":
+            name, tag = labels[0][1:], "" if labels[1] in ("_tcp", "_udp") else labels[1][1:]
+        if name == TOP and not tag and api is not None:
+            # Other nodes serve the API only to their own tasks.
+            return [api]
+        places = (
+            Place(one.address, one.port, one.weight, one.datacenter)
+            for one in self._services.get(name, ())
+            if datacenter in ("", one.datacenter.lower())
+            and (not tag or tag in map(str.lower, one.tags))
+        )
+        return list(dict.fromkeys(places))
+
+    def _datacenter(self, label: str) -> str:
+        """Return the datacenter to narrow to, or "" for the whole region."""
+        if label in self._datacenters:
+            return label
+        if label == DEFAULT_DATACENTER:
+            return ""
+        raise UnknownDatacenterError(label)
+
+
+def _shared_with(names: ConsulNames, reader: str) -> list[str]:
+    return [one for one, since in names.shares.items() if shared_since(since, reader) is not None]

@@ -1,0 +1,44 @@
+"""Fetch the names of the `consul` domain from the servers, once something on the node needs them. Runs in the agent."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+import msgspec
+
+from nomadpy.agent.proxy.controller.table_watcher import NAMES_WAIT_S, pause_s, tables
+from nomadpy.agent.proxy.listen_addresses import Names
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.models.nodes.proxy import ConsulNames, unpack_consul
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import proxies
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+
+
+class ConsulFeed:
+    """`known` is None until the servers have answered. Servers that are too old have no names."""
+
+    def __init__(self, caller: Caller, proof: Callable[[], NodeProof], entropy: Entropy) -> None:
+        self._caller = caller
+        self._proof = proof
+        self._entropy = entropy
+        self.wanted = asyncio.Event()
+        self.known: ConsulNames | None = None
+        self.changes = ChangeNotifier()
+
+    async def follow(self) -> None:
+        """Wait until `wanted` is set, and then watch the servers forever."""
+        await self.wanted.wait()
+        resolver, names = Names(), ConsulNames()
+        async for table in tables(
+            proxies.CONSUL_NAMES, self._caller, self._proof, self._entropy, wait_s=NAMES_WAIT_S
+        ):
+            if table is not None and table.packed:
+                names = await asyncio.to_thread(unpack_consul, table.packed)
+            found = msgspec.structs.replace(names, services=await resolver.resolved(names.services))
+            if found != self.known:
+                self.known = found
+                self.changes.beat()
+            await asyncio.sleep(pause_s(names.services))

@@ -1,0 +1,31 @@
+"""The `consul.*` node attributes of the built-in catalog, named as Nomad names those of a Consul agent."""
+
+from __future__ import annotations
+
+from nomadpy.config.consul import consul_of
+from nomadpy.config.model import Config
+from nomadpy.models.consul.catalog import CONSUL_VERSION
+
+
+def consul_attributes(config: Config, *, serves_dns: bool) -> dict[str, str]:
+    """Return the attributes, or none if the node uses an external Consul.
+
+    `consul.builtin` and `consul.resolve_dns` are extensions, and are present only where those settings are on.
+    """
+    block = consul_of(config)
+    if block.external:
+        return {}
+    found = {
+        "consul.connect": "true",
+        "consul.datacenter": config.datacenter,
+        "consul.ft.namespaces": "false",
+        "consul.server": str(config.server.enabled).lower(),
+        "consul.sku": "oss",
+        "consul.version": CONSUL_VERSION,
+        "unique.consul.name": config.name,
+    }
+    if block.builtin:
+        found |= {"consul.builtin": "true", "consul.dns.port": str(block.dns_port)}
+    if block.resolve_dns and serves_dns:
+        found["consul.resolve_dns"] = "true"
+    return found

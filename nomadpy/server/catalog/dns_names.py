@@ -1,0 +1,145 @@
+"""Proxy.ConsulNames: the healthy instances and the nodes of every namespace, for the nodes' DNS servers.
+
+The list can be large, so it is built and encoded off the event loop, once for all nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Iterable, Sequence
+
+from nomadpy.models import calls
+from nomadpy.models.consul.catalog import ALL_TENANTS
+from nomadpy.models.nodes.proxy import (
+    ConsulNames,
+    ConsulNode,
+    ProxiedInstance,
+    ProxiedService,
+    pack,
+)
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import proxies
+from nomadpy.server.catalog import wire
+from nomadpy.server.catalog.reads import TABLES
+from nomadpy.server.catalog.servers import ServerList
+from nomadpy.server.catalog.view import Server, View
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoints.service_names import is_good
+from nomadpy.server.reads.query import Found
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state import schema
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import values
+from nomadpy.state.tables.sharing import shared_namespaces
+
+
+class ConsulDnsNames:
+    """RPC handlers. A mark is the catalog's index and a checksum of the server list, separated by a dot."""
+
+    def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._servers = ServerList(services.members)
+        self._run_blocking = run_blocking
+        self._built = calls.NameTable()
+        self._building = asyncio.Lock()
+        services.router.register(proxies.CONSUL_NAMES, self.names)
+
+    async def names(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.NameTable:
+        """Block until the names differ from those that the node has."""
+        known_node(self._core.snapshot(), request.node_id, request.secret_id)
+
+        def read(snapshot: Snapshot) -> Found:
+            changed = self._mark(snapshot) != request.mark
+            return Found(index=request.options.min_index + changed, value=changed)
+
+        found = await self._queries.find(request.options, [("table", one) for one in TABLES], read)
+        if not found.value:
+            return calls.NameTable(mark=request.mark)
+        async with self._building:
+            snapshot = self._core.snapshot()
+            mark, servers = self._mark(snapshot), self._servers.at(snapshot.index)
+            built, current, known = map(_parts, (self._built.mark, mark, request.mark))
+            if built[1] != current[1] or not is_good(built[0], current[0], known[0]):
+                restricted = self._core.settings.restrict_service_lookups
+                packed = await self._run_blocking(
+                    lambda: pack(names_of(snapshot, servers, restricted=restricted))
+                )
+                self._built = calls.NameTable(mark=mark, packed=packed)
+            return self._built
+
+    def _mark(self, snapshot: Snapshot) -> str:
+        servers = zlib.crc32(repr(self._servers.at(snapshot.index)).encode())
+        return f"{snapshot.table_index(*TABLES, schema.RESTORED)}.{servers}"
+
+
+def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool) -> ConsulNames:
+    """Return what a DNS server needs to answer for any namespace."""
+    view = View(snapshot, ALL_TENANTS, servers, with_meta=False)
+    claimed = {(one.namespace, one.name): one for one in values(snapshot.rows(schema.NAME_CLAIMS))}
+    found: dict[tuple[str, str], list[wire.ServiceHealth]] = {key: [] for key in claimed}
+    for one in view.agent_instances():
+        found.setdefault(("", one.service.service), []).append(one)
+    for row in snapshot.services():
+        if instance := view.instance(row):
+            found.setdefault((row.namespace, row.service_name.lower()), []).append(instance)
+    shares = snapshot.rows(schema.SHARES)
+    return ConsulNames(
+        services=[
+            ProxiedService(
+                namespace=key[0],
+                name=key[1],
+                instances=_healthy(instances),
+                claimed_at=claimed[key].create_index if key in claimed else 0,
+            )
+            for key, instances in found.items()
+        ],
+        nodes=[
+            *(
+                ConsulNode(name=node.node, address=node.address, datacenter=node.datacenter)
+                for node, _ in view.agents()
+            ),
+            *(
+                ConsulNode(
+                    namespace=one.namespace,
+                    name=one.name,
+                    address=one.address,
+                    datacenter=one.datacenter,
+                )
+                for one in values(snapshot.rows(schema.CATALOG_NODES))
+                if one.address and one.namespace
+            ),
+        ],
+        shares={
+            namespace.name: share.since
+            for namespace in shared_namespaces(snapshot)
+            if (share := shares.get(namespace.name))
+        },
+        restricted=restricted,
+    )
+
+
+def _healthy(instances: Iterable[wire.ServiceHealth]) -> list[ProxiedInstance]:
+    found = []
+    for one in instances:
+        statuses, service = {check.status for check in one.checks}, one.service
+        if "critical" not in statuses:
+            weights = service.weights
+            found.append(
+                ProxiedInstance(
+                    id="",
+                    address=service.address or one.node.address,
+                    port=service.port,
+                    tags=service.tags,
+                    weight=weights.warning if "warning" in statuses else weights.passing,
+                    datacenter=one.node.datacenter,
+                )
+            )
+    return found
+
+
+def _parts(mark: str) -> tuple[int, str]:
+    index, _, servers = mark.partition(".")
+    return int(index) if index.isascii() and index.isdigit() else -1, servers

@@ -1,0 +1,115 @@
+"""Names in the `consul` domain, and Connect, as real tasks use them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import dns.message
+import dns.query
+import pytest
+
+from nomadpy.demo.client import until
+from tests.support.network_namespaces import ip, own_network
+from tests.support.real_cluster import Json, RealCluster, group, isolated, job, real_cluster
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+BRIDGE = f"npc{os.getpid()}"
+NODE = "10.99.0.1"
+BRIDGED = [{"Mode": "bridge"}]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RealCluster]:
+    extra = f"""
+client {{
+  network_interface   = "outside"
+  bridge_network_name = "{BRIDGE}"
+}}
+consul {{
+  builtin = true
+}}
+"""
+    with own_network():
+        ip("link", "add", "outside", "type", "veth", "peer", "name", "beyond")
+        ip("address", "add", f"{NODE}/24", "dev", "outside")
+        ip("link", "set", "beyond", "up")
+        ip("link", "set", "outside", "up")
+        with real_cluster(servers=1, clients=1, client_extra=extra) as found:
+            yield found
+    shutil.rmtree(Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
+
+
+def on_port_8600(name: str, kind: str = "A", at: str = "127.0.0.1") -> list[str]:
+    query = dns.message.make_query(name, kind)
+    by_udp, by_tcp = (
+        ask(query, at, timeout=5, port=8600) for ask in (dns.query.udp, dns.query.tcp)
+    )
+    return [str(one) for records in by_udp.answer for one in records if by_tcp.answer]
+
+
+def inside(alloc: Json, *words: str) -> str:
+    """Run a program in an allocation's network."""
+    command = ["nsenter", f"--net=/run/nomadpy/network/{alloc['ID']}/netns", *words]
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=20).stdout
+
+
+def database(address: str, namespace: str) -> Json:
+    service = {
+        "Name": "db",
+        "Provider": "consul",
+        "Address": address,
+        "PortLabel": "5432",
+        "Weights": {"Passing": 5},
+    }
+    look = 'while sleep 0.3; do echo "db: $(getent ahostsv4 db.service.consul | head -1)"; done'
+    part = group(isolated(look), Networks=BRIDGED, Services=[service])
+    return job("db", part, Namespace=namespace)
+
+
+def test_a_task_resolves_names_in_its_own_namespace_even_without_the_agent(
+    cluster: RealCluster,
+) -> None:
+    api = cluster.any_api
+    api.put("/v1/namespace", {"Name": "team"})
+    (default,) = cluster.run(database("192.0.2.1", "default"))
+    api.put("/v1/jobs", {"Job": database("192.0.2.2", "team")})
+    (team,) = until(
+        lambda: [
+            one
+            for one in api.get("/v1/job/db/allocations?namespace=team")
+            if one["ClientStatus"] == "running"
+        ],
+        seconds=20,
+        what="the team's job",
+    )
+    cluster.wait_log(default, "db: 192.0.2.1")
+    cluster.wait_log(team, "db: 192.0.2.2")
+    srv = ["1 5 5432 c0000201.addr.dc1.consul."]
+    until(
+        lambda: on_port_8600("_db._tcp.service.consul", "SRV") == srv,
+        seconds=20,
+        what="the name on port 8600",
+    )
+    assert on_port_8600("consul.service.consul", at=NODE) == [NODE]
+    assert on_port_8600("nomad-client.service.dc1.consul")
+
+    cluster.clients[0].kill()
+    script = (
+        "import dns.message as m, dns.query as q; "
+        "print(q.tcp(m.make_query('db.service.consul', 'A'), '127.0.0.1', 3, 8600).answer[0])"
+    )
+    try:
+        assert "192.0.2.2" in inside(team, sys.executable, "-c", script)
+    finally:
+        cluster.clients[0].start()
+    until(
+        lambda: "192.0.2.2" in inside(team, sys.executable, "-c", script),
+        seconds=20,
+        what="names again",
+    )
