@@ -21,8 +21,8 @@ from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.models import calls
-from nomadpy.models.consul.catalog import DEFAULT_DATACENTER
 from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER
 from nomadpy.rpc.methods.catalog import DATACENTERS
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
