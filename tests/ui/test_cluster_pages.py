@@ -79,6 +79,35 @@ def test_a_variable_is_masked_and_nobody_is_overwritten(stage: Stage, page: Page
     assert stage.api.get("/v1/var/app/db")["Items"]["note"] == "mine"
 
 
+def test_a_key_is_created_edited_without_overwriting_and_deleted(stage: Stage, page: Page) -> None:
+    key, flags = "ui/../café", 2**64 - 1
+    page.goto(stage.at("/kv"))
+    page.get_by_role("link", name="New key").click()
+    page.get_by_label("Key").fill(key)
+    page.get_by_label("Value").fill(SECRET)
+    page.get_by_role("button", name="Save").click()
+    page.get_by_role("button", name="Show value").wait_for()
+    assert SECRET not in page.content()
+    page.get_by_role("button", name="Edit").click()
+    theirs = {"Verb": "set", "Key": key, "Value": "dGhlaXJz", "Flags": flags}
+    stage.api.put("/v1/kv/txn", [{"KV": theirs}])
+    page.get_by_text(f"flags {flags}").wait_for()
+    page.get_by_role("button", name="Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("Not saved")
+    page.get_by_role("button", name="Cancel").click()
+    page.get_by_role("button", name="Edit").click()
+    expect(page.get_by_label("Value")).to_have_value("theirs")
+    page.get_by_label("Value").fill("mine")
+    page.get_by_role("button", name="Save").click()
+    page.get_by_role("button", name="Show value").click()
+    page.get_by_text("mine", exact=True).wait_for()
+    (entry,) = stage.api.get("/v1/kv/entries", prefix="ui/")
+    assert (entry["Key"], entry["Flags"]) == (key, flags)
+    page.get_by_role("button", name="Delete").click()
+    page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    page.get_by_text("No keys in this folder").wait_for()
+
+
 def test_a_token_shows_its_secret_once_and_what_it_lacks(
     stage: Stage, page: Page, stranger: Page
 ) -> None:

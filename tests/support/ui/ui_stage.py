@@ -47,6 +47,7 @@ def fill(api: ApiClient) -> dict[str, str]:
     )
     api.put("/v1/jobs", {"Job": web})
     api.put("/v1/var/app/db", {"Items": {"password": SECRET, "note": HARMLESS}})
+    api.put("/v1/kv/txn", [{"KV": {"Verb": "set", "Key": "app/db", "Value": "c2VjcmV0"}}])
     limits = [{"Region": "global", "RegionLimit": {"CPU": 9000}}]
     api.put("/v1/quota/small", {"Name": "small", "Description": HARMLESS, "Limits": limits})
     api.put("/v1/namespace/team", {"Name": "team", "Description": HARMLESS, "Quota": "small"})

@@ -27,7 +27,7 @@ def list_(call: Call) -> int:
     "operator root keyring rotate [options]",
     "Generate a new root key and use it for all future signing and encryption.",
     flags=(
-        Flag("full", "Also re-encrypt all existing variables in the background."),
+        Flag("full", "Also re-encrypt all existing variables and KV values in the background."),
         Flag("now", "Activate the new key immediately. This is the default."),
         text(
             "prepublish",
@@ -57,11 +57,11 @@ def rotate(call: Call) -> int:
 
 @command(
     "operator root keyring remove [options] <key>",
-    "Remove an inactive root key. With -force, any variables encrypted with it are lost.",
+    "Remove an inactive root key. With -force, any variables and KV values encrypted with it are lost.",
     flags=(
         Flag(
             "force",
-            "Remove the key even if variables are encrypted with it. Those variables become permanently unreadable.",
+            "Remove the key even if variables or KV values are encrypted with it. They become permanently unreadable.",
         ),
     ),
     operands=(1, 1),

@@ -1,6 +1,7 @@
 /** The HTTP API client. It sends the token with every request and throws ApiError with the server's message. */
 import { whyRefused } from "../refused.ts";
 import { session } from "../session.ts";
+import { parseEntry } from "./kv-entry.ts";
 
 export const DEFAULT_WAIT_MS = 30_000;
 
@@ -89,8 +90,9 @@ export async function fetchRaw(url: string, options: Options = {}): Promise<Resp
 export async function request<T>(url: string, options: Options = {}): Promise<Reply<T>> {
   const response = await fetchRaw(url, options);
   const text = await response.text();
+  const parse = url.startsWith("/v1/kv/entry?") ? parseEntry : JSON.parse;
   return {
-    data: (text ? JSON.parse(text) : null) as T,
+    data: (text ? parse(text) : null) as T,
     index: Number(response.headers.get("X-Nomad-Index") ?? 0),
     nextToken: response.headers.get("X-Nomad-Nexttoken") ?? "",
   };

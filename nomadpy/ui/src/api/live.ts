@@ -11,6 +11,8 @@ import { type ClusterEvent, isNamespaced, matches, nameOf, pauseMs, startIndex, 
 
 /** The current token, as the server describes it. */
 export const WHO = "/v1/acl/token/self";
+/** The topic of a route that has no events, and is watched with blocking queries instead. */
+export const BLOCKING = "blocking";
 /** The error from a server that has events disabled. */
 const NO_EVENTS = 501;
 const KEPT_MS = 20_000;
@@ -190,10 +192,11 @@ class Feed {
     if (document.hidden) return;
     const used = this.used();
     const wanted = union(used.flatMap((resource) => resource.topics));
-    const topics = wanted.filter((topic) => !this.refused.has(nameOf(topic)));
+    const isPolled = (topic: string) => topic === BLOCKING || this.refused.has(nameOf(topic));
+    const topics = wanted.filter((topic) => !isPolled(topic));
     const query = topics.map((topic) => `topic=${encodeURIComponent(topic)}`).join("&");
     this.endWaits((resource) => resource.listeners.size === 0);
-    const alone = used.filter((one) => one.topics.some((topic) => this.refused.has(nameOf(topic))));
+    const alone = used.filter((one) => one.topics.some(isPolled));
     this.polls.abort();
     this.polls = new AbortController();
     const [waiting, others] = [alone.slice(0, BLOCKING_AT_ONCE), alone.slice(BLOCKING_AT_ONCE)];
