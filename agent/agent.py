@@ -15,6 +15,7 @@ from nomadpy.agent.alloc_dir.task_dir import HostDirectories, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactSettings
+from nomadpy.agent.consul.external import ExternalConsul
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
@@ -45,6 +46,7 @@ from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
+from nomadpy.config.consul import Consul
 from nomadpy.config.vault import VaultCluster
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
@@ -120,6 +122,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     artifacts: ArtifactSettings = ArtifactSettings()
     templates: TemplateSettings = TemplateSettings()
     vault: dict[str, VaultCluster] = {}
+    external_consul: Consul | None = None
 
 
 class Metadata:
@@ -271,8 +274,13 @@ class Agent:
             settled=self.settled,
         )
         allowed = allowed_networks(config.options.get(CHECKS_ALLOWED, ""))
+        self._consul = consul = self._external_consul(signed, clock, entropy)
         self.services = NodeServices(
-            self._reports, Checks(clock, entropy, allowed, inside), clock, self.host_ip
+            self._reports,
+            Checks(clock, entropy, allowed, inside),
+            clock,
+            self.host_ip,
+            consul.registrar if consul else None,
         )
         sessions = SessionParts(
             sign=signed.named_identity,
@@ -284,6 +292,7 @@ class Agent:
         self._vaults = TaskVaults(config.vault, sessions, self.say, connect_vault)
         self._templates = TemplateParts(
             vault=self._vaults.reader,
+            consul=consul.reader if consul else None,
             settings=config.templates,
             watches=Watches(config.templates, entropy),
             renderer=renderer or ProcessRenderer(),
@@ -317,6 +326,7 @@ class Agent:
             ),
             templates=self._templates,
             vaults=self._vaults,
+            consul=consul.hook if consul else None,
         )
         context = RunnerContext(
             drivers=drivers,
@@ -356,6 +366,23 @@ class Agent:
             identity=self.identity,
             checks=self.services.statuses,
             tokens=self.tokens,
+        )
+
+    def _external_consul(
+        self, credentials: Credentials, clock: Clock, entropy: Entropy
+    ) -> ExternalConsul | None:
+        if self.config.external_consul is None:
+            return None
+        return ExternalConsul(
+            self.config.external_consul,
+            credentials,
+            self._directories,
+            clock,
+            entropy,
+            state_dir=Path(self.config.data_dir),
+            node_id=lambda: self._identity.id,
+            is_running=lambda one: self.holds(one) and not self.sync.runners[one].is_terminal,
+            publish=lambda attributes: self.say("external consul", attributes),
         )
 
     # -- for those who wire it --------------------------------------------------------------------
@@ -419,6 +446,8 @@ class Agent:
                 group.create_task(self.identity.run(), name="node-identity")
                 group.create_task(self._garbage.run(), name="garbage")
                 group.create_task(self.services.run(), name="services")
+                if self._consul is not None:
+                    group.create_task(self._consul.run(), name="consul")
         finally:
             await self._close()
 
@@ -426,6 +455,8 @@ class Agent:
         self._identity = await load_identity(self._state, self._entropy)
         await self.tokens.load()
         await self.home.load()
+        if self._consul is not None:
+            await self._consul.tokens.load()
         await self.metadata.load()
         self.registration.identify(self._identity)
         await self.volumes.load()
@@ -437,6 +468,8 @@ class Agent:
             async with asyncio.TaskGroup() as group:
                 for alloc_id, runner in self.sync.runners.items():
                     group.create_task(runner.kill_now(), name=f"destroy {alloc_id}")
+        if self._consul is not None:
+            await self._consul.close(deregister=self.config.destroy_on_exit)
         await self._templates.renderer.close()
         await self.devices.close()
         for driver in self._drivers.values():

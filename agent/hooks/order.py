@@ -1,6 +1,6 @@
 """The client's hooks, in order. Each hook can use what earlier hooks prepared.
 
-The order is identity, Vault, secrets, network, artifacts, templates, services. Allocation hooks run before task hooks, so
+The order is identity, Consul, Vault, secrets, network, artifacts, templates, services. Allocation hooks run before task hooks, so
 shared resources such as the network are ready for every task.
 """
 
@@ -59,11 +59,12 @@ def standard_hooks(
     vaults: TaskVaults,
     clock: Clock,
     artifacts: Fetcher,
+    consul: TaskHook | None = None,
     disk_enforced: bool = True,
     disk_evict_percent: float = 0.0,
     host_stats: Callable[[], Awaitable[HostStats]] | None = None,
 ) -> HookOrder:
-    """What every agent does. disk_enforced, disk_evict_percent, host_stats: see DiskLimitHook."""
+    """What every agent does. consul: the login to an external Consul. disk_enforced, disk_evict_percent, host_stats: see DiskLimitHook."""
     return HookOrder(
         allocs=(
             DiskHook(directories, migration),
@@ -81,6 +82,7 @@ def standard_hooks(
         ),
         tasks=(
             IdentityHook(credentials),
+            *([consul] if consul else []),
             VaultHook(vaults),
             SecretsHook(templates),
             PayloadHook(directories),

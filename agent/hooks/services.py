@@ -8,6 +8,7 @@ from collections.abc import Callable
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookedTask, HookState, TaskHook
 from nomadpy.agent.services.alloc_services import AllocServices
 from nomadpy.agent.services.checks import Checks
+from nomadpy.agent.services.mirror import ServiceMirror
 from nomadpy.agent.services.registrations import ServiceReports
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import AllocCheckStatus
@@ -25,8 +26,14 @@ class NodeServices:
     """The services of all allocations on the node."""
 
     def __init__(
-        self, reports: ServiceReports, checks: Checks, clock: Clock, host_ip: Callable[[], str]
+        self,
+        reports: ServiceReports,
+        checks: Checks,
+        clock: Clock,
+        host_ip: Callable[[], str],
+        mirror: ServiceMirror | None = None,
     ) -> None:
+        self._mirror = mirror
         self._reports = reports
         self._checks = checks
         self._clock = clock
@@ -38,7 +45,7 @@ class NodeServices:
         found = self._allocs.get(alloc.id)
         if found is None:
             found = self._allocs[alloc.id] = AllocServices(
-                alloc, self._reports, self._checks, self._clock, self._host_ip
+                alloc, self._reports, self._checks, self._clock, self._host_ip, self._mirror
             )
         return found
 

@@ -17,6 +17,7 @@ from nomadpy.agent.hooks.base import HookedAlloc, HookedTask
 from nomadpy.agent.services.addresses import AddressError, Place
 from nomadpy.agent.services.check_rules import CheckSpec, consul_state, spec_of
 from nomadpy.agent.services.checks import Check, Checks
+from nomadpy.agent.services.mirror import MirroredService, ServiceMirror
 from nomadpy.agent.services.probes import RunScript
 from nomadpy.agent.services.registrations import (
     ServiceReports,
@@ -47,7 +48,9 @@ class AllocServices:
         checks: Checks,
         clock: Clock,
         host_ip: Callable[[], str],
+        mirror: ServiceMirror | None = None,
     ) -> None:
+        self._mirror = mirror
         self._alloc = alloc
         self._reports = reports
         self._all = checks
@@ -58,6 +61,7 @@ class AllocServices:
         # Of tasks that have stopped as well: a service of the group stays while a task restarts.
         self._seen: dict[str, Running] = {}
         self._rows: dict[str, tuple[ReportedService, list[str]]] = {}
+        self._blocks: dict[str, tuple[Service, str]] = {}
         self._checks: dict[str, Check] = {}
         self._missing: list[str] = []
         self._stopping: set[str] = set()
@@ -109,7 +113,9 @@ class AllocServices:
         self._refresh()
 
     async def until_known(self) -> None:
-        """Wait until the servers acknowledge the latest report."""
+        """Wait until the servers acknowledge the latest report, and an external Consul has deregistered what was removed."""
+        if self._mirror is not None:
+            await self._mirror.until_removed(self._alloc.id)
         await self._reports.until_known(self._alloc.id)
 
     # -- what others ask --------------------------------------------------------------------------
@@ -128,7 +134,8 @@ class AllocServices:
             ]
         if self._missing:
             return f'"{self._missing[0]}"'
-        return next((one.described() for one in self._checks.values() if not one.healthy), "")
+        failing = next((one.described() for one in self._checks.values() if not one.healthy), "")
+        return failing or (self._mirror.awaited(self._alloc.id) if self._mirror else "")
 
     # -- what there is ----------------------------------------------------------------------------
 
@@ -154,6 +161,7 @@ class AllocServices:
         if subject is None:
             return
         self._missing = []
+        self._blocks = {}
         rows: dict[str, tuple[ReportedService, list[str]]] = {}
         wanted: dict[str, tuple[CheckSpec, Place, str]] = {}
         for owner, service in [] if self.leaving else self._services():
@@ -177,6 +185,7 @@ class AllocServices:
             ]
             wanted.update((spec.id, (spec, place, owner)) for spec in specs)
             rows[row.id] = (row, [spec.id for spec in specs])
+            self._blocks[row.id] = (service, owner)
         self._rows = rows
         self._check(subject, wanted)
         self._report()
@@ -266,7 +275,16 @@ class AllocServices:
             found.append(with_checks(with_status(row, statuses), states))
         self._reports.put(self._alloc.id, found)
         if self._subject is not None:
+            if self._mirror is not None:
+                self._mirror.put(self._subject, list(self._mirrored()))
             self._subject.look_again()
+
+    def _mirrored(self) -> Iterator[MirroredService]:
+        for row, ids in self._rows.values():
+            if row.provider == "consul":
+                checks = [self._checks[one] for one in ids if one in self._checks]
+                local = [one for one in checks if not self._all.is_reachable_from_host(one)]
+                yield MirroredService(row, *self._blocks[row.id], checks, local)
 
     def _script(self, name: str) -> RunScript | None:
         running = self._tasks.get(name)

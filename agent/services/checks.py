@@ -135,6 +135,7 @@ class Checks:
         self._clock = clock
         self._entropy = entropy
         self._allowed = allowed
+        self._inside = inside
         self._probes = Probes(inside)
         self._due: list[tuple[float, int, Check]] = []
         self._number = itertools.count()
@@ -144,6 +145,13 @@ class Checks:
     def first(self, spec: CheckSpec) -> Record:
         """The record of a check that has not run yet."""
         return first_record(spec, self._now_s())
+
+    def is_reachable_from_host(self, check: Check) -> bool:
+        """Whether another program on this host could run the check, and the job may have it connect to the target."""
+        spec = check.spec
+        if spec.problem or spec.definition.type == "script" or self._inside(spec.address):
+            return False
+        return may_connect(check.place, spec.address, spec.port, self._allowed)
 
     def start(self, checks: Iterable[Check], *, spread: bool) -> None:
         """Run these from now on, until they are not wanted. spread: over their whole interval, as after an agent's restart."""

@@ -15,11 +15,13 @@ from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, is_within
 from nomadpy.agent.alloc_dir.safe_directories import pinned_file
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask
+from nomadpy.agent.template.consul_reads import BuiltinConsulReads
+from nomadpy.agent.template.host_addresses import read_host_addresses
 from nomadpy.agent.template.paths import place
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.watches import Read, Reading
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.jobspec.template.inputs import VAULT_KINDS, Input, Kind
+from nomadpy.jobspec.template.inputs import CONSUL_KINDS, VAULT_KINDS, Input, Kind
 from nomadpy.jobspec.template.limits import MAX_FILE
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions
@@ -38,6 +40,8 @@ FILES_S = 2.0
 
 VaultReader = Callable[[HookedTask, Read], Read]
 """Returns what reads a task's Vault secrets, given what reads its variables. Raises SetupError if it cannot use Vault."""
+ConsulReader = Callable[[HookedTask], tuple[object, Read]]
+"""Returns the permission key and the reader of a task's inputs from an external Consul."""
 
 
 class TaskReads:
@@ -49,7 +53,9 @@ class TaskReads:
         directories: TaskDirectories,
         settings: TemplateSettings,
         vault: VaultReader,
+        consul: ConsulReader | None = None,
     ) -> None:
+        self._consul = consul
         self._subject = subject
         self._directories = directories
         self._settings = settings
@@ -62,7 +68,14 @@ class TaskReads:
             return (alloc.id, task), self._file
         if wanted.kind in VAULT_KINDS:
             return (alloc.id, task), self.vault()
-        return (alloc.namespace, alloc.job_id, alloc.task_group, task), self._cluster
+        if wanted.kind == "interfaces":
+            return None, read_host_addresses
+        key = (alloc.namespace, alloc.job_id, alloc.task_group, task)
+        if wanted.kind not in CONSUL_KINDS:
+            return key, self._cluster
+        if self._consul is not None:
+            return self._consul(self._subject)
+        return key, BuiltinConsulReads(self._subject, self._settings.query_s, self._cluster).read
 
     def vault(self) -> Read:
         """Return the reader of Vault secrets. Raises SetupError if the task cannot use Vault."""

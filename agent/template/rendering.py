@@ -22,7 +22,7 @@ from nomadpy.jobspec.template.functions.scratch import METHODS, in_parentheses
 from nomadpy.jobspec.template.functions.text import to_bytes
 from nomadpy.jobspec.template.inputs import TemplateError
 
-_SECRET_KINDS = ("variable", "file", "secret", "pkiCert")
+_SECRET_KINDS = ("variable", "file", "key", "tree", "secret", "pkiCert")
 _PUBLIC_NAMES = ("node.", "attr.", "meta.")
 
 

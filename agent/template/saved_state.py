@@ -10,6 +10,8 @@ import msgspec
 
 from nomadpy.jobspec.template.inputs import Input
 
+_RELEASED_KINDS = ("variable", "variables", "service", "services", "file")
+
 
 class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """seed: the random seed, and the key for digests. started_ns: the time that templates see.
@@ -23,6 +25,8 @@ class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     started_ns: int
     environment: dict[str, str] = {}
     inputs: list[Input] = []
+    newer_inputs: list[Input] = []
+    """Stored apart from `inputs`, because a downgraded agent cannot decode their kinds. Empty in memory."""
     read: bytes = b""
     outputs: dict[str, bytes] = {}
     reported: dict[str, bytes] = {}
@@ -43,9 +47,18 @@ class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def encode(memory: Memory) -> bytes:
     """For the state of the hook."""
-    return msgspec.msgpack.encode(memory)
+    stored = msgspec.structs.replace(
+        memory,
+        inputs=[one for one in memory.inputs if one.kind in _RELEASED_KINDS],
+        newer_inputs=[one for one in memory.inputs if one.kind not in _RELEASED_KINDS],
+    )
+    return msgspec.msgpack.encode(stored)
 
 
 def decode(data: bytes) -> Memory | None:
     """The opposite; None when there is nothing."""
-    return msgspec.msgpack.decode(data, type=Memory) if data else None
+    if not data:
+        return None
+    stored = msgspec.msgpack.decode(data, type=Memory)
+    inputs = sorted([*stored.inputs, *stored.newer_inputs])
+    return msgspec.structs.replace(stored, inputs=inputs, newer_inputs=[])

@@ -19,7 +19,7 @@ from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, definitions
 from nomadpy.agent.template.environment_file import EnvironmentFileError, parse
 from nomadpy.agent.template.messages import Rendered, RenderRequest
-from nomadpy.agent.template.reads import TaskReads, VaultReader
+from nomadpy.agent.template.reads import ConsulReader, TaskReads, VaultReader
 from nomadpy.agent.template.saved_state import Memory
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
@@ -56,6 +56,7 @@ class TemplateParts:
     clock: Clock
     entropy: Entropy
     vault: VaultReader
+    consul: ConsulReader | None = None
     seen: dict[tuple[str, str], dict[Input, Any]] = field(default_factory=dict)
     """Inputs by allocation and task, so that a task can start again while servers are away."""
 
@@ -64,7 +65,7 @@ class TemplateParts:
 
     def reads(self, subject: HookedTask) -> TaskReads:
         """Return what reads a task's inputs."""
-        return TaskReads(subject, self.directories, self.settings, self.vault)
+        return TaskReads(subject, self.directories, self.settings, self.vault, self.consul)
 
     def forget(self, alloc_id: str) -> None:
         """The allocation has ended."""
@@ -86,6 +87,8 @@ class TaskTemplates:
         self._followed = Followed(parts.watches, self._reads.of, parts.seen.get(self._key, {}))
         self._last_message = ""
         self._environment: dict[str, str] = {}
+        self._rendered_from: dict[Input, Any] = {}
+        """The values that the last render used. Newer ones may have arrived while it ran."""
 
     def close(self) -> None:
         """Stop watching all inputs."""
@@ -116,7 +119,7 @@ class TaskTemplates:
             if one.env:
                 variables.update(_variables(one, result.output))
         names = {name for result in rendered for name in result.names}
-        known = self._followed.known()
+        known = self._rendered_from
         await self._save(
             msgspec.structs.replace(
                 kept,
@@ -242,7 +245,7 @@ class TaskTemplates:
             await self._rest(wait)
             rested = wait.least_s
         self._complain(results)
-        known = self._followed.known()
+        known = self._rendered_from
         kept = msgspec.structs.replace(kept, inputs=sorted(known), read=kept.digest_of(known))
         waiting = {one.name: kept.digest(out) for one, out in changed if one.change_mode == MODE}
         changed = [(one, output) for one, output in changed if one.change_mode != MODE]
@@ -350,12 +353,12 @@ class TaskTemplates:
                 f"templates read {len(used)} variables, secrets, services and files; the limit is {limits.MAX_INPUTS}"
             )
         self._followed.follow(sorted(used))
+        self._rendered_from = {one: value for one, value in known if one in used}
         return rendered
 
     def _all_read(self, rendered: Iterable[Rendered]) -> bool:
         """Whether all inputs have been read, including those that turned out not to exist."""
-        known = self._followed.known()
-        return all(needed in known for result in rendered for needed in result.used)
+        return all(needed in self._rendered_from for result in rendered for needed in result.used)
 
     async def _write(self, one: Definition, output: bytes) -> None:
         try:
@@ -415,10 +418,10 @@ def _check_deployed(one: Definition, result: Rendered) -> None:
     if one.change_mode != MODE:
         return
     for needed in result.used:
-        if needed.kind not in ("variable", "variables"):
+        if needed.kind not in ("variable", "variables", "key", "tree"):
             raise SetupError(
                 f'template {one.name!r} with change_mode "deploy" reads {needed}, but can only read '
-                "variables, because services and files change with every deployment. Read them in a "
+                "variables and keys, because services and files change with every deployment. Read them in a "
                 "template with a different change_mode"
             )
 

@@ -6,6 +6,9 @@ stay without effect, and mistakes in them stay warnings, until `external` or `bu
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
+
 import msgspec
 
 from nomadpy.config.addresses import is_ip
@@ -40,7 +43,6 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
     address: str = ""
     token: str = ""
     auth: str = ""
-    namespace: str = ""
     ssl: bool | None = None
     verify_ssl: bool | None = None
     ca_file: str = ""
@@ -62,6 +64,15 @@ _BUILT_IN = frozenset(
 ).union(_API_LIMITS)
 _IDENTITIES = frozenset(("service_identity", "task_identity"))
 """Servers read these; see identities.py."""
+_VARIABLES = {
+    "address": "CONSUL_HTTP_ADDR",
+    "token": "CONSUL_HTTP_TOKEN",
+    "auth": "CONSUL_HTTP_AUTH",
+    "ca_file": "CONSUL_CACERT",
+    "cert_file": "CONSUL_CLIENT_CERT",
+    "key_file": "CONSUL_CLIENT_KEY",
+}
+_ADDRESS = re.compile(r"unix:///.+|(https?://)?([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?/?")
 _NO_ADVERTISING = "agents do not register themselves in Consul or discover servers through it"
 _NO_ENVOY = "the node's own proxy replaces Envoy"
 _WITHOUT_EFFECT = {
@@ -74,6 +85,7 @@ _WITHOUT_EFFECT = {
         _NO_ADVERTISING,
     ),
     **dict.fromkeys(("grpc_address", "grpc_ca_file", "share_ssl"), _NO_ENVOY),
+    "namespace": "Consul Enterprise namespaces are not supported",
     "allow_unauthenticated": "job submissions do not carry a Consul token",
 }
 
@@ -86,6 +98,33 @@ def consul_of(config: Config) -> Consul:
         builtin = config.dev_mode and not block.external
     resolves = (builtin or bool(block.resolve_dns)) and not block.external
     return msgspec.structs.replace(block, builtin=builtin, resolve_dns=resolves)
+
+
+def external_consul(config: Config, environment: Mapping[str, str]) -> Consul | None:
+    """Return the settings for an external Consul, or None. Consul's own variables fill in unset ones, and `address` has a scheme."""
+    block = consul_of(config)
+    if not block.external:
+        return None
+    block = msgspec.structs.replace(
+        block,
+        **{
+            name: getattr(block, name) or environment.get(variable, "")
+            for name, variable in _VARIABLES.items()
+        },
+    )
+    uses_tls = _switch(block.ssl, environment.get("CONSUL_HTTP_SSL"), default=False)
+    address = block.address.rstrip("/") or "127.0.0.1:8500"
+    if "://" not in address or (uses_tls and address.startswith("http://")):
+        address = f"{'https' if uses_tls else 'http'}://{address.removeprefix('http://')}"
+    verify = _switch(block.verify_ssl, environment.get("CONSUL_HTTP_SSL_VERIFY"), default=True)
+    return msgspec.structs.replace(block, address=address, ssl=uses_tls, verify_ssl=verify)
+
+
+def _switch(setting: bool | None, variable: str | None, *, default: bool) -> bool:
+    if setting is not None:
+        return setting
+    words = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+    return words.get((variable or "").lower(), default)
 
 
 def is_builtin_required(config: Config) -> bool:
@@ -135,6 +174,8 @@ def consul_errors(config: Config) -> list[str]:
     ]
     if block.external and bool(block.cert_file) != bool(block.key_file):
         problems.append("consul.cert_file and consul.key_file must be set together")
+    if block.external and block.address and not _ADDRESS.fullmatch(block.address):
+        problems.append("consul.address must be HOST:PORT, https://HOST:PORT or unix:///PATH")
     if block.timeout <= 0:
         problems.append("consul.timeout must be greater than zero")
     if block.name != "default":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,7 @@ from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
 from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.cluster_defaults import inherited_settings
-from nomadpy.config.consul import consul_of
+from nomadpy.config.consul import consul_of, external_consul
 from nomadpy.config.identities import identity_settings
 from nomadpy.config.model import Config
 from nomadpy.config.vault import vault_clusters
@@ -287,6 +288,7 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         artifacts=_artifact_settings(config, private),
         templates=template_settings(config.client.template, private),
         vault=vault_clusters(config),
+        external_consul=external_consul(config, os.environ),
     )
 
 

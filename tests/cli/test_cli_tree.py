@@ -58,7 +58,7 @@ def test_no_reason_is_given_for_what_is_here() -> None:
     ("line", "words"),
     [
         (["job", "run", "-vault-namespace=x", "f"], "It is available only in Nomad Enterprise."),
-        (["agent", "-consul-token", "x"], "does not use Consul"),
+        (["agent", "-consul-token", "x"], "in the configuration file"),
         (["operator", "raft", "logs"], "list-peers"),
     ],
 )

@@ -9,10 +9,11 @@ import json
 import re
 from collections.abc import Iterator
 
-from tests.compare.corpus_probe import CONSUL_OR_VAULT, actions_of, functions_of, tasks_of
+from tests.compare.corpus_probe import actions_of, functions_of, tasks_of
 
 DRIVERS = {"docker", "exec", "raw_exec"}
 VAULT = {"secret", "secrets", "pkiCert"}
+CONNECT_FUNCTIONS = {"caLeaf", "caRoots", "connect"}
 _IN_TEXT = {
     "Consul DNS": (r"\.(service|node|query|virtual|connect)\.([\w-]+\.)?consul\b", "Consul DNS"),
     "Consul API": (
@@ -52,8 +53,8 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
         for template in task.get("Templates") or ():
             if functions_of(template) & VAULT and not task.get("Vault"):
                 yield "Vault function without a vault block", "no vault block|syntax error"
-            for name in functions_of(template) & CONSUL_OR_VAULT - VAULT - {"service", "services"}:
-                yield "template function", f"function '{name}'|syntax error"
+            for name in functions_of(template) & CONNECT_FUNCTIONS:
+                yield "Connect", f"function '{name}'|syntax error"
             if any(
                 re.search(r'\bservice "(consul|nomad|nomad-client|vault)"', one)
                 for one in actions_of(template)

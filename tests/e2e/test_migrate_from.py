@@ -245,7 +245,7 @@ def test_jobs_that_need_consul_vault_or_csi_are_named(
     base = recording("services_and_search", "job")
     (its,) = base["TaskGroups"]
     consul = {"LTarget": "${attr.consul.version}", "RTarget": ">= 1.8.0", "Operand": "semver"}
-    template = {"DestPath": "local/a", "EmbeddedTmpl": '{{ key "a" }}'}
+    template = {"DestPath": "local/a", "EmbeddedTmpl": '{{ connect "a" }}'}
     changes = {
         "-consul-services": {
             "Services": [{"Name": "a", "Provider": "consul"}],

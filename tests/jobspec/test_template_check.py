@@ -7,13 +7,13 @@ from nomadpy.jobspec.template.check import check_template
 
 def test_every_unknown_unsupported_and_denied_function_is_reported_with_its_line():
     text = (
-        'é{{ key "a" | toUper }}\n'
+        'é{{ connect "a" | toUper }}\n'
         '{{ define "x" }}{{ with plugin "b" }}{{ default 1 (sprig_b64enc .) }}{{ end }}{{ end }}\n'
         '{{ range loop 2 }}{{ break }}{{ end }}{{ scratch.Set "key" 1 }}{{/* tree */}} ls'
     )
     problems = check_template(text, denied=["sprig_b64*"]).problems
     assert [(one.line, one.kind, one.function, one.feature) for one in problems] == [
-        (1, "unsupported", "key", "Consul"),
+        (1, "unsupported", "connect", "Consul Connect"),
         (1, "unknown", "toUper", ""),
         (2, "unsupported", "plugin", "host access"),
         (2, "unknown", "default", ""),

@@ -19,6 +19,7 @@ _SEEDS = 1_000_000
 
 EXTENDED = {
     "agent/test_agent_survival.py": "e2e/test_agent_restart.py",
+    "agent/consul/test_external_consul.py": "agent/consul/test_definitions.py",
     "e2e/test_dependencies.py": "server/leader/evaluations/test_dependencies.py",
     "bench/test_against.py": "bench/test_holds.py",
     "agent/drivers/docker/test_docker_images.py": "agent/drivers/docker/test_docker_pulls.py",

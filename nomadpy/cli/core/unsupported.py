@@ -6,7 +6,7 @@ _CSI = (
     "CSI volumes are not available. To use host volumes instead, see: nomadpy volume create -help"
 )
 _ENTERPRISE = "It is available only in Nomad Enterprise."
-_CONSUL = "nomadpy has built-in service discovery and does not use Consul."
+_BUILT_IN_MESH = "Connect upstreams use the built-in proxy and need no setup."
 _VAULT = "nomadpy does not configure Vault. Set the Vault connection in the agent configuration."
 _NO_GOSSIP_FILES = (
     "The Raft log files use a different format from Nomad's. To see the Raft peers, run: "
@@ -23,7 +23,7 @@ REASONS = {
     "operator raft state": "To see the state, run `nomadpy operator snapshot save` and then `nomadpy operator snapshot state`.",
     "operator utilization": _ENTERPRISE,
     "plugin": _CSI,
-    "setup consul": _CONSUL,
+    "setup consul": "Create the auth method with Consul's own CLI; see docs/how-to/existing-consul.md.",
     "volume deregister": _CSI,
     "volume detach": _CSI,
     "volume snapshot": _CSI,
@@ -39,9 +39,9 @@ FLAGS = {
         "acl-replication-token": _IN_CONFIGURATION,
         "alloc-mounts-dir": _IN_CONFIGURATION,
         "client-intro-token": _IN_CONFIGURATION,
-        "consul-*": _CONSUL,
-        "dev-connect": _CONSUL,
-        "dev-consul": _CONSUL,
+        "consul-*": _IN_CONFIGURATION,
+        "dev-connect": _BUILT_IN_MESH,
+        "dev-consul": "Set consul { external = true } in the configuration file instead.",
         "dev-vault": _VAULT,
         "eventlog": _EVENT_LOG,
         "eventlog-level": _EVENT_LOG,
@@ -51,7 +51,7 @@ FLAGS = {
         "raft-protocol": "Only one Raft protocol version is supported.",
         "vault-*": _IN_CONFIGURATION,
     },
-    "job init": {"connect": _CONSUL},
+    "job init": {"connect": _BUILT_IN_MESH},
     "job plan": {"vault-namespace": _ENTERPRISE},
     "job run": {"consul-namespace": _ENTERPRISE, "vault-namespace": _ENTERPRISE},
     "job validate": {"vault-namespace": _ENTERPRISE},
@@ -62,7 +62,7 @@ FLAGS = {
         "upgrade-version-tag": _ENTERPRISE,
     },
     "operator debug": {
-        "consul-*": _CONSUL,
+        "consul-*": "No data is collected from Consul.",
         "log-lookback": "Logs are captured from the start of the command. Use -log-file-export to include earlier logs.",
         "pprof-duration": _PROFILES,
         "pprof-interval": _PROFILES,

@@ -1,4 +1,4 @@
-"""Identify a template's inputs: variables, services, files and Vault secrets.
+"""Identify a template's inputs: variables, services, files, Consul's keys and catalog, and Vault secrets.
 
 The syntax is consul-template's: `path@namespace` for variables and `tag.name?ns=namespace` for services.
 """
@@ -6,13 +6,17 @@ The syntax is consul-template's: `path@namespace` for variables and `tag.name?ns
 from __future__ import annotations
 
 import re
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
 
 VaultKind = Literal["secret", "secrets", "pkiCert"]
-Kind = Literal["variable", "variables", "service", "services", "file", VaultKind]
+ConsulKind = Literal["key", "tree", "health", "catalog", "node", "nodes", "datacenters"]
+Kind = Literal[
+    "variable", "variables", "service", "services", "file", "interfaces", ConsulKind, VaultKind
+]
 
+CONSUL_KINDS: tuple[ConsulKind, ...] = get_args(ConsulKind)
 VAULT_KINDS: tuple[VaultKind, ...] = ("secret", "secrets", "pkiCert")
 MAX_VAULT_PATH = 1024
 
@@ -26,7 +30,9 @@ _SHOWN = {
     "variables": "nomadVarList",
     "service": "nomadService",
     "services": "nomadServices",
-    "file": "file",
+    "health": "service",
+    "catalog": "services",
+    "interfaces": "sockaddr",
 }
 
 
@@ -45,11 +51,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order
     namespace: str = ""
     choose: str = ""
     body: str = ""
+    datacenter: str = ""
 
     def __str__(self) -> str:
         """As users know it; for events."""
         place = f"{self.name}@{self.namespace}" if self.namespace else self.name
-        return f"{_SHOWN.get(self.kind, self.kind)} {place}"
+        return f"{_SHOWN.get(self.kind, self.kind)} {place}".rstrip()
 
 
 def variable(

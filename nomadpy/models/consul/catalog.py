@@ -10,6 +10,8 @@ CATALOG_FORMAT = 10
 
 CONSUL_VERSION = "1.15.0"
 """The version that clients see. They use it to choose routes and parameters."""
+EXTERNAL_ATTRIBUTE = "consul.external"
+"""The attribute of a node that uses an external Consul."""
 
 SERF_HEALTH = "serfHealth"
 """The ID of the check that passes while a node's agent is alive."""

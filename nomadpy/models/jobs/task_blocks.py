@@ -8,6 +8,9 @@ import msgspec
 
 from nomadpy.models.base import Duration, Wire
 
+CONSUL_IDENTITY = "consul_default"
+"""The identity with which a task logs in to an external Consul."""
+
 
 class LogConfig(Wire, frozen=True, kw_only=True):
     max_files: int = 0

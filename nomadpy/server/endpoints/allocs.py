@@ -141,7 +141,7 @@ class Allocs:
     ) -> calls.TaskCertificateReply:
         """A short-lived certificate for one task's key, signed by the cluster's workload CA."""
         core = self._core
-        _, alloc, group = self._held(request.node_id, request.secret_id, request.alloc_id)
+        _node, alloc, group = self._held(request.node_id, request.secret_id, request.alloc_id)
         task = _task(alloc, group, request.task)
         now_ns = core.clock.now_ns()
         key = self._authority(now_ns)

@@ -17,10 +17,9 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
-from nomadpy.models.jobs.task_blocks import WorkloadIdentity
+from nomadpy.models.jobs.task_blocks import CONSUL_IDENTITY, WorkloadIdentity
 from nomadpy.models.nodes.node import Node
 
-CONSUL_TASK = "consul_default"
 _VARIABLE = re.compile(r"\$\{([a-z_]+\.[a-z_]+)\}")
 
 
@@ -97,7 +96,7 @@ def additional_claims(
         templates |= {key: optional[key] for key in identity.extra_claims or () if key in optional}
         templates |= namespace.required_extra_claims or {}
     vault = subject.task.vault if subject.task is not None else None
-    default = settings.consul_task if identity.name == CONSUL_TASK else None
+    default = settings.consul_task if identity.name == CONSUL_IDENTITY else None
     if identity.service_name:
         default = settings.consul_service
     elif vault is not None and identity.name == f"vault_{vault.cluster or 'default'}":
@@ -123,7 +122,7 @@ def _missing_defaults(
 ) -> list[WorkloadIdentity]:
     defaults: dict[str, DefaultIdentity | None] = {}
     if task.consul is not None or group.consul is not None:
-        defaults[CONSUL_TASK] = settings.consul_task
+        defaults[CONSUL_IDENTITY] = settings.consul_task
     if task.vault is not None:
         cluster = task.vault.cluster or "default"
         defaults[f"vault_{cluster}"] = settings.vault.get(cluster)

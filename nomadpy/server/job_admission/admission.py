@@ -30,6 +30,7 @@ from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
+from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
 from nomadpy.server.job_admission.unsupported import refused, without_effect
@@ -72,6 +73,8 @@ def admit(
         raise ValidationError(format_errors(too_large))
     place = namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
     raw = with_default_pool(raw, snapshot.namespace(str(place)))
+    if settings.external_consul:
+        raw = with_consul_provider(raw)
     previous = snapshot.job(place, str(raw["ID"]))
     job = canonicalize(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id

@@ -21,7 +21,7 @@ SECRET = "the-agents-secret"
 
 # Compute only from their arguments.
 PURE = """
-    add base64Decode base64Encode base64URLDecode base64URLEncode byPort byTag contains containsAll containsAny
+    add base64Decode base64Encode base64URLDecode base64URLEncode byKey byMeta byPort explode byTag contains containsAll containsAny
     containsNone containsNotAll divide executeTemplate explodeMap hmacSHA256Hex in indent join loop maximum md5sum
     mergeMap mergeMapWithOverride minimum modulo multiply parseBool parseFloat parseInt parseJSON parseUint
     parseYAML regexMatch regexReplaceAll replaceAll scratch sha256Hex spew_dump spew_sdump split splitToMap subtract
@@ -50,10 +50,9 @@ PURE += [
 ]
 # Always fail.
 REJECTED = """
-    byKey byMeta caLeaf caRoots connect datacenters explode exportedServices key keyExists keyOrDefault ls node
-    nodes partitions peerings pkiCert plugin safeLs safeTree secret secrets sockaddr sprig_genCA sprig_genCAWithKey
+    caLeaf caRoots connect exportedServices partitions peerings plugin sprig_genCA sprig_genCAWithKey
     sprig_genPrivateKey sprig_genSelfSignedCert sprig_genSelfSignedCertWithKey sprig_genSignedCert
-    sprig_genSignedCertWithKey tree writeToFile importedServices spew_printf
+    sprig_genSignedCertWithKey writeToFile importedServices spew_printf
 """.split()
 # Read the task's environment, never the agent's.
 ENVIRONMENT = ["env", "mustEnv", "envOrDefault"]
@@ -64,10 +63,15 @@ INPUTS = {
     "nomadVarList": "variables",
     "nomadVarListSafe": "variables",
     "nomadService": "service",
-    "service": "service",
+    "service": "health",
     "nomadServices": "services",
-    "services": "services",
+    "services": "catalog",
+    **dict.fromkeys(("key", "keyExists", "keyOrDefault"), "key"),
+    **dict.fromkeys(("ls", "safeLs", "tree", "safeTree"), "tree"),
+    **{name: name for name in ("node", "nodes", "datacenters")},
+    "sockaddr": "interfaces",
     "file": "file",
+    **{name: name for name in ("secret", "secrets", "pkiCert")},
 }
 
 
@@ -114,7 +118,8 @@ def test_rejected_functions_fail():
 
 @pytest.mark.parametrize(("name", "kind"), INPUTS.items())
 def test_these_functions_only_request_an_input(name, kind):
-    argument = "" if kind == "services" else '"x"'
+    argument = "" if kind in ("services", "catalog", "nodes", "datacenters") else '"x"'
+    argument += ' "default"' if name == "keyOrDefault" else ""
     assert [one.kind for one in rendered(f"{{{{ {name} {argument} }}}}").missing] == [kind]
 
 

@@ -58,6 +58,17 @@ KNOWN: list[tuple[Input, Any]] = [
             )
         ],
     ),
+    (
+        Input(kind="health", name="db"),
+        [
+            {
+                "Node": {"Node": "n", "Address": f"10.0.0.{name}"},
+                "Service": {"ID": name, "Service": "db"},
+                "Checks": [{"CheckID": name, "Status": status}],
+            }
+            for name, status in (("1", "passing"), ("2", "critical"))
+        ],
+    ),
 ]
 
 

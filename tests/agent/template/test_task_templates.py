@@ -488,3 +488,24 @@ async def test_a_second_instance_does_not_wait_for_a_variable_that_the_node_has_
         await world.servers.until(lambda: world.starts() == 2, within_s=2)
         await asyncio.sleep(5)
         assert not any("Templates are waiting" in message for message in said(world, second))
+
+
+async def test_a_change_that_arrives_during_a_render_is_not_lost(monkeypatch) -> None:
+    world = TemplateWorld()
+    world.shelf.put(color="blue")
+    alloc = templated(template(COLOR, change_mode="noop"))
+    async with world.running() as agent:
+        await begun(world, alloc)
+        renderer = agent._templates.renderer
+        render = renderer.render
+
+        async def slow_render(request):
+            result = await render(request)
+            if result.output == b"red":
+                world.shelf.put(color="green")
+                await asyncio.sleep(5)
+            return result
+
+        monkeypatch.setattr(renderer, "render", slow_render)
+        world.shelf.put(color="red")
+        await world.until_file(alloc, "local/out", "green")

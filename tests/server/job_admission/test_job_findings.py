@@ -35,13 +35,13 @@ async def test_a_job_that_cannot_work_is_accepted_with_warnings(method):
     raw = with_task(
         Driver="raw_exec",
         Config={"command": "true", "arguments": ["x"]},
-        Templates=[{"EmbeddedTmpl": '{{ key "a" }}', "DestPath": "local/out"}],
+        Templates=[{"EmbeddedTmpl": '{{ connect "a" }}', "DestPath": "local/out"}],
     )
     async with managed() as operator:
         assert await warnings(operator, job("web"), method) == ""
         text = await warnings(operator, raw, method)
     assert "task \"task\": config: unknown key 'arguments'" in text
-    assert "template \"local/out\": line 1: function 'key' is not supported" in text
+    assert "template \"local/out\": line 1: function 'connect' is not supported" in text
 
 
 async def test_nodes_are_checked_only_for_callers_who_may_read_them():

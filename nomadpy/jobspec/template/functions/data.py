@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from decimal import Decimal
 from typing import Any, NoReturn
 
@@ -208,14 +208,19 @@ def merge_map_with_override(first: Any, second: Any) -> dict[str, Any]:
 
 def explode_map(value: Any) -> dict[str, Any]:
     """`{"a/b": 1}` as `{"a": {"b": 1}}`."""
+    return nest("explodeMap", sorted(_map("explodeMap", value).items()))
+
+
+def nest(function: str, pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
+    """Return nested maps with one level for each segment of a key. function: its name, for errors."""
     found: dict[str, Any] = {}
-    for key, item in sorted(_map("explodeMap", value).items()):
+    for key, item in pairs:
         *parents, last = str(key).split("/")
         place = found
         for part in parents:
             place = place.setdefault(part, {})
             if not isinstance(place, dict):
-                raise TemplateError("explodeMap: one key is a path prefix of another")
+                raise TemplateError(f"{function}: one key is a path prefix of another")
         if last:
             place[last] = item
     return found

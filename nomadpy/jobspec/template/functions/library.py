@@ -24,8 +24,11 @@ from nomadpy.jobspec.template.engine import (
     sprig_functions,
 )
 from nomadpy.jobspec.template.functions import builtins, data, numbers, text, unsupported
+from nomadpy.jobspec.template.functions.consul_catalog import CatalogLookups
+from nomadpy.jobspec.template.functions.consul_kv import KVLookups
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import Scratch
+from nomadpy.jobspec.template.functions.sockaddr import sockaddr
 from nomadpy.jobspec.template.functions.vault import VaultLookups
 from nomadpy.jobspec.template.inputs import TemplateError
 
@@ -86,7 +89,10 @@ def functions(
         **numbers.FUNCTIONS,
         **data.FUNCTIONS,
         **lookups.functions(),
+        **KVLookups(lookups).functions(),
+        **CatalogLookups(lookups).functions(),
         **VaultLookups(lookups).functions(),
+        "sockaddr": lambda *words: sockaddr(lookups, *words),
         "scratch": lambda: scratch,
         "loop": loop,
         "timestamp": timestamp,

@@ -115,7 +115,7 @@ class Lookups:
         """known: what has been read. namespace: the job's. strict: see Items."""
         self._known = known
         self._environment = environment
-        self._namespace = namespace
+        self.namespace = namespace
         self._region = environment.get("node.region", "")
         self._strict = strict
         self.used: dict[Input, None] = {}
@@ -131,8 +131,6 @@ class Lookups:
             "nomadVarListSafe": self.some_variables,
             "nomadService": self.service,
             "nomadServices": self.services,
-            "service": self.healthy_service,
-            "services": self.services,
             "file": self.file,
             "env": self.env,
             "mustEnv": self.must_env,
@@ -168,7 +166,7 @@ class Lookups:
     def variable(self, path: str) -> Items:
         if not path:
             return Items({})
-        wanted = inputs.variable(path, "variable", self._namespace, self._region)
+        wanted = inputs.variable(path, "variable", self.namespace, self._region)
         found = self.get(wanted)
         if found is None:
             self.missing[wanted] = None
@@ -177,9 +175,7 @@ class Lookups:
     def variable_exists(self, path: str) -> bool:
         if not path:
             return False
-        return (
-            self.get(inputs.variable(path, "variable", self._namespace, self._region)) is not None
-        )
+        return self.get(inputs.variable(path, "variable", self.namespace, self._region)) is not None
 
     def variables(self, *prefix: str) -> list[Metadata]:
         return self._list_variables(prefix)[1]
@@ -196,7 +192,7 @@ class Lookups:
             raise TemplateError(
                 "nomadVarList: expected one prefix, or no arguments to list all variables"
             )
-        wanted = inputs.variable("".join(prefix), "variables", self._namespace, self._region)
+        wanted = inputs.variable("".join(prefix), "variables", self.namespace, self._region)
         return wanted, [Metadata(row) for row in self.get(wanted) or ()]
 
     def file(self, path: str) -> str:
@@ -221,16 +217,8 @@ class Lookups:
             "nomadService: expected a service name, optionally preceded by a count and a key"
         )
 
-    def healthy_service(self, *words: str) -> list[dict[str, Any]]:
-        """Instances whose checks pass; a second word names other statuses."""
-        text, _, statuses = "|".join(words).partition("|")
-        if not text:
-            return []
-        wanted = {one.strip() for one in statuses.split(",")} - {""} or {"passing"}
-        return [row for row in self._instances(text, "") if wanted & {"any", row["Status"]}]
-
     def _instances(self, text: str, choose: str) -> list[dict[str, Any]]:
-        wanted, tag, place = inputs.service(text, self._namespace, choose)
+        wanted, tag, place = inputs.service(text, self.namespace, choose)
         rows = [_instance(row) for row in self.get(wanted) or ()]
         return [
             row
@@ -239,7 +227,7 @@ class Lookups:
         ]
 
     def services(self, *words: str) -> list[dict[str, Any]]:
-        found = self.get(inputs.services("".join(words), self._namespace)) or ()
+        found = self.get(inputs.services("".join(words), self.namespace)) or ()
         rows = [row for one in found for row in one.get("Services") or ()]
         return [Fields(Name=row["ServiceName"], Tags=sorted(row["Tags"] or ())) for row in rows]
 
@@ -255,7 +243,7 @@ class Lookups:
 def by_tag(rows: Any) -> dict[str, list[Any]]:
     found = StringMap()
     found.zero = []
-    for row in _rows("byTag", rows):
+    for row in service_rows("byTag", rows):
         for tag in row["Tags"]:
             found.setdefault(tag, []).append(row)
     return found
@@ -263,14 +251,15 @@ def by_tag(rows: Any) -> dict[str, list[Any]]:
 
 def by_port(rows: Any) -> dict[int, list[Any]]:
     found: dict[int, list[Any]] = {}
-    for row in _rows("byPort", rows):
+    for row in service_rows("byPort", rows):
         if "Port" not in row:
             raise TemplateError("byPort: expected a list of service instances")
         found.setdefault(row["Port"], []).append(row)
     return found
 
 
-def _rows(name: str, rows: Any) -> list[dict[str, Any]]:
+def service_rows(name: str, rows: Any) -> list[dict[str, Any]]:
+    """Return the argument of function `name` if it is a list of services. Raises TemplateError."""
     if not isinstance(rows, list) or not all(
         isinstance(row, dict) and "Tags" in row for row in rows
     ):

@@ -2,27 +2,17 @@
 
 from __future__ import annotations
 
-_CONSUL = "it requires Consul"
-_CERTIFICATE = "a task's own certificate is in ${NOMAD_TASK_CERT_FILE}"
-
 _GROUPS = (
     (
-        "Consul",
-        "key keyExists keyOrDefault ls safeLs tree safeTree byKey explode",
-        f"{_CONSUL}; store the values in a variable and read it with nomadVar",
+        "Consul Connect",
+        "caRoots caLeaf connect",
+        "Connect-native applications cannot use the built-in proxy's certificates; a task's own certificate is in "
+        "${NOMAD_TASK_CERT_FILE}, and `service` lists instances",
     ),
-    ("Consul", "caRoots caLeaf connect", f"{_CONSUL}; {_CERTIFICATE}"),
     (
-        "Consul",
-        "node nodes datacenters",
-        f'{_CONSUL}; use env to read node attributes, as in env "node.datacenter"',
-    ),
-    ("Consul", "partitions peerings exportedServices importedServices", _CONSUL),
-    ("Consul", "byMeta", f"{_CONSUL} service metadata; use byTag"),
-    (
-        "host access",
-        "sockaddr",
-        'it reads the agent\'s network interfaces; use env "attr.unique.network.ip-address"',
+        "Consul Enterprise",
+        "partitions peerings exportedServices importedServices",
+        "admin partitions and cluster peering are not available",
     ),
     ("host access", "plugin", "it runs programs on the host; use a prestart task"),
     ("host access", "writeToFile", "it writes files as the agent; use one template block per file"),

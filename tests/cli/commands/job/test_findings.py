@@ -36,7 +36,7 @@ job "quiet" {
       template {
         data        = <<-EOT
           plain
-          {{ key "color" }}
+          {{ connect "color" }}
           {{ env "attr.consul.datacenter" | tolower }}
         EOT
         destination = "local/color"
@@ -90,7 +90,7 @@ def test_without_an_agent_each_finding_has_its_line_and_a_fix(capsys, tmp_path, 
     assert 'driver = "exec"' in found[14]
     assert "use db.service.nomad" in found[17]
     assert 'did you mean "command"?' in found[24]
-    assert "requires Consul" in found[29]
+    assert "Connect-native" in found[29]
     assert "attr.consul.datacenter" in found[30]
     assert "did you mean 'toLower'?" in found[30]
     assert "hunter2" not in err

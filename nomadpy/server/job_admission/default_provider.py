@@ -1,0 +1,21 @@
+"""Default a service's provider to Consul, as Nomad does, in a cluster that has an external Consul."""
+
+from __future__ import annotations
+
+from typing import Any
+
+_NESTED = ("TaskGroups", "Tasks")
+
+
+def with_consul_provider(block: dict[str, Any]) -> dict[str, Any]:
+    """Return a job, group or task as it was sent, with `Provider` set in each service that has none."""
+    changed = dict(block)
+    for name in _NESTED:
+        if block.get(name):
+            changed[name] = [one and with_consul_provider(one) for one in block[name]]
+    if block.get("Services"):
+        changed["Services"] = [
+            one and {**one, "Provider": one.get("Provider") or "consul"}
+            for one in block["Services"]
+        ]
+    return changed
