@@ -31,6 +31,7 @@ class ApiConfig:
     - max_body_bytes: larger bodies get 413. 32 MiB easily fits a job and its source, and an agent can hold a hundred such
       requests.
     - max_connections_per_client: further connections from one IP address get 429. 0 is unlimited, as are Unix sockets.
+    - single_client: all connections count toward one limit, for a listener whose client can choose its source address.
     - header_timeout_s: from connecting, including TLS, to the end of the first request's headers.
     - body_timeout_s, keepalive_s: for reading a whole body, and for idling between requests.
     - unread_timeout_s: disconnects a client that stops reading. Streams use `unread_stream_timeout_s`, because their reader may
@@ -46,6 +47,7 @@ class ApiConfig:
     is_revoked: Callable[[bytes], bool] = lambda _der: False
     max_body_bytes: int = 32 * MEBIBYTE
     max_connections_per_client: int = 100
+    single_client: bool = False
     header_timeout_s: float = 10.0
     body_timeout_s: float = 60.0
     handshake_timeout_s: float = 5.0

@@ -24,7 +24,7 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
 
     Built in: `builtin` serves Consul's HTTP API on `http_port` and its DNS on `dns_port`, on the node's own addresses and on
     `bind_addresses`. `resolve_dns` makes the node's DNS server answer `.consul` names instead of forwarding them. `anonymous_access`
-    lists what API callers without a token may do. The two limits apply to each client address or allocation; 0 is unlimited.
+    lists what API callers without a token may do. The two limits apply to each caller; 0 is unlimited.
 
     External: `external` registers services in the Consul agent at `address` and reads templates from it.
     """

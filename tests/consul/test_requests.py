@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import json
 import random
+import socket
 from types import SimpleNamespace
 
 import aiohttp
@@ -16,6 +18,7 @@ from nomadpy.api import ApiConfig, ApiServer
 from nomadpy.api.audit import AuditLog
 from nomadpy.api.consul.app import MAX_BODY_BYTES, create_consul_app
 from nomadpy.api.consul.context import ConsulApi, ConsulSettings, Workload
+from nomadpy.api.consul.task_listeners import TaskListeners
 from nomadpy.api.listener.request_parser import read_headers, split_write
 from nomadpy.api.rate_limit import ClientLimit
 from nomadpy.models.calls import AccessReply
@@ -28,6 +31,9 @@ pytestmark = pytest.mark.real_time
 
 NODES, REGISTER = "/v1/catalog/nodes", "/v1/catalog/register"
 PUT = b"PUT /v1/catalog/register HTTP/1.1\r\nHost: localhost\r\n"
+SETTINGS = ConsulSettings(
+    node_name="n1.example.com", datacenter="dc1", address="10.0.0.1", anonymous=frozenset()
+)
 ALICE = Principal(kind="token", rights=EVERYTHING, accessor_id="alice")
 
 
@@ -42,7 +48,7 @@ async def group_token():
     return "of-group"
 
 
-CART = Workload(alloc_id="a1", namespace="shop", token=group_token)
+CART = Workload(namespace="shop", token=group_token)
 
 
 @contextlib.asynccontextmanager
@@ -52,12 +58,7 @@ async def serving(*, anonymous=("catalog:read",), **context):
         Catalog__Register=answer(True),
         ACL__Identify=AccessReply(found=False),
     )
-    settings = ConsulSettings(
-        node_name="n1.example.com",
-        datacenter="dc1",
-        address="10.0.0.1",
-        anonymous=frozenset(anonymous),
-    )
+    settings = dataclasses.replace(SETTINGS, anonymous=frozenset(anonymous))
     config = ApiConfig(addresses=("127.0.0.1:0",), max_body_bytes=MAX_BODY_BYTES)
     api = ConsulApi(caller=caller, local=FakeLocal(), config=config, settings=settings, **context)
     server = ApiServer(create_consul_app(api))
@@ -245,6 +246,26 @@ async def test_a_blocking_query_ends_when_its_client_disconnects():
         await began.wait()
         query.cancel()
         await asyncio.wait_for(ended.wait(), 10)
+
+
+async def test_a_task_cannot_exceed_its_connection_limit_from_other_addresses():
+    def new_context():
+        config = ApiConfig(addresses=(), max_connections_per_client=1)
+        return ConsulApi(caller=FakeCaller(), local=FakeLocal(), config=config, settings=SETTINGS)
+
+    listeners = TaskListeners(new_context, lambda: ("node", "secret"))
+    listening = socket.create_server(("127.0.0.1", 0))
+    await listeners.open("a1", "shop", listening)
+    with contextlib.ExitStack() as connections:
+        for source, status in (("127.0.0.1", b"404"), ("127.0.0.2", b"429")):
+            reader, writer = await asyncio.open_connection(
+                *listening.getsockname(), local_addr=(source, 0)
+            )
+            connections.callback(writer.close)
+            if status == b"404":
+                writer.write(b"GET /v1/nothing HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert status in await asyncio.wait_for(reader.readline(), 5)
+    await listeners.stop()
 
 
 async def test_the_audit_log_names_the_caller_but_not_the_token():

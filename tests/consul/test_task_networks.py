@@ -119,6 +119,22 @@ def test_only_the_node_reaches_its_own_addresses_and_cannot_write(neighbor, in_t
         neighbor.run(*CURL, "--connect-timeout", "0.5", f"{host}:8500/v1/status/leader")
 
 
+def test_a_container_on_dockers_bridge_is_an_anonymous_caller(cluster, tmp_path):
+    container = Neighbour(tmp_path / "container", "docker0", "172.17.0.1/16", "172.17.0.2/16")
+
+    def status(*words):
+        with contextlib.suppress(subprocess.CalledProcessError):
+            return container.run(*CURL, "--connect-timeout", "1", *words)[-3:]
+
+    with contextlib.closing(container):
+        container.run("ip", "route", "add", "default", "via", "172.17.0.1")
+        for host in ("172.17.0.1", NODE):
+            leader = f"{host}:8500/v1/status/leader"
+            assert until(lambda url=leader: status(url), seconds=20, what=leader) == "200"
+            assert status("-XPUT", f"{host}:8500/v1/kv/a") == "403"
+        ip("link", "delete", "docker0")
+
+
 def test_other_hosts_reach_the_addresses_that_the_operator_listed(cluster, neighbor):
     assert neighbor.run(*CURL, f"{PUBLIC}:8500/v1/status/leader").endswith(" 200")
 
@@ -127,6 +143,11 @@ def test_a_host_network_task_authenticates_with_its_workload_identity(cluster):
     put = 'curl -s -w " %{http_code}" -XPUT -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" 127.0.0.1:8500/v1/kv/host'
     fields = {"Identity": {"Env": True}, "Env": {"CONSUL_HTTP_TOKEN": "${NOMAD_TOKEN}"}}
     assert start(cluster, "on-host", put, {"Mode": "host"}, **fields) == "true 200"
+
+
+def test_a_bridge_task_is_identified_when_it_uses_consuls_dns_name(cluster):
+    put = 'curl -s -w " %{http_code}" -XPUT consul.service.consul:8500/v1/kv/by-name'
+    assert start(cluster, "by-name", put, {"Mode": "bridge"}, Driver="exec") == "true 200"
 
 
 def test_a_group_that_declares_port_8500_keeps_it(cluster):

@@ -89,9 +89,9 @@ def _checked(api: ConsulApi, route: ConsulRoute) -> Route:
             _check_parameters(request, supported)
         require_access(api, identity, route.access)
         if api.writes is not None and request.method != "GET":
-            # An allocation has its own listener, and could use any of its loopback addresses.
-            remote = getattr(request, "remote", "") if api.workload is None else ""
-            api.writes.take(remote, asyncio.get_running_loop().time())
+            # An allocation has a listener, and therefore a limit, of its own.
+            client = "" if api.workload else identity.token or getattr(request, "remote", "")
+            api.writes.take(client, asyncio.get_running_loop().time())
         call = Call(api, request, identity)
         if request.query.get("dc") not in local_names and "dc" not in route.parameters:
             await _check_datacenter(call)

@@ -15,7 +15,7 @@ class ConsulSettings:
 
     - address: the IP address that this agent advertises.
     - anonymous: what callers without a token may do, such as `kv:read`. With ACLs, the `anonymous` policy must allow it too.
-    - writes_per_s: the sustained write rate of one client address or allocation; 0 is unlimited.
+    - writes_per_s: the sustained write rate of one allocation, token or anonymous address; 0 is unlimited.
     """
 
     node_name: str
@@ -31,7 +31,6 @@ class ConsulSettings:
 class Workload:
     """The allocation whose network namespace a listener is in. `token` returns its workload identity, or raises NomadError."""
 
-    alloc_id: str
     namespace: str
     token: Callable[[], Awaitable[str]]
 

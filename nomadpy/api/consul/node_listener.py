@@ -11,14 +11,13 @@ import contextlib
 import errno
 import re
 import socket
-import sys
 from collections.abc import Callable, Iterable, Sequence
 
 from nomadpy.api.consul.app import create_consul_app
 from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.listener.interface_filter import accept_only_from
 from nomadpy.api.listener.server import ApiServer
-from nomadpy.config.addresses import is_any, join_host_port
+from nomadpy.config.addresses import is_any, is_loopback, join_host_port
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
@@ -56,7 +55,11 @@ class NodeListener:
     async def start(self) -> None:
         """Open the ports. Raises ConfigError, and then none is open."""
         await self._server.start()
-        hosts = [*self._public] if self._is_covered(LOOPBACK) else [LOOPBACK, *self._public]
+        hosts = [
+            host
+            for host in dict.fromkeys((LOOPBACK, *self._public))
+            if is_any(host) or not self._has_wildcard_for(host)
+        ]
         for host in hosts:
             try:
                 self._fixed.append(await self._server.serve_socket(self._bind(host)))
@@ -69,6 +72,11 @@ class NodeListener:
         await self._refresh()
         addresses = (join_host_port(host, self._port) for host in (*hosts, *self._filtered))
         log.info("consul api listening", addresses=", ".join(addresses))
+        if exposed := [host for host in self._public if not is_loopback(host)]:
+            log.warning(
+                "other hosts can reach the consul api without TLS (consul.bind_addresses)",
+                addresses=", ".join(exposed),
+            )
 
     async def run(self) -> None:
         """Follow the host's bridges and addresses until canceled."""
@@ -85,13 +93,11 @@ class NodeListener:
         await self._server.stop()
 
     async def _refresh(self) -> None:
-        if sys.platform != "linux":
-            return
         gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
         wanted = [
             host
             for host in dict.fromkeys((*self._node_addresses(), *gateways))
-            if host not in ("", LOOPBACK) and not self._is_covered(host)
+            if host not in (LOOPBACK, *self._public) and not self._has_wildcard_for(host)
         ]
         for host in [host for host in self._filtered if host not in wanted]:
             self._filtered.pop(host)[1].close()
@@ -108,11 +114,8 @@ class NodeListener:
                     log.warning("cannot serve the consul api", address=host, error=str(cause))
                 self._failed.add(host)
 
-    def _is_covered(self, host: str) -> bool:
-        return any(
-            public == host or (is_any(public) and (":" in public) == (":" in host))
-            for public in self._public
-        )
+    def _has_wildcard_for(self, host: str) -> bool:
+        return any(is_any(public) and (":" in public) == (":" in host) for public in self._public)
 
     def _bind(self, host: str, only_from: Sequence[int] = ()) -> socket.socket:
         listening = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)

@@ -40,8 +40,10 @@ class TaskListeners:
         """Serve an allocation of a Nomad namespace on a bound socket, and take ownership of the socket."""
         api = self._new_context()
         identity = _GroupIdentity(api.caller, alloc_id, self._credentials)
-        workload = Workload(alloc_id=alloc_id, namespace=namespace, token=identity.token)
-        server = ApiServer(create_consul_app(dataclasses.replace(api, workload=workload)))
+        workload = Workload(namespace=namespace, token=identity.token)
+        config = dataclasses.replace(api.config, single_client=True)
+        api = dataclasses.replace(api, workload=workload, config=config)
+        server = ApiServer(create_consul_app(api))
         await server.start()
         self._open[alloc_id] = await server.serve_socket(listening), server
 

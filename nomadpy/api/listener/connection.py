@@ -108,7 +108,7 @@ class Connection(asyncio.Protocol):
         if sock is not None:
             fair_selector.assign(sock, fair_selector.TrafficClass.CLIENTS)
         if isinstance(peer, tuple):
-            self._client = str(peer[0])
+            self._client = "127.0.0.1" if config.single_client else str(peer[0])
             owner.per_client[self._client] += 1
             limit = config.max_connections_per_client
             too_many = limit and owner.per_client[self._client] > limit
