@@ -19,7 +19,7 @@ INTERVAL_S = 60.0
 RETRY_S = 15.0
 BUILTIN_VERSION = "1.0.0"
 """Jobs exported from Nomad have a constraint that requires Vault 0.6.1 or later."""
-_HEALTH = Request("GET", "sys/health", "standbyok=true&perfstandbyok=true")
+_HEALTH = Request("GET", "sys/seal-status")
 
 
 class _Health(msgspec.Struct, frozen=True):
@@ -69,7 +69,7 @@ async def keep_attributes(
 
 
 async def _health(transport: Transport) -> tuple[_Health | None, str]:
-    """The status code varies with Vault's state, but the body always describes it."""
+    """Return Vault's status if it responds, and why it is unavailable or ""."""
     try:
         status, body = await transport.send(_HEALTH)
     except NomadError as cause:
@@ -77,7 +77,7 @@ async def _health(transport: Transport) -> tuple[_Health | None, str]:
     try:
         health = msgspec.json.decode(body, type=_Health)
     except (ValueError, RecursionError):
-        return None, f"the health endpoint returned {status} and not Vault's status"
+        return None, f"sys/seal-status returned {status} and not Vault's status"
     if not health.initialized:
         return health, "Vault is not initialized"
     return health, "Vault is sealed" if health.sealed else ""

@@ -263,7 +263,7 @@ COMMANDS: dict[str, Entry] = {
     "service list": Entry("service", "list_", "List services"),
     "service usage": Entry("usage", "service_usage", "Show a service's traffic history"),
     "rebalance": Entry("rebalance", "rebalance", "Rebalance allocations across nodes"),
-    "setup vault": Entry("setup", "vault", "List jobs that have no Vault workload identity"),
+    "setup vault": Entry("setup", "vault", "Let tasks log in to an existing Vault"),
     "simulate change": Entry(
         "simulate_change", "change", "Preview the effect of a node or job change"
     ),

@@ -4,25 +4,71 @@ stored.
 
 from __future__ import annotations
 
+import os
+
 import msgspec
 
+from nomadpy.config.free_blocks import decode_block
 from nomadpy.config.model import Config
+from nomadpy.config.vault import VaultCluster, cluster_from_environment, is_valid_address
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.runtime.errors import ConfigError
 
-PROVIDERS = ("aead", "file")
-ELSEWHERE = ("awskms", "azurekeyvault", "gcpckms", "transit")
+PROVIDERS = ("aead", "file", "transit")
+ELSEWHERE = ("awskms", "azurekeyvault", "gcpckms")
 """Key providers that Nomad supports and nomadpy does not."""
 _FIELDS = {"aead": ("active", "name"), "file": ("active", "path")}
 
 
+class Transit(msgspec.Struct, frozen=True, kw_only=True):
+    """The `keyring "transit"` block. `key_version` is the version of the transit key that wraps root keys."""
+
+    active: bool = False
+    name: str = ""
+    address: str = ""
+    token: str = ""
+    namespace: str = ""
+    mount_path: str = ""
+    key_name: str = ""
+    key_version: int = 1
+    disable_renewal: bool = False
+    tls_ca_cert: str = ""
+    tls_client_cert: str = ""
+    tls_client_key: str = ""
+    tls_server_name: str = ""
+    tls_skip_verify: bool = False
+
+    def __repr__(self) -> str:
+        """Omit the token."""
+        return f"Transit({self.hmac_path!r})"
+
+    @property
+    def hmac_path(self) -> str:
+        """The Vault path that derives key-encryption keys."""
+        return f"{self.mount_path.strip('/')}/hmac/{self.key_name}"
+
+    @property
+    def cluster(self) -> VaultCluster:
+        """How to reach Vault."""
+        return VaultCluster(
+            address=self.address,
+            namespace=self.namespace,
+            ca_file=self.tls_ca_cert,
+            cert_file=self.tls_client_cert,
+            key_file=self.tls_client_key,
+            tls_server_name=self.tls_server_name,
+            tls_skip_verify=self.tls_skip_verify,
+        )
+
+
 class KeyringSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`active` is the provider for new keys, aead or file. `file` is the key's path, or "" without
+    """`active` is the provider for new keys. `file` is the key's path, or "" without
     a `file` provider.
     """
 
     active: str = "aead"
     file: str = ""
+    transit: Transit | None = None
 
 
 def keyring_settings(config: Config) -> KeyringSettings:
@@ -30,9 +76,43 @@ def keyring_settings(config: Config) -> KeyringSettings:
     problems = keyring_errors(config)
     if problems:
         raise ConfigError(problems[0])
-    active = [name for name, block in config.keyring.items() if block.get("active")]
+    active = [name for name, block in config.keyring.items() if block.get("active") is True]
     file = config.keyring.get("file", {}).get("path", "")
-    return KeyringSettings(active=active[0] if active else "aead", file=file)
+    transit = _with_environment(_transit(config)[0]) if "transit" in config.keyring else None
+    if transit is not None and transit.active:
+        active = ["transit"]
+    return KeyringSettings(active=active[0] if active else "aead", file=file, transit=transit)
+
+
+def _transit(config: Config) -> tuple[Transit, list[str]]:
+    place = 'keyring "transit"'
+    block, problems = decode_block(Transit, config.keyring["transit"], place)
+    problems += [
+        f"{place} requires {name}"
+        for name in ("mount_path", "key_name")
+        if not getattr(block, name)
+    ]
+    if block.address and not is_valid_address(block.address):
+        problems.append(f"{place}: address must be a URL such as https://vault.example.com:8200")
+    if block.key_version < 1:
+        problems.append(f"{place}: key_version must be at least 1")
+    return block, problems
+
+
+def _with_environment(block: Transit) -> Transit:
+    """Fill in unset connection settings from Vault's environment variables."""
+    found = cluster_from_environment(os.environ)
+    defaults = {
+        "address": found.address,
+        "token": os.environ.get("VAULT_TOKEN", ""),
+        "namespace": found.namespace,
+        "tls_ca_cert": found.ca_file,
+        "tls_client_cert": found.cert_file,
+        "tls_client_key": found.key_file,
+        "tls_server_name": found.tls_server_name,
+    }
+    unset = {name: value for name, value in defaults.items() if not getattr(block, name)}
+    return msgspec.structs.replace(block, **unset)
 
 
 def keyring_errors(config: Config) -> list[str]:
@@ -44,7 +124,7 @@ def keyring_errors(config: Config) -> list[str]:
         origin = config.origin("keyring")
         if name in ELSEWHERE:
             problems.append(
-                f'{origin}{place}: this key provider is not supported; use keyring "file" to keep '
+                f'{origin}{place}: this key provider is not supported; use keyring "file" or "transit" to keep '
                 "keys out of the cluster state"
             )
             continue
@@ -53,6 +133,11 @@ def keyring_errors(config: Config) -> list[str]:
                 f"{origin}{place}: the provider must be one of {', '.join(PROVIDERS)}. "
                 f"{did_you_mean(name, PROVIDERS)}".rstrip()
             )
+            continue
+        if name == "transit":
+            transit, more = _transit(config)
+            problems += [origin + problem for problem in more]
+            active += [name] if transit.active else []
             continue
         for field, value in block.items():
             if field not in _FIELDS[name]:

@@ -71,6 +71,20 @@ def vault_warnings(config: Config) -> list[str]:
     return [config.origin("vault") + line for line in lines]
 
 
+def cluster_from_environment(environment: Mapping[str, str]) -> VaultCluster:
+    """Return the connection that the `vault` command would use. Its address is "" without VAULT_ADDR."""
+    return VaultCluster(
+        address=environment.get("VAULT_ADDR", ""),
+        namespace=environment.get("VAULT_NAMESPACE", ""),
+        ca_file=environment.get("VAULT_CACERT", ""),
+        ca_path=environment.get("VAULT_CAPATH", ""),
+        cert_file=environment.get("VAULT_CLIENT_CERT", ""),
+        key_file=environment.get("VAULT_CLIENT_KEY", ""),
+        tls_server_name=environment.get("VAULT_TLS_SERVER_NAME", ""),
+        tls_skip_verify=environment.get("VAULT_SKIP_VERIFY", "").lower() in ("1", "t", "true"),
+    )
+
+
 def is_valid_address(address: str) -> bool:
     """Whether this is an HTTP or HTTPS URL with a host and without credentials."""
     try:

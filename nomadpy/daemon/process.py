@@ -24,6 +24,7 @@ from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
 from nomadpy.config.consul import consul_of
 from nomadpy.config.interfaces import host_network
+from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
 from nomadpy.config.validation import check_tls
 from nomadpy.daemon.certificates.agent_tls import AgentTls
@@ -49,6 +50,7 @@ from nomadpy.daemon.setup.audit import audit_log
 from nomadpy.daemon.setup.client_setup import ClientParts
 from nomadpy.daemon.setup.observability import span_exporter
 from nomadpy.daemon.setup.serf_port import open_serf_port
+from nomadpy.daemon.setup.transit_keys import renew_token
 from nomadpy.faults.control.handlers import SelfFaults
 from nomadpy.faults.control.skewed_clock import SkewedClock
 from nomadpy.faults.injector.socket_marks import bind_source
@@ -342,6 +344,9 @@ class Node:
                     tasks.create_task(self._consul.run(), name="consul-api")
                 if self.server is not None:
                     tasks.create_task(self.server.run(), name="server")
+                    transit = keyring_settings(self.config).transit
+                    if transit is not None and not transit.disable_renewal:
+                        tasks.create_task(renew_token(transit), name="keyring-token")
                     free_memory = FreeMemory(self.server.store)
                     tasks.create_task(free_memory.run(), name="free-memory")
                     tasks.create_task(collect_steadily(self._clock), name="python-gc")

@@ -12,6 +12,8 @@ from nomadpy.api_client.errors import ApiError
 from nomadpy.migration import kinds
 from nomadpy.migration.jobs import Jobs
 from nomadpy.migration.kinds import Item, Kind, NotTakenError, Setting, SkippedError
+from nomadpy.migration.vault import VaultPolicies, VaultSecrets
+from nomadpy.migration.vault_source import DeniedError
 
 KINDS: tuple[type[Kind], ...] = (
     kinds.NodePools,
@@ -22,6 +24,8 @@ KINDS: tuple[type[Kind], ...] = (
     kinds.Tokens,
     kinds.AuthMethods,
     kinds.Variables,
+    VaultSecrets,
+    VaultPolicies,
     kinds.HostVolumes,
     kinds.CsiVolumes,
     Jobs,
@@ -58,7 +62,7 @@ def _outcome(kind: Kind, item: Item) -> Outcome:
         result, notes = _copy(kind, item), item.notes
     except SkippedError as error:
         result, notes = "skipped", [str(error)]
-    except (NotTakenError, ApiError) as error:
+    except (NotTakenError, DeniedError, ApiError) as error:
         result, notes = NOT_TAKEN, [_reason(error)]
     return Outcome(kind.name, item.namespace, item.name, result, notes)
 

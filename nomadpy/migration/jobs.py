@@ -10,7 +10,7 @@ from nomadpy.migration.reading import Json
 
 _MISSING_DRIVERS = ("java", "qemu")
 _FOREIGN_FUNCTION = re.compile(
-    r'\{\{-?\s*(?:(?:with|range|if)\s+)?(key|keyOrDefault|keyExists|ls|tree|secret|pkiCert)\s+["(]'
+    r'\{\{-?\s*(?:(?:with|range|if)\s+)?(key|keyOrDefault|keyExists|ls|tree)\s+["(]'
 )
 
 
@@ -144,14 +144,12 @@ def _refuse_unsupported(group: Json) -> None:
     if any(volume["Type"] == "csi" for volume in (group.get("Volumes") or {}).values()):
         raise NotTakenError(f'group "{group["Name"]}" has a CSI volume: use a host volume instead')
     for task in group["Tasks"]:
-        if task.get("Vault"):
-            raise NotTakenError(f'task "{task["Name"]}" uses Vault: move its secrets to variables')
         if task.get("CSIPluginConfig"):
             raise NotTakenError(f'task "{task["Name"]}" is a CSI plugin, which is not supported')
         for template in task.get("Templates") or []:
             if found := _FOREIGN_FUNCTION.search(template.get("EmbeddedTmpl") or ""):
                 raise NotTakenError(
-                    f'a template in task "{task["Name"]}" reads Consul or Vault with `{found[1]}`: '
+                    f'a template in task "{task["Name"]}" reads Consul with `{found[1]}`: '
                     "use nomadVar instead"
                 )
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 from urllib.parse import quote
 
 from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.migration.reading import Json, one_of, optional_rows, rows_of
+
+if TYPE_CHECKING:
+    from nomadpy.migration.vault_source import VaultSource
 
 
 class SkippedError(Exception):
@@ -37,6 +40,7 @@ class Setting:
     stopped: bool
     consul_services: bool
     nodes: dict[str, str]
+    vault: VaultSource | None = None
     planned: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
 
 

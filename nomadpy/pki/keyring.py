@@ -4,7 +4,8 @@ encrypted with a root key's data key.
 Everything uses AES-256-GCM. A root key's secrets are encrypted before they are proposed, so the
 log, state and snapshots hold only ciphertext. The `aead` provider stores its key-encryption key
 next to them in the state, like Nomad's default, which protects only against accidental
-exposure. The `file` provider stores it in a file on every server, and it never enters the log.
+exposure. The `file` provider stores it in a file on every server, and it never enters the log. The `transit`
+provider derives it from Vault when a server starts, and stores it nowhere.
 
 A variable's nonce comes from the proposer's entropy and is part of the command. The namespace,
 path and root key ID are authenticated, so ciphertext moved to another path fails to decrypt.
@@ -16,6 +17,7 @@ import base64
 import hashlib
 import os
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -30,6 +32,7 @@ from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 AEAD = "aead"
 FILE = "file"
+TRANSIT = "transit"
 KEY_BYTES = 32
 NONCE_BYTES = 12
 TAG_BYTES = 16
@@ -51,17 +54,30 @@ class _Secrets(msgspec.Struct, frozen=True, array_like=True):
 class Keyring:
     """Wraps and unwraps root keys, and encrypts and decrypts variables. Unwrapped keys are cached."""
 
-    def __init__(self, file_key: bytes | None = None, *, wrap_with_file: bool = True) -> None:
+    def __init__(
+        self,
+        file_key: bytes | None = None,
+        *,
+        wrap_with_file: bool = True,
+        transit_keys: Sequence[bytes] = (),
+        wrap_with_transit: bool = False,
+    ) -> None:
         """file_key: the key of the provider `file`, 32 bytes, None without it.
 
         wrap_with_file: new keys are wrapped with it; False only opens what it wrapped (on the way back to `aead`).
+        transit_keys: the keys of the provider `transit`. wrap_with_transit: new keys are wrapped with the first of them.
         """
         if file_key is not None and len(file_key) != KEY_BYTES:
             raise ConfigError(
                 f"a key-encryption key must be {KEY_BYTES} bytes, not {len(file_key)}"
             )
         self._file_key = file_key
-        self.provider = FILE if file_key is not None and wrap_with_file else AEAD
+        self._transit_keys = {kek_id(key): key for key in transit_keys}
+        self.provider, self._wrapping_key = AEAD, b""
+        if wrap_with_transit:
+            self.provider, self._wrapping_key = TRANSIT, transit_keys[0]
+        elif file_key is not None and wrap_with_file:
+            self.provider, self._wrapping_key = FILE, file_key
         self._opened: dict[tuple[str, bytes], RootKey] = {}
         self._ciphers: dict[bytes, AESGCM] = {}
 
@@ -74,12 +90,11 @@ class Keyring:
         """Whether the key is wrapped as new ones are."""
         if key.wrapped is None or key.wrapped.provider != self.provider:
             return False
-        return self._file_key is None or key.wrapped.kek_id in ("", kek_id(self._file_key))
+        return not self._wrapping_key or key.wrapped.kek_id in ("", kek_id(self._wrapping_key))
 
     def wrap(self, key: RootKey, entropy: Entropy) -> RootKey:
         """Wrap a key for storage, generating a data key if it has none."""
-        kek = self._file_key if self.provider == FILE else entropy.token_bytes(KEY_BYTES)
-        assert kek is not None
+        kek = self._wrapping_key or entropy.token_bytes(KEY_BYTES)
         secrets = _Secrets(
             key.data_key or entropy.token_bytes(KEY_BYTES), key.signing_key_pem, key.ca_key_pem
         )
@@ -89,8 +104,8 @@ class Keyring:
         )
         wrapped = WrappedSecrets(
             provider=self.provider,
-            kek_id=kek_id(kek) if self.provider == FILE else "",
-            kek=b"" if self.provider == FILE else kek,
+            kek_id=kek_id(kek) if self._wrapping_key else "",
+            kek=b"" if self._wrapping_key else kek,
             nonce=nonce,
             data=data,
         )
@@ -140,6 +155,13 @@ class Keyring:
         )
 
     def _kek(self, key: RootKey, wrapped: WrappedSecrets) -> bytes:
+        if wrapped.provider == TRANSIT:
+            if wrapped.kek_id in self._transit_keys:
+                return self._transit_keys[wrapped.kek_id]
+            raise ConfigError(
+                f"root key {key.key_id} is wrapped by a Vault transit key that this server does not have; every server "
+                'needs the same keyring "transit" block, and a restart after the transit key is rotated'
+            )
         if wrapped.provider != FILE:
             raise ConfigError(
                 f"root key {key.key_id} is wrapped by key provider {wrapped.provider!r}, which is "

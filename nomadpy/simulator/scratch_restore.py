@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -47,10 +48,15 @@ _CHUNK_BYTES = 1 << 20
 
 
 def main() -> None:
-    """Read a snapshot from stdin, and print a JSON report or {"Error": ...}. argv[1]: the keyring's key file, or ""."""
+    """Read a snapshot from stdin, and print a JSON report or {"Error": ...}. argv[1]: the keyring's key file, or "".
+
+    NOMADPY_TRANSIT_KEYS holds the keyring's transit keys in hexadecimal, because other users can see arguments.
+    """
     logging.disable()
     try:
-        keyring = Keyring(load_key_file(Path(sys.argv[1])) if sys.argv[1] else None)
+        transit_keys = list(map(bytes.fromhex, os.environ.get("NOMADPY_TRANSIT_KEYS", "").split()))
+        file_key = load_key_file(Path(sys.argv[1])) if sys.argv[1] else None
+        keyring = Keyring(file_key, transit_keys=transit_keys)
         report = verify(sys.stdin.buffer, keyring)
     except NomadError as error:
         report = {"Error": error.message}
@@ -107,7 +113,9 @@ def _check_keys(state: Snapshot, keyring: Keyring) -> dict[str, Any]:
         keys = [keyring.open(key) for key in state.root_keys()]
         authority = None if authority is None else keyring.open(authority)
     except ConfigError as error:
-        raise ConfigError(f"{error.message}. Pass the key with -keyring-file") from error
+        raise ConfigError(
+            f"{error.message}. Pass the key with -keyring-file, or the keyring block with -config"
+        ) from error
     return {
         "ClusterID": metadata.cluster_id,
         "LogFormat": metadata.log_format,

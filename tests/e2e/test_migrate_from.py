@@ -239,7 +239,7 @@ def test_what_a_real_nomad_answered_is_taken_and_then_found_equal(
     assert nomad.tokens == {None}
 
 
-def test_jobs_that_need_consul_vault_or_csi_are_named(
+def test_jobs_that_need_consul_or_csi_are_named(
     nomad: Recorded, new: RealCluster, migrate: Migrate
 ) -> None:
     base = recording("services_and_search", "job")
@@ -251,7 +251,6 @@ def test_jobs_that_need_consul_vault_or_csi_are_named(
             "Services": [{"Name": "a", "Provider": "consul"}],
             "Constraints": [consul],
         },
-        "Vault": {"Tasks": [its["Tasks"][0] | {"Vault": {"Role": "a"}}]},
         "nomadVar": {"Tasks": [its["Tasks"][0] | {"Templates": [template]}]},
         "CSI": {"Volumes": {"a": {"Type": "csi", "Source": "a"}}},
         "negative": {"Count": -1},

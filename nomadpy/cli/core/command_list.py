@@ -38,7 +38,7 @@ GROUPS = {
     "sentinel": "Manage job admission policies",
     "server": "List, join, and remove servers",
     "service": "Inspect registered services",
-    "setup": "Check that jobs are ready for Vault workload identity",
+    "setup": "Set up Vault for workload identities",
     "simulate": "Preview cluster changes or simulate nodes",
     "stack": "Deploy and manage Docker Compose stacks",
     "system": "Run garbage collection and other maintenance",

@@ -7,7 +7,7 @@ _CSI = (
 )
 _ENTERPRISE = "It is available only in Nomad Enterprise."
 _BUILT_IN_MESH = "Connect upstreams use the built-in proxy and need no setup."
-_VAULT = "nomadpy does not configure Vault. Set the Vault connection in the agent configuration."
+_VAULT = "A dev agent reads Vault secrets from variables. To use a real Vault, add a vault block to its configuration."
 _NO_GOSSIP_FILES = (
     "The Raft log files use a different format from Nomad's. To see the Raft peers, run: "
     "nomadpy operator raft list-peers"
@@ -68,7 +68,6 @@ FLAGS = {
         "pprof-interval": _PROFILES,
         "vault-*": "No data is collected from Vault.",
     },
-    "setup vault": dict.fromkeys(("destroy", "jwks-ca-file", "jwks-url", "kv-path", "y"), _VAULT),
     "tls cert create": {
         "domain": "Server names must end in .nomad, because agents use them to verify each other."
     },

@@ -9,6 +9,7 @@ from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.config.model import Config
+from nomadpy.config.vault import vault_clusters
 from nomadpy.daemon.diagnostics.log_file import log_path
 
 # What `cluster init` and `tls ca create` leave next to the configuration.
@@ -27,6 +28,8 @@ def private_paths(config: Config) -> PrivatePaths:
         *(one.key_file for one in (client.task_logs.otlp, client.task_logs.syslog) if one),
         snapshots.aws_storage.encryption_key_file,
         config.keyring.get("file", {}).get("path", ""),
+        str(config.keyring.get("transit", {}).get("tls_client_key") or ""),
+        *(cluster.key_file for cluster in vault_clusters(config).values()),
     ]
     homes = [config.data_dir, client.host_volumes_dir, snapshots.local_storage.path]
     patterns = [_in(config.data_dir, name) for name in ("*.pem", "*.json")]

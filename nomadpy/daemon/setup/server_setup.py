@@ -20,8 +20,8 @@ from nomadpy.daemon.settings import (
 from nomadpy.daemon.setup.http_client import provider_web
 from nomadpy.daemon.setup.metrics_source_cas import with_authorities
 from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.daemon.setup.transit_keys import open_keyring
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.pki.keys import create_root_key
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.revocation_gate import PeerGate
@@ -68,7 +68,7 @@ def build_server(
         make_root_key=functools.partial(_make_root_key, config, entropy, clock),
         run_scheduler=asyncio.to_thread,
         metrics=metrics,
-        keyring=_keyring(config),
+        keyring=open_keyring(keyring_settings(config)),
         web=provider_web,
         gate=gate,
     )
@@ -81,13 +81,6 @@ def _check_node_scripts(config: Config) -> None:
     for name, pool in config.server.autoscaler.node_pool.items():
         if not os.access(pool.command, os.X_OK):
             log.warning("node script is missing or not executable", pool=name, script=pool.command)
-
-
-def _keyring(config: Config) -> Keyring:
-    configured = keyring_settings(config)
-    if not configured.file:
-        return Keyring()
-    return Keyring(load_key_file(Path(configured.file)), wrap_with_file=configured.active == "file")
 
 
 async def _make_root_key(config: Config, entropy: Entropy, clock: Clock) -> RootKey:

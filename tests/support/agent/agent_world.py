@@ -306,6 +306,7 @@ class World:
         devices: Devices | None = None,
         hooks: HookOrder | None = None,
         observers=(),
+        connect_vault=None,
         **config: Any,
     ) -> Agent:
         async def fingerprint() -> Node:
@@ -333,6 +334,7 @@ class World:
             more_hooks=hooks,
             observers=observers,
             renderer=DirectRenderer(),
+            connect_vault=connect_vault,
         )
 
     def running(self, **config: Any) -> Running:

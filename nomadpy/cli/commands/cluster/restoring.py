@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.operator.snapshot import UPLOAD_S
@@ -12,8 +10,8 @@ from nomadpy.cli.commands.restore_warnings import new_cluster_warning
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
+from nomadpy.daemon.setup.transit_keys import open_keyring
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.state.persistence import archive
 
@@ -58,15 +56,14 @@ class Backup:
     def authority(self, config: Config) -> RootKey:
         """Return the decrypted CA. Raises CliError unless `config` can also decrypt the keyring."""
         try:
-            key_file = keyring_settings(config).file
-            keyring = Keyring(load_key_file(Path(key_file)) if key_file else None)
+            keyring = open_keyring(keyring_settings(config))
             for key in self._root_keys:
                 keyring.open(key)
             return keyring.open(self._authority)
         except (ConfigError, CorruptionError) as error:
             raise CliError(
                 f"Cannot decrypt the keys in {self.path}: {error.message}\n"
-                'Copy the old servers\' key file and keyring "file" block to this host, then rerun the command.'
+                "Copy the old servers' keyring block and its key file, if any, to this host, then rerun the command."
             ) from error
 
     def upload(self, client: Client) -> None:

@@ -16,6 +16,8 @@ from nomadpy.migration import consul_kv
 from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
 from nomadpy.migration.kinds import Setting
 from nomadpy.migration.reading import rows_of
+from nomadpy.migration.vault_source import VaultSource
+from nomadpy.runtime.errors import ConfigError
 
 ANSWER_S = 60.0
 _ADDRESS = re.compile(
@@ -63,6 +65,16 @@ _ADVICE_FOR_SOURCE = {
         Flag(
             "consul-kv",
             "Copy the KV store of the Consul agent at the address, using -source-token or CONSUL_HTTP_TOKEN.",
+        ),
+        Flag(
+            "vault",
+            "Copy the KV secrets of the Vault at VAULT_ADDR to variables, and propose an ACL policy for each job "
+            'that uses Vault. The secrets go to the -source-namespace, or to "default".',
+        ),
+        many(
+            "vault-path",
+            "Like -vault, but copy only this mount or folder. Can be repeated.",
+            "path",
         ),
         many(
             "only",
@@ -126,6 +138,7 @@ def migrate_from(call: Call) -> int:
         stopped=options.on("stopped"),
         consul_services=options.on("consul-services"),
         nodes=nodes,
+        vault=_open_vault(call, only),
     )
     return _copy(call, copy_all(setting, namespaces, only), outcomes)
 
@@ -161,6 +174,18 @@ def _copy(call: Call, steps: Iterator[Outcome], outcomes: list[Outcome]) -> int:
     finally:
         _report(call, outcomes)
     return 2 if any(one.result == NOT_TAKEN for one in outcomes) else 0
+
+
+def _open_vault(call: Call, only: list[str]) -> VaultSource | None:
+    folders = list(call.options.many("vault-path"))
+    if not (folders or call.options.on("vault") or any(one.startswith("vault-") for one in only)):
+        return None
+    from nomadpy.agent.vault.operator_client import OperatorClient
+
+    try:
+        return VaultSource(OperatorClient.from_environment(), folders)
+    except ConfigError as error:
+        raise CliError(error.message) from error
 
 
 def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Outcome]]:

@@ -15,7 +15,8 @@ from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_H
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import pairs, say
-from nomadpy.config.keyring import keyring_settings
+from nomadpy.config.keyring import KeyringSettings, keyring_settings
+from nomadpy.runtime.errors import ConfigError
 from nomadpy.version import ROOT
 
 TIMEOUT_S = 3600
@@ -44,9 +45,11 @@ _CHILD = "import sys; sys.path.insert(0, sys.argv.pop(1)); from nomadpy.simulato
 def verify(call: Call) -> int:
     """Verify."""
     source = source_of(call)
-    keyring_file = call.options.text("keyring-file") or keyring_settings(source.config).file
+    settings = keyring_settings(source.config)
+    keyring_file = call.options.text("keyring-file") or settings.file
+    transit_keys = _transit_keys(settings)
     with source.open() as file:
-        report = _run_scratch_server(file, keyring_file)
+        report = _run_scratch_server(file, keyring_file, transit_keys)
     if "Error" in report:
         raise CliError(f"Verification of {source.location} failed: {report['Error']}")
     if call.formatted({"Snapshot": source.location, "Encrypted": source.is_encrypted, **report}):
@@ -94,7 +97,20 @@ def keygen(call: Call) -> int:
     return 0
 
 
-def _run_scratch_server(snapshot: IO[bytes], keyring_file: str) -> dict[str, Any]:
+def _transit_keys(settings: KeyringSettings) -> list[bytes]:
+    if settings.transit is None:
+        return []
+    from nomadpy.daemon.setup.transit_keys import derive_keys
+
+    try:
+        return derive_keys(settings.transit)
+    except ConfigError as error:
+        raise CliError(f"Error opening the keyring: {error.message}") from error
+
+
+def _run_scratch_server(
+    snapshot: IO[bytes], keyring_file: str, transit_keys: list[bytes]
+) -> dict[str, Any]:
     snapshot.flush()
     os.lseek(snapshot.fileno(), 0, os.SEEK_SET)
     try:
@@ -102,6 +118,7 @@ def _run_scratch_server(snapshot: IO[bytes], keyring_file: str) -> dict[str, Any
             # -P: modules in the current directory must not see the decrypted snapshot.
             [sys.executable, "-P", "-c", _CHILD, str(ROOT), keyring_file],
             stdin=snapshot,
+            env={**os.environ, "NOMADPY_TRANSIT_KEYS": " ".join(key.hex() for key in transit_keys)},
             capture_output=True,
             timeout=TIMEOUT_S,
             check=False,

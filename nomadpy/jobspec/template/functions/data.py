@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any, NoReturn
 
 from nomadpy.jobspec.template.functions import yaml_text
-from nomadpy.jobspec.template.functions.values import JsonNumber, is_nil
+from nomadpy.jobspec.template.functions.values import Fields, JsonNumber, is_nil
 from nomadpy.jobspec.template.inputs import TemplateError
 
 MAX_DEPTH = 200
@@ -99,6 +99,21 @@ def plain(value: Any, depth: int = 0) -> Any:
     if isinstance(value, bool | int | float):
         return value
     return str(value)
+
+
+def with_numbers(encode: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Wrap an encoder that would write the numbers in Vault's responses as strings."""
+
+    def converted(value: Any, depth: int) -> Any:
+        if isinstance(value, JsonNumber):
+            return json.loads(value)
+        if depth < MAX_DEPTH and type(value) in (dict, Fields):
+            return {key: converted(item, depth + 1) for key, item in value.items()}
+        if depth < MAX_DEPTH and type(value) is list:
+            return [converted(item, depth + 1) for item in value]
+        return value
+
+    return lambda value: encode(converted(value, 0))
 
 
 def _json(value: Any, indent: int | None = None) -> str:

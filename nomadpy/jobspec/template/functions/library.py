@@ -32,6 +32,7 @@ from nomadpy.jobspec.template.functions.sockaddr import sockaddr
 from nomadpy.jobspec.template.functions.vault import VaultLookups
 from nomadpy.jobspec.template.inputs import TemplateError
 
+_SPRIG_JSON = "toJson toPrettyJson toRawJson mustToJson mustToPrettyJson mustToRawJson".split()
 _BCRYPT = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 _BASE64 = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
@@ -82,6 +83,7 @@ def functions(
     sprig = sprig_functions(clock=lambda: now, entropy=chance.bytes, randbelow=chance.below)
     found: dict[str, Callable[..., Any]] = {
         **{f"sprig_{name}": function for name, function in sprig.items()},
+        **{f"sprig_{name}": data.with_numbers(sprig[name]) for name in _SPRIG_JSON},
         "sprig_bcrypt": hashed,
         "sprig_htpasswd": htpasswd,
         **builtins.FUNCTIONS,

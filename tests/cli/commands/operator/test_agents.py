@@ -35,7 +35,7 @@ def test_gossip_keys_are_listed_and_changed_or_the_refusal_is_shown(
         assert (status, refusal in error) == (1, True)
 
 
-def test_setup_vault_only_looks(
+def test_setup_vault_checks_jobs_without_a_vault_and_needs_one_for_the_rest(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = {"ID": "web", "Namespace": "default", "Type": "service", "Status": "running"}
@@ -43,8 +43,9 @@ def test_setup_vault_only_looks(
     answers = {"GET /v1/operator/upgrade-check/vault-workload-identity": found}
     with answering(answers, monkeypatch) as agent:
         assert "web" in run(capsys, "setup", "vault", "-check")[1]
+        monkeypatch.delenv("VAULT_ADDR", raising=False)
         status, _, error = run(capsys, "setup", "vault")
-        assert (status, "-check" in error, len(agent.asked)) == (1, True, 1)
+        assert (status, "VAULT_ADDR" in error, len(agent.asked)) == (1, True, 1)
 
 
 def test_alloc_pause_sends_the_state_and_shows_the_refusal(

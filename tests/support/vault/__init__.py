@@ -1,0 +1,1 @@
+"""Real and recorded Vaults, and agents that use them."""

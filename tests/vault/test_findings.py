@@ -1,0 +1,94 @@
+"""What `job validate` reports about Vault, and the policies that `migrate-from` proposes."""
+
+import re
+
+import pytest
+
+from nomadpy.agent.vault.fingerprint import initial_attributes
+from nomadpy.jobspec.findings.cluster import Cluster
+from nomadpy.jobspec.findings.report import findings
+from nomadpy.migration.vault_policies import translate
+from tests.support.vault.vault_world import BUILTIN, EXTERNAL
+
+
+class OneNode(Cluster):
+    def __init__(self, vault):
+        self._attributes = initial_attributes(vault) if vault else {}
+
+    def has(self, kind, name):
+        return name in self._attributes if kind == "attr" else True
+
+    def variable_exists(self, namespace, path):
+        return path in ("vault/kv/app", "vault/old/app", "vault/old/creds/app")
+
+
+def found(vault, text="", **block):
+    template = {"EmbeddedTmpl": text, "DestPath": "f"}
+    task = {"Name": "t", "Vault": block, "Templates": [template]}
+    return findings({"TaskGroups": [{"Name": "g", "Tasks": [task]}]}, OneNode(vault))
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ('{{ secret "database/creds/app" }}', '"database/creds/app" requires a real Vault'),
+        ('{{ secret "pki/issue/web" "ttl=1h" }}', '"pki/issue/web" requires a real Vault'),
+        ('{{ pkiCert (print "a") }}', '"pkiCert" requires a real Vault'),
+        ('{{ secret "kv/app?version=2" }}', "requires a real Vault"),
+        ('{{ env "VAULT_TOKEN" }}', "issues no tokens"),
+        ('{{ "kv/data/a.b" | secret }}', 'variable "vault/kv/a~2Eb" does not exist'),
+        ('{{ (secret "kv/app").Data.password }}', 'mount "kv" { version = 1 }'),
+    ],
+)
+def test_what_only_a_real_vault_serves_is_reported_in_the_built_in_mode(text, words):
+    (finding,) = found(BUILTIN, text)
+    assert words in finding
+    assert found(EXTERNAL, text) == []
+
+
+def test_kv_reads_that_work_are_not_reported():
+    assert found(BUILTIN, '{{ (secret "kv/app").Data.data.a }}{{ secrets "kv" }}') == []
+    assert found(BUILTIN, '{{ (secret "old/app").Data.a }}{{ secret "old/creds/app" }}') == []
+
+
+def test_the_advice_for_a_vault_block_depends_on_the_nodes():
+    assert 'token_policies = "a,b"' in found(EXTERNAL, Policies=["a", "b"])[0]
+    assert "acl policy apply" in found(BUILTIN, Policies=["a"])[0]
+    assert "not configured on any node" in found(None)[0]
+    assert '"eu" is not configured' in found(EXTERNAL, Cluster="eu")[0]
+
+
+OWN = "{{identity.entity.aliases.auth_jwt_1.metadata.nomad_job_id}}"
+
+
+@pytest.mark.parametrize(
+    ("path", "capabilities", "rules"),
+    [
+        (f"kv/data/{OWN}/*", '"read", "update"', ['vault/kv/a~2Eb/* "read"']),
+        ("kv/data/+/db.conf", '"read"', ['vault/kv/*/db~2Econf "read"']),
+        ("kv/metadata/*", '"list", "read"', ['vault/kv/* "list"']),
+        ("kv/*", '"read", "list"', ['vault/kv/* "list", "read"']),
+        ("*", '"read"', ['vault/kv/* "read"', 'vault/old/* "read"']),
+        ("old/data/a", '"read"', ['vault/old/data/a "read"']),
+        ("kv/app", '"read"', []),
+        ("kv/data/{{identity.entity.name}}", '"read"', []),
+        ("database/creds/*", '"read"', []),
+    ],
+)
+def test_a_proposed_policy_allows_the_same_kv_reads(path, capabilities, rules):
+    policy = f'path "{path}" {{ capabilities = [{capabilities}] }}'
+    proposal = translate([policy], {"kv": 2, "old": 1}, "default", "a.b")
+    parts = re.findall(r'path "(.*?)" \{ capabilities = \[(.*?)\]', proposal)
+    assert [" ".join(one) for one in parts] == rules
+
+
+def test_a_denial_in_any_policy_is_kept():
+    policies = [
+        'path "old/*" { policy = "read" }',
+        '{"path": {"old/a": {"capabilities": ["deny"]}}}',
+    ]
+    assert 'path "vault/old/a" { capabilities = ["deny"] }' in translate(
+        policies, {"old": 1}, "n", "j"
+    )
+    with pytest.raises(ValueError, match="policy"):
+        translate(["path {"], {}, "n", "j")
