@@ -18,6 +18,7 @@ UNCOMPARED = "needs-consul-or-vault-"
 """Prefix of the groups that only nomadpy runs, because Nomad would wait for Consul or Vault."""
 _SCRIPT = f"/bin/busybox cat /proc/self/environ > {ENVIRONMENT_FILE}; exec /bin/busybox sleep 600"
 # From consul-template's documentation, not from nomadpy's list of functions.
+VAULT = {"pkiCert", "secret", "secrets"}
 CONSUL_OR_VAULT = set(
     "caLeaf caRoots connect datacenters exportedServices importedServices key keyExists keyOrDefault ls safeLs node "
     "nodes partitions peerings pkiCert secret secrets service services tree safeTree".split()
@@ -61,6 +62,8 @@ def probe_of(job: dict, job_id: str) -> dict:
         external = [
             one for task in tasks for one in task.get("Templates") or () if _is_external(one)
         ]
+        # These would wait for a Vault. tests/vault compares them.
+        external = [one for one in external if not functions_of(one) & VAULT]
         if external:
             # Not as `env`: without real values, the lines may be incomplete.
             templates = [_template(one, n) | {"Envvars": False} for n, one in enumerate(external)]

@@ -74,3 +74,11 @@ start_bucket() {
 }
 
 has_three_voters() { nomadpy operator autopilot health | grep -q 'FailureTolerance = 1'; }
+
+# A real Vault development server on its default port, with its command and root token in the environment.
+start_vault() {
+    PATH=$PATH:$(dirname "$(cd "$(python -c 'import nomadpy; print(nomadpy.__path__[0])')/.." && python -c 'from tests.support.partners import partner; print(partner("vault"))')")
+    export VAULT_ADDR=http://127.0.0.1:8200 VAULT_TOKEN=root
+    in_background vault server -dev -dev-listen-address=127.0.0.1:8200 -dev-root-token-id=root -dev-no-store-token
+    eventually vault kv put secret/ready is=true
+}

@@ -19,7 +19,7 @@ WITH_COMMANDS = [
     if document.name != "README.md" and steps_of(document)
 ]
 # PostgreSQL is installed only by `./run docs` and `./run test-long`.
-LONG = ("web-app.md",)
+LONG = ("vault.md", "web-app.md")
 # Only what runs all tests, these included, or needs files outside the repository.
 NOT_RUN = {
     "README.md": 2,

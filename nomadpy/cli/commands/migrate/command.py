@@ -27,6 +27,8 @@ _KIND_NAMES = [kind.name for kind in KINDS]
 _NOMAD_ONLY_FLAGS = (
     "stopped",
     "consul-services",
+    "vault",
+    "vault-path",
     "only",
     "node",
     "source-namespace",
