@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.drivers.base import ExecInput
 from nomadpy.agent.hooks.base import HookedTask, HookState, SetupError
-from nomadpy.agent.task_env import group_of
+from nomadpy.agent.task_env import TaskEnvironment, group_of
 from nomadpy.agent.template import saved_state
 from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, definitions
@@ -25,7 +25,7 @@ from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
 from nomadpy.agent.template.worker_client import Renderer
 from nomadpy.jobspec.template import limits
-from nomadpy.jobspec.template.inputs import Input
+from nomadpy.jobspec.template.inputs import CURRENT_TOKEN, Input
 from nomadpy.models.allocations.template_inputs import KIND, MODE, VERSION
 from nomadpy.models.jobs.task_blocks import ChangeScript
 from nomadpy.runtime import logs
@@ -105,7 +105,7 @@ class TaskTemplates:
         parts, subject = self._parts, self._subject
         environment = await subject.environment()
         defined = await definitions(subject, environment, self._reads, parts.settings)
-        self._environment = environment.template_names
+        self._environment = self._names(environment)
         policy = subject.task.restart_policy or group_of(subject.alloc).restart_policy
         if self._key not in parts.written or (policy is not None and policy.render_templates):
             parts.written[self._key] = Memory(
@@ -200,7 +200,7 @@ class TaskTemplates:
             return
         self._parts.written.setdefault(self._key, kept)
         environment = await self._subject.environment()
-        self._environment = environment.template_names
+        self._environment = self._names(environment)
         defined = await definitions(self._subject, environment, self._reads, self._parts.settings)
         defined = [one for one in defined if not one.once]
         kept = await self._greet(defined, kept)
@@ -330,6 +330,13 @@ class TaskTemplates:
 
     # -- both -------------------------------------------------------------------------------------
 
+    def _names(self, environment: TaskEnvironment) -> dict[str, str]:
+        """Return what the `env` function sees."""
+        names, token = environment.template_names, self._subject.prepared.env.get("VAULT_TOKEN")
+        if token and names.get("VAULT_TOKEN") == token:
+            return names | {"VAULT_TOKEN": CURRENT_TOKEN}
+        return names
+
     async def _render(self, defined: Sequence[Definition], kept: Memory) -> list[Rendered]:
         """Render all with what is known, and follow what they read."""
         known = list(self._followed.known().items())
@@ -421,7 +428,7 @@ def _check_deployed(one: Definition, result: Rendered) -> None:
         if needed.kind not in ("variable", "variables", "key", "tree"):
             raise SetupError(
                 f'template {one.name!r} with change_mode "deploy" reads {needed}, but can only read '
-                "variables and keys, because services and files change with every deployment. Read them in a "
+                "variables and keys, because other inputs can change with every deployment. Read them in a "
                 "template with a different change_mode"
             )
 

@@ -31,7 +31,7 @@ from nomadpy.agent.vault.leases import NEVER, SECOND, Term
 from nomadpy.agent.vault.saved_session import SavedSession, Secret, SessionFile
 from nomadpy.agent.vault.secret_requests import SecretRequests
 from nomadpy.config.vault import VaultCluster
-from nomadpy.jobspec.template.inputs import Input
+from nomadpy.jobspec.template.inputs import VAULT_TOKEN, Input
 from nomadpy.jobspec.template.limits import MAX_INPUTS
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.task import Task
@@ -43,6 +43,8 @@ from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 TOKEN_FILE = "secrets/vault_token"  # noqa: S105 - a file name
 MAX_BACKOFF_S = 30.0
+MAX_HELD = 16 << 20
+"""Characters in all responses that a session holds."""
 MAX_CONCURRENT_READS = 4
 """Per task, so that one task cannot use all of the node's connections."""
 TOKEN_CHECK_S = 5
@@ -89,6 +91,7 @@ class VaultSession:
         self.token = ""
         self.is_token_news = False
         self._term = leases.ended(0)
+        self._generation = 1
         self._may_expire = False
         self._secrets: dict[Input, Secret] = {}
         self._requests = SecretRequests(
@@ -137,6 +140,10 @@ class VaultSession:
 
     async def read(self, wanted: Input, index: int) -> Reading:
         """See watches.Read. With an index, wait until the secret is due for replacement."""
+        if wanted == VAULT_TOKEN:
+            while index == self._generation:
+                await self.changes.upcoming.wait()
+            return Reading(value=self.token, index=self._generation)
         while True:
             upcoming = self.changes.upcoming
             held = self._secrets.get(wanted)
@@ -167,6 +174,11 @@ class VaultSession:
             # A lease would end with the old token.
             return await self._fetch(wanted)
         secret = self._scheduled(wanted, response, began_ns)
+        others = (one.text or "" for key, one in self._secrets.items() if key != wanted)
+        if sum(map(len, others)) + len(secret.text or "") > MAX_HELD:
+            raise VaultRejectedError(
+                f"the task's secrets are larger than {MAX_HELD >> 20} MiB in total"
+            )
         self._secrets.pop(wanted, None)
         self._secrets[wanted] = secret
         while len(self._secrets) > MAX_INPUTS:
@@ -302,6 +314,7 @@ class VaultSession:
         if auth is None or not auth.client_token:
             raise VaultUnavailableError("Vault's login response has no token")
         self.token = auth.client_token
+        self._generation += 1
         self._term = leases.granted(
             began_ns, auth.lease_duration, self._jitter(), renewable=auth.renewable
         )

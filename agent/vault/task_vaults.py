@@ -61,9 +61,11 @@ class TaskVaults:
                 await client.transport.close()
 
     def cluster_of(self, subject: HookedTask) -> VaultCluster:
-        """Raises SetupError if the task has no `vault` block, or this node lacks its cluster."""
+        """Raises SetupError if this node lacks the task's cluster, or if the task needs a `vault` block to log in."""
         block = subject.task.vault
         if block is None:
+            if (cluster := self._clusters.get(DEFAULT_CLUSTER)) and cluster.builtin:
+                return cluster
             raise SetupError("the task has no vault block; add `vault {}` to it")
         name = block.cluster or DEFAULT_CLUSTER
         if name not in self._clusters:

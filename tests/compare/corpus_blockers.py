@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from tests.compare.corpus_probe import actions_of, functions_of, tasks_of
 
 DRIVERS = {"docker", "exec", "raw_exec"}
-VAULT = {"secret", "secrets", "pkiCert"}
 CONNECT_FUNCTIONS = {"caLeaf", "caRoots", "connect"}
 _IN_TEXT = {
     "Consul DNS": (r"\.(service|node|query|virtual|connect)\.([\w-]+\.)?consul\b", "Consul DNS"),
@@ -51,8 +50,6 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
         if any(one["Provider"] not in ("nomad", "vault") for one in task.get("Secrets") or ()):
             yield "secret provider", "secret provider"
         for template in task.get("Templates") or ():
-            if functions_of(template) & VAULT and not task.get("Vault"):
-                yield "Vault function without a vault block", "no vault block|syntax error"
             for name in functions_of(template) & CONNECT_FUNCTIONS:
                 yield "Connect", f"function '{name}'|syntax error"
             if any(

@@ -158,8 +158,8 @@ def test_a_tampered_wrapping_and_an_unknown_provider_are_refused() -> None:
     changed = msgspec.structs.replace(wrapped.wrapped, data=wrapped.wrapped.data[:-1] + b"\x00")
     with pytest.raises(CorruptionError):
         Keyring().open(msgspec.structs.replace(wrapped, wrapped=changed))
-    newer = WrappedSecrets(provider="transit", kek_id="", nonce=b"n" * 12, data=b"")
-    with pytest.raises(ConfigError, match="'transit'"):
+    newer = WrappedSecrets(provider="awskms", kek_id="", nonce=b"n" * 12, data=b"")
+    with pytest.raises(ConfigError, match="'awskms'"):
         Keyring().open(msgspec.structs.replace(wrapped, wrapped=newer))
     with pytest.raises(ConfigError, match="32 bytes"):
         Keyring(b"short")

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from nomadpy.jobspec import vault_paths
 from nomadpy.jobspec.template.inputs import TemplateError, vault_path
 from nomadpy.models.jobs.task_blocks import Vault
+from tests.support.agent.template_world import template, templated
 from tests.support.vault.vault_world import BUILTIN, VaultWorld, using_vault
 
 KV = '{{ with secret "kv/data/app.conf" }}{{ .Data.data.password }}{{ end }}'
@@ -27,6 +28,14 @@ async def test_a_secret_follows_its_variable_and_is_read_with_the_tasks_identity
     assert "VAULT_TOKEN" not in world.driver.configs[0].env
     attributes = world.servers.node.attributes
     assert attributes["vault.builtin"] == attributes["vault.kv_v1.old"] == "true"
+
+
+async def test_the_vault_block_is_optional():
+    world, alloc = VaultWorld(BUILTIN), templated(template(KV))
+    world.shelf.put("vault/kv/app~2Econf", password="one")
+    async with world.running():
+        await world.run(alloc)
+        assert await world.file(alloc, "local/out") == "one"
 
 
 @pytest.mark.parametrize(

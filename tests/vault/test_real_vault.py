@@ -118,7 +118,9 @@ def test_secrets_stay_valid_through_rotations_an_agent_restart_and_an_outage(
 def leaks(agent, name, secrets):
     """Return where any of the secrets appears: in logs, events, plans, the API, the debug bundle or the agent's files."""
     spec = agent.api.get(f"/v1/job/{name}")
-    agent.cli("operator", "debug", "-duration=2s", "-interval=1s")
+    agent.cli(
+        "operator", "debug", "-duration=2s", "-interval=1s", "-event-topic=*", "-event-index=1"
+    )
     places = {
         "log": agent.log,
         "plan": agent.api.put(
@@ -129,7 +131,7 @@ def leaks(agent, name, secrets):
     (bundle,) = agent.folder.glob("*debug*.tar.gz")
     with tarfile.open(bundle) as archive:
         places |= {one.name: archive.extractfile(one).read() for one in archive if one.isfile()}
-    assert any("eventstream" in place for place in places)
+    assert any("event" in place and b"Vault is sealed" in text for place, text in places.items())
     for file in (agent.folder / "data").rglob("*"):
         if file.is_file() and "secrets" not in file.parts:
             places[str(file)] = file.read_bytes()

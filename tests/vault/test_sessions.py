@@ -168,6 +168,20 @@ async def test_a_token_at_its_maximum_ttl_is_replaced_with_its_leases(mode, star
         assert (world.starts(), world.driver.running()[0].signals) == (starts, signals)
 
 
+async def test_a_template_follows_the_token_unless_the_job_sets_its_own():
+    text, quiet = '{{ env "VAULT_TOKEN" }}', {"block": Vault(change_mode="noop")}
+    world, alloc = VaultWorld(), using_vault(text, change_mode="noop", **quiet)
+    own = using_vault(text, env={"VAULT_TOKEN": "mine"}, number=2, **quiet)
+    world.vault.token_ttl_s, world.vault.token_max_s = 100, 150
+    async with world.running():
+        await world.run(alloc)
+    assert b"token-1" not in pickle.dumps(vars(world.state))
+    async with world.running():
+        assert await stays_valid(world, alloc, 200) == ["token-1", "token-2"]
+        await world.run(own)
+        assert await world.file(own, "local/0") == "mine"
+
+
 async def test_a_revoked_token_or_lease_is_replaced():
     world, alloc = VaultWorld(), using_vault(USER, KV)
     async with world.running():
@@ -233,6 +247,12 @@ def secret_block(path, **config):
         (using_vault(PKI.replace("a.test", "hush.invalid") % "Cert"), "[redacted] not allowed"),
         (using_vault(KV.replace("password", "password | parseInt")), "parseInt"),
         (using_vault(KV.replace(".Data", 'secret "a" .Data')), "must have the form key=value"),
+        (
+            using_vault(
+                '{{ range loop 20 }}{{ $_ := secret (print "secret/big?version=" .) }}{{ end }}'
+            ),
+            "larger than 16 MiB",
+        ),
         (secret_block("secret/nothing"), "no secret exists at 'secret/nothing'"),
         (secret_block("secret/app", engine="pki"), 'engine must be "kv" or "kv_v2"'),
     ],
@@ -241,6 +261,7 @@ def secret_block(path, **config):
 async def test_a_task_that_cannot_start_says_why_without_revealing_secrets(alloc, words):
     world = VaultWorld(VaultCluster(enabled=True, cert_file="agent.pem"))
     world.vault.denied.add("secret/data/denied")
+    world.vault.secrets["big"] = {"a": "x" * (1 << 20)}
     async with world.running():
         world.servers.want(alloc)
         await world.until_event(alloc, words, within_s=20)

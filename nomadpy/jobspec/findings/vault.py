@@ -45,7 +45,7 @@ class VaultFindings:
 
     def in_template(self, template: Block, checked: TemplateCheck) -> Iterator[str]:
         """Findings, with their places."""
-        vault, text = self._vault_of(template), template.text("EmbeddedTmpl")
+        vault, text = self._source_of(template), template.text("EmbeddedTmpl")
         if not checked.secrets:
             return
         if vault is None:
@@ -88,7 +88,7 @@ class VaultFindings:
             )
 
     def _in_secret_block(self, secret: Block) -> Iterator[str]:
-        vault, path = self._vault_of(secret), secret.text("Path").strip("/")
+        vault, path = self._source_of(secret), secret.text("Path").strip("/")
         engine = (secret.fields.get("Config") or {}).get("engine") or "kv"
         if engine not in vault_paths.ENGINES:
             yield f'engine {quoted(str(engine))} is not supported, so the task will fail to start; use "kv" or "kv_v2"'
@@ -154,6 +154,11 @@ class VaultFindings:
 
     def _has(self, vault: Fields, name: str) -> bool | None:
         return self._cluster.has("attr", vault_paths.attribute(vault.get("Cluster") or "", name))
+
+    def _source_of(self, block: Block) -> Fields | None:
+        """Built-in secrets can be read without a `vault` block."""
+        vault = self._vault_of(block)
+        return {} if vault is None and self._is_builtin({}) else vault
 
     def _vault_of(self, block: Block) -> Fields | None:
         vault: Fields | None = self._tasks.get((block.group, block.task), {}).get("Vault")

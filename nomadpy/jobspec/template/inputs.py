@@ -59,6 +59,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order
         return f"{_SHOWN.get(self.kind, self.kind)} {place}".rstrip()
 
 
+VAULT_TOKEN = Input(kind="secret")
+"""The task's own Vault token, which no path can name."""
+CURRENT_TOKEN = "\0current"  # noqa: S105 - a placeholder
+"""Stands for VAULT_TOKEN in a template's environment, so that the template follows the token and its state never holds it."""
+
+
 def variable(
     text: str, kind: Literal["variable", "variables"], namespace: str, region: str | None = ""
 ) -> Input:

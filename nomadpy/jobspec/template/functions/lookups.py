@@ -149,8 +149,7 @@ class Lookups:
     # -- the environment --------------------------------------------------------------------------
 
     def env(self, name: str) -> str:
-        self.names[name] = None
-        return self._environment.get(name, "")
+        return self.env_or_default(name, "")
 
     def must_env(self, name: str) -> str:
         if not self.env(name):
@@ -159,7 +158,10 @@ class Lookups:
 
     def env_or_default(self, name: str, default: str) -> str:
         self.names[name] = None
-        return self._environment.get(name, default)
+        value = self._environment.get(name, default)
+        if name == "VAULT_TOKEN" and value == inputs.CURRENT_TOKEN:
+            return str(self.get(inputs.VAULT_TOKEN) or "")
+        return value
 
     # -- variables and files ----------------------------------------------------------------------
 
