@@ -363,6 +363,7 @@ KV: TableSpec[KVKey, StoredEntry] = TableSpec(
     row_type=StoredEntry,
     indexes={
         "root_key": lambda entry: entry.sealed and entry.sealed.key_id,
+        "locked": lambda entry: entry.namespace if entry.session else None,
         "session": lambda entry: (entry.namespace, entry.session) if entry.session else None,
     },
     sums=SumSpec(

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from tests.support.cli.faking import run
-from tests.support.consul.agents import real_consul
+from tests.support.consul.agents import NODE, real_consul
 from tests.support.partners import partner
 
 pytestmark = pytest.mark.real_time
@@ -62,6 +62,16 @@ def test_an_export_of_many_and_large_values_is_imported_unchanged(cli, tmp_path)
     assert "Entry 2 of" in (error := cli("kv", "import", file, status=1))
     assert "hunter2" not in error
     assert "No keys found" in cli("kv", "list", "new")
+
+
+def test_our_own_api_has_the_same_sessions(agent):
+    session = agent.nomad.put("/v1/kv/sessions", {"TTL": "10s"})["ID"]
+    shown = agent.consul.get(f"/v1/session/info/{session}").json
+    assert shown[0]["Node"] == NODE
+    assert agent.nomad.put(f"/v1/kv/session/{session}", None) == shown
+    assert shown[0] in agent.nomad.get("/v1/kv/sessions")
+    agent.nomad.delete(f"/v1/kv/session/{session}")
+    assert agent.consul.get(f"/v1/session/info/{session}").json == []
 
 
 def test_malformed_bodies_are_never_an_internal_error(agent, cli):

@@ -59,7 +59,7 @@ async def transaction(api: Api, request: Request) -> Reply:
 async def create_session(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/kv/sessions."""
     body = await body_of(api, request, SessionRequest, optional=True)
-    call = session_call(body, api.local.config()["Name"], write_options(api, request))
+    call = session_call(body, api.local.config()["NodeName"], write_options(api, request))
     return await write_response(request, await api.caller.call(kv.CREATE_SESSION, call))
 
 

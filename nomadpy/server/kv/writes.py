@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,6 +13,7 @@ from nomadpy.fsm import commands
 from nomadpy.fsm.dedup import Unrecorded
 from nomadpy.models import calls
 from nomadpy.models.consul.kv import (
+    MAX_DELETED_KEYS,
     STORING_VERBS,
     WRITING_VERBS,
     KVOperation,
@@ -22,7 +24,13 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
-from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError, UnsupportedError
+from nomadpy.runtime.errors import (
+    DefiniteError,
+    IndefiniteError,
+    InvalidRequestError,
+    ProposalTimeoutError,
+    UnsupportedError,
+)
 from nomadpy.server.endpoints.base import Services, appears
 from nomadpy.server.kv.validation import check_operation, check_transaction_size
 from nomadpy.server.kv.values import NO_KEY, Values
@@ -33,6 +41,7 @@ from nomadpy.state.kv.operations import ConditionFailedError, TransactionFailedE
 from nomadpy.state.tables.variables import RetiredKeyError
 
 ATTEMPTS = 3
+DELETE_BATCH = 2000
 FIRST_KEY_S = 10.0
 
 _encode = msgspec.json.Encoder().encode
@@ -108,6 +117,32 @@ class KVWrites:
         return applied.index, _decode_results(results)
 
     async def _propose(
+        self, request: calls.KVWrite | calls.KVTransaction, operations: Sequence[KVOperation]
+    ) -> commands.Applied:
+        """Propose the operations. A lone delete of a tree that is too large for one entry takes several."""
+        if [operation.verb for operation in operations] != ["delete-tree"]:
+            return await self._propose_once(request, operations)
+        namespace, deleted = namespace_of(request), 0
+        try:
+            await self._queries.consistent()
+            while excess := self._excess(namespace, operations[0].key):
+                await self._core.propose(commands.KVApply(namespace=namespace, operations=excess))
+                deleted += len(excess)
+            return await self._propose_once(request, operations)
+        except DefiniteError as error:
+            if not deleted:
+                raise
+            raise ProposalTimeoutError(
+                f"the delete stopped after {deleted} keys: {error.message}; try again"
+            ) from error
+
+    def _excess(self, namespace: str, prefix: str) -> list[SealedOperation]:
+        """Return a batch of deletes for the keys that one entry cannot delete."""
+        found = entries.tree(self._core.snapshot(), namespace, prefix)
+        beyond = itertools.islice(found, MAX_DELETED_KEYS, MAX_DELETED_KEYS + DELETE_BATCH)
+        return [SealedOperation(verb="delete", key=entry.key) for entry in beyond]
+
+    async def _propose_once(
         self, request: calls.KVWrite | calls.KVTransaction, operations: Sequence[KVOperation]
     ) -> commands.Applied:
         namespace, request_id = namespace_of(request), request.options.request_id

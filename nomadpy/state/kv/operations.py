@@ -12,6 +12,8 @@ import msgspec
 
 from nomadpy.hcl.durations import go_quote
 from nomadpy.models.consul.kv import (
+    MAX_DELETED_KEYS,
+    MAX_NAMESPACE_LOCKS,
     MAX_TXN_RESULT_BYTES,
     MAX_TXN_RESULTS,
     SealedOperation,
@@ -51,6 +53,12 @@ def apply_all(
     tx: Transaction, namespace: str, operations: Sequence[SealedOperation]
 ) -> list[StoredEntry]:
     """Run a transaction, and return its results. Raises TransactionFailedError or TooLargeError."""
+    trees = (entries.tree(tx, namespace, op.key) for op in operations if op.verb == "delete-tree")
+    if next(itertools.islice(itertools.chain.from_iterable(trees), MAX_DELETED_KEYS, None), None):
+        raise TooLargeError(
+            f"the transaction deletes more than {MAX_DELETED_KEYS} keys; delete each large tree in "
+            "a request of its own"
+        )
     return _collect(operations, lambda operation: apply(tx, namespace, operation))
 
 
@@ -128,6 +136,11 @@ def _lock(
     if holder not in ("", session):
         raise ConditionFailedError(f"failed to lock key {key}, lock is already held")
     if not holder:
+        if tx.rows(schema.KV).count("locked", namespace) >= MAX_NAMESPACE_LOCKS:
+            raise InvalidRequestError(
+                f'namespace "{namespace}" has reached its limit of {MAX_NAMESPACE_LOCKS} locked '
+                "keys; release unused locks"
+            )
         lock_index += 1
     return _store(tx, namespace, operation, before, session=session, lock_index=lock_index)
 

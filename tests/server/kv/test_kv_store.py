@@ -16,6 +16,7 @@ from nomadpy.runtime.errors import (
     TooLargeError,
     ValidationError,
 )
+from nomadpy.server.kv import writes
 from nomadpy.state import schema
 from nomadpy.state.engine.table import values
 from nomadpy.state.kv import entries, lookup, operations
@@ -244,3 +245,30 @@ async def test_a_retried_transaction_is_applied_once():
         assert len((await store.transact(*large, request_id="large"))["Results"]) == 2
         with pytest.raises(IndefiniteError, match="was committed"):
             await store.transact(*large, request_id="large")
+
+
+async def test_a_large_tree_is_deleted_in_batches_and_never_inside_a_transaction(monkeypatch):
+    for module in (operations, writes):
+        monkeypatch.setattr(module, "MAX_DELETED_KEYS", 10)
+    monkeypatch.setattr(writes, "DELETE_BATCH", 4)
+    async with kv_store() as store:
+        await store.transact(("set", "kept"), *(("set", f"tree/{n}") for n in range(20)))
+        with pytest.raises(TooLargeError, match="more than 10 keys"):
+            await store.transact(("delete-tree", "tree/"), ("set", "a"))
+        sizes = []
+        store.world.leader.store.subscribe(
+            lambda changes: sizes.append(sum(one.table == "kv" for one in changes.changes))
+        )
+        await store.transact(("delete-tree", "tree/"))
+        assert ([size for size in sizes if size], await store.keys()) == ([4, 4, 2, 10], ["kept"])
+
+
+async def test_a_namespace_has_a_limited_number_of_locks(monkeypatch):
+    monkeypatch.setattr(operations, "MAX_NAMESPACE_LOCKS", 1)
+    async with kv_store() as store:
+        await store.world.node()
+        session = await store.session()
+        for value in (b"first", b"again"):
+            assert await store.apply("lock", "a", value, session=session)
+        with pytest.raises(InvalidRequestError, match="limit of 1 locked keys"):
+            await store.apply("lock", "b", session=session)

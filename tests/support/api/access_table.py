@@ -498,7 +498,7 @@ ROWS = [
     Row("GET", "/v1/kv/entry", "kv:read", 404, query="key=none"),
     Row("PUT POST", "/v1/kv/txn", "kv:write", body=[{"KV": {"Verb": "delete", "Key": "none"}}]),
     Row("GET", "/v1/kv/sessions", "kv:read"),
-    Row("PUT POST", "/v1/kv/sessions", "kv:write", 500, body={"Node": "none"}),
+    Row("PUT POST", "/v1/kv/sessions", "kv:write", body={"TTL": "10s"}),
     Row("PUT POST", f"/v1/kv/session/{_NO_SESSION}", "kv:write", 404),
     Row("DELETE", f"/v1/kv/session/{_NO_SESSION}", "kv:write"),
     # -- volumes
