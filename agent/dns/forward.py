@@ -9,8 +9,10 @@ from collections.abc import Collection
 
 from nomadpy.agent.dns.settings import PORT, Address
 
-ANSWER_S = 1.5
-"""The timeout per upstream server. Three attempts fit within a resolver's usual 5 s retry interval."""
+ANSWER_S = 5.0
+"""How long a query waits in all, which is the default timeout in resolv.conf(5)."""
+NEXT_SERVER_S = 1.5
+"""After this time, the next server is also queried."""
 MAX_SERVERS = 3
 RESOLV_CONF = "/etc/resolv.conf"
 LOOK_S = 5.0
@@ -33,18 +35,35 @@ class Forwarder:
         self.own: Collection[Address] = ()
 
     async def ask(self, data: bytes, *, stream: bool) -> bytes:
-        """The first good answer, else the last bad one; "" when no server answers. stream: by TCP."""
-        found = b""
-        for server in self._servers():
-            try:
-                async with asyncio.timeout(ANSWER_S):
-                    found = await (self._by_tcp if stream else self._by_udp)(data, server)
-            except (OSError, EOFError):
-                continue
-            if found[3] & 0x0F not in (_SERVER_FAILED, _REFUSED):
-                self._best = server
-                break
+        """Return the first good answer, else the last bad one; b"" if no server answers. stream: use TCP."""
+        found, unasked = b"", self._servers()
+        queries: dict[asyncio.Task[bytes], Address] = {}
+        deadline = self._loop.time() + ANSWER_S
+        async with asyncio.TaskGroup() as group:
+            while (unasked or queries) and (left_s := deadline - self._loop.time()) > 0:
+                if unasked:
+                    server = unasked.pop(0)
+                    queries[group.create_task(self._query(data, server, stream=stream))] = server
+                done, _ = await asyncio.wait(
+                    queries,
+                    timeout=min(NEXT_SERVER_S, left_s) if unasked else left_s,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                for query in [one for one in queries if one in done]:
+                    server, answer = queries.pop(query), query.result()
+                    found = answer or found
+                    if answer and answer[3] & 0x0F not in (_SERVER_FAILED, _REFUSED):
+                        self._best, deadline = server, 0.0
+                        break
+            for query in queries:
+                query.cancel()
         return found
+
+    async def _query(self, data: bytes, server: Address, *, stream: bool) -> bytes:
+        try:
+            return await (self._by_tcp if stream else self._by_udp)(data, server)
+        except (OSError, EOFError):
+            return b""
 
     def _servers(self) -> list[Address]:
         if not self.chosen and self._loop.time() - self._read_s >= LOOK_S:

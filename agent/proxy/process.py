@@ -26,6 +26,7 @@ from nomadpy.agent.dns.serving import NameServer
 from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.datagrams import Datagrams
+from nomadpy.agent.proxy.dead_peers import close_dead_relays
 from nomadpy.agent.proxy.host_routing import WebPort
 from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.lookups import may_find
@@ -101,7 +102,9 @@ class ProxyProcess:
             if before is not None:
                 await self._follow(before)
             looking = group.create_task(self._look(), name="look")
+            reaping = group.create_task(close_dead_relays(), name="dead peers")
             await self._over.wait()
+            reaping.cancel()
             serving.cancel()
             looking.cancel()
 

@@ -22,8 +22,10 @@ BUFFER_BYTES = 256 * 1024
 BUFFER = bytearray(BUFFER_BYTES)
 """The buffer that holds the most recent read."""
 BUFFER_VIEW = memoryview(BUFFER)
-_DEAD_AFTER_S = 30
-"""A peer that is unresponsive for this long is considered dead."""
+OPEN_RELAYS: set[Relay] = set()
+"""All of this process's relays, for dead_peers.py."""
+_KEEPALIVE_S = 30
+"""An idle connection is probed after this time, and closed if the peer stays silent as long again."""
 _RESET = struct.pack("ii", 1, 0)
 _REPEATABLE = (b"GET ", b"HEAD ", b"OPTIONS ")
 _END = b"\r\n\r\n"
@@ -256,6 +258,12 @@ class Relay:
         if request:
             self._instance.responded = False
             self._instance.send_first(request)
+        OPEN_RELAYS.add(self)
+
+    @property
+    def sockets(self) -> tuple[socket.socket, socket.socket]:
+        """The client's and the instance's."""
+        return self._client.sock, self._instance.sock
 
     def repeat(self) -> bool:
         """The instance disconnected: retry the request on another one. Returns False if that is not possible."""
@@ -268,6 +276,7 @@ class Relay:
         for end in (self._client, self._instance):
             self._selector.drop(end.fd)
         self._instance.sock.close()
+        OPEN_RELAYS.discard(self)
         self._ended()
         self._send_again(self.request)
         return True
@@ -286,6 +295,7 @@ class Relay:
         for end in (self._client, self._instance):
             self._selector.drop(end.fd)
             end.sock.close()
+        OPEN_RELAYS.discard(self)
         self._ended()
 
 
@@ -304,7 +314,6 @@ def prepare(sock: socket.socket) -> None:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _DEAD_AFTER_S)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _DEAD_AFTER_S // 3)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_S // 3)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * _DEAD_AFTER_S * 1000)

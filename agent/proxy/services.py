@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.balance import choose, steady
+from nomadpy.agent.proxy.cooldowns import Cooldowns
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
@@ -22,13 +23,12 @@ from nomadpy.runtime.event_loop.relay_selector import WRITE, RelaySelector
 
 CONNECT_S = 3.0
 """The connect timeout for an instance."""
-REST_S = 1.0
-"""How long an instance is deprioritized after refusing a connection."""
 RETRY_S = 0.2
 """The retry delay after every instance has refused a connection."""
 MAX_WAITING = 10_000
 """The maximum number of connections per service that can wait for an instance."""
 _LATE = 0
+_NO_RESPONSE = (errno.ETIMEDOUT, errno.EHOSTUNREACH)
 
 
 class Surroundings:
@@ -58,12 +58,14 @@ class Service:
         self.stats = stats
         self.around = around
         self.connections: dict[str, int] = {}
-        self.resting: set[str] = set()
+        self.resting = Cooldowns(around.loop.time)
         self._turn = 0
         self._waiting: dict[Opening, None] = {}
 
     def replace(self, spec: ProxiedService) -> None:
         """Switch to a new definition. Open connections are unaffected, and waiting ones retry."""
+        if spec is not self.spec and spec.instances != self.spec.instances:
+            self.resting.keep({one.id for one in spec.instances})
         self.spec = spec
         if spec.instances:
             for opening in list(self._waiting):
@@ -100,6 +102,8 @@ class Service:
             resting=self.resting,
         )
         self._turn += 1
+        if found is not None:
+            self.resting.chosen(found.id)
         return found
 
     def choose_for(self, client: str) -> ProxiedInstance | None:
@@ -108,12 +112,10 @@ class Service:
         well = [one for one in instances if one.id not in self.resting]
         return steady(well or instances, client)
 
-    def failed(self, instance: ProxiedInstance) -> None:
-        """An instance did not accept a connection."""
+    def failed(self, instance: ProxiedInstance, *, timed_out: bool = False) -> None:
+        """An instance did not accept a connection. timed_out: its host did not respond."""
         self.stats.failures += 1
-        if instance.id not in self.resting:
-            self.resting.add(instance.id)
-            self.around.loop.call_later(REST_S, self.resting.discard, instance.id)
+        self.resting.failed(instance.id, timed_out=timed_out)
 
     def wait(self, opening: Opening) -> bool:
         """Count a connection that waits; False when too many do."""
@@ -276,7 +278,11 @@ class Opening:
         there, around = self._there, self._service.around
         assert there is not None
         assert self._timer is not None
-        failed = events == _LATE or there.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+        failed = (
+            errno.ETIMEDOUT
+            if events == _LATE
+            else there.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        )
         if not failed and not is_connected(there):
             # An event of an earlier socket with the same number.
             return
@@ -286,7 +292,7 @@ class Opening:
         self._there = None
         if failed:
             there.close()
-            self._service.failed(instance)
+            self._service.failed(instance, timed_out=failed in _NO_RESPONSE)
             self.go()
         else:
             self._connected(instance, there)
@@ -302,15 +308,17 @@ class Opening:
                 instance,
                 service.around.identities.get(instance.alloc_id, ""),
             )
-        except (OSError, ValueError):
+        except (OSError, ValueError) as error:
             self._calls = None
-            service.failed(instance)
+            silent = isinstance(error, TimeoutError) or getattr(error, "errno", 0) in _NO_RESPONSE
+            service.failed(instance, timed_out=silent)
             self.go()
             return
         self._connected(instance, there)
 
     def _connected(self, instance: ProxiedInstance, there: socket.socket) -> None:
         self._stop()
+        self._service.resting.connected(instance.id)
         self._service.relay(
             instance, self._client, there, self._caller, self._request, retried=self._retried
         )
