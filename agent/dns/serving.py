@@ -18,6 +18,7 @@ from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import ALL, readable
 from nomadpy.agent.proxy.table import Resident, Table
+from nomadpy.agent.proxy.transparent import virtual_addresses
 from nomadpy.models.nodes.proxy import ConsulNames
 from nomadpy.runtime.entropy import SystemEntropy
 
@@ -118,7 +119,11 @@ class NameServer:
             # A container cannot reach a dev agent's address, which is loopback.
             usable = address and not ipaddress.ip_address(address).is_loopback
             api = Place(address if usable else came_to, port)
-        return self._consul[reader].find(labels, api, {})
+        virtual = {}
+        if owner is not None and owner.transparent and "virtual" in labels:
+            found = virtual_addresses(table.services, owner.namespace)
+            virtual = {name.lower(): address for name, address in found.items()}
+        return self._consul[reader].find(labels, api, virtual)
 
     def _answer(self, data: bytes, origin: _Origin, *, stream: bool) -> bytes | None:
         """The answer, "" for none; None where another server is to be asked."""

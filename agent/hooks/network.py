@@ -40,9 +40,11 @@ from nomadpy.agent.network.alloc_networks import (
 from nomadpy.agent.network.firewall import Diversion
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.proxy import transparent
 from nomadpy.agent.proxy.controller.local_allocations import (
     Residents,
     guarded_ports,
+    is_transparent,
     redirects,
     upstream_variables,
 )
@@ -102,6 +104,9 @@ class NetworkHook(AllocHook):
             if record.isolated:
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
                 await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
+                if is_transparent(subject.alloc):
+                    virtual = [Diversion(transparent.NETWORK, "tcp", 0, transparent.PORT)]
+                    await asyncio.to_thread(self._networks.divert, record, "virtual", virtual)
                 namespace = self._networks.namespace(subject.alloc.id)
                 gateway = next(iter(gateways(record)), "") if record.bridge else ""
                 await self._residents.join(subject.alloc, namespace, addresses(record), gateway)

@@ -27,6 +27,7 @@ from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.datagrams import Datagrams
 from nomadpy.agent.proxy.dead_peers import close_dead_relays
+from nomadpy.agent.proxy.exposed import ExposedPaths
 from nomadpy.agent.proxy.host_routing import WebPort
 from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.lookups import may_find
@@ -35,6 +36,8 @@ from nomadpy.agent.proxy.peers import Peers
 from nomadpy.agent.proxy.services import Service, Surroundings, dial_inside
 from nomadpy.agent.proxy.stats import ServiceFigures, ServiceStats
 from nomadpy.agent.proxy.table import (
+    EXPOSED,
+    VIRTUAL,
     WEB,
     Listener,
     Resident,
@@ -48,6 +51,7 @@ from nomadpy.agent.proxy.table import (
     service_named,
     split,
 )
+from nomadpy.agent.proxy.transparent import original_address, virtual_addresses
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop.relay_selector import RelaySelector, make_loop
@@ -82,6 +86,8 @@ class ProxyProcess:
             lambda sock, _key, listener: self._names.datagrams(sock, listener.inside),
         )
         self._web = WebPort(self._around, self._named, self._may_name)
+        self._exposed = ExposedPaths(tasks, dial_inside)
+        self._virtual: dict[str, dict[str, str]] = {}
         self._peers = Peers(
             selector,
             tasks,
@@ -208,6 +214,12 @@ class ProxyProcess:
     def _define(self, table: Table) -> None:
         self._table = table
         self._around.residents = {one.alloc_id: one for one in table.residents}
+        self._virtual = {
+            namespace: {
+                at: name for name, at in virtual_addresses(table.services, namespace).items()
+            }
+            for namespace in {one.namespace for one in table.residents if one.transparent}
+        }
         self._around.identities = table.identities
         self._web.certificate = table.web_certificate
         if table.dns is not None:
@@ -215,7 +227,7 @@ class ProxyProcess:
         self._around.certificates.keep(self._around.residents)
         wanted = {key_of(spec): spec for spec in table.services}
         for key in listeners(table).values():
-            if key != WEB:
+            if key not in (WEB, VIRTUAL, EXPOSED):
                 # For an upstream that is not registered yet.
                 missing = ProxiedService(namespace=key[0], name=key[1], meshed=True)
                 wanted.setdefault(key, missing)
@@ -240,10 +252,23 @@ class ProxyProcess:
         caller = caller_at(self._table.residents, listener, address)
         if key == WEB:
             self._web.accept(client, caller)
+        elif key == EXPOSED:
+            self._exposed.accept(client, caller, listener.port)
+            self._around.selector.attend()
+        elif key == VIRTUAL:
+            self._accept_virtual(client, caller)
         elif listener.inside and not may_find(self._table, caller, self._services[key].spec):
             self._services[key].deny(client)
         else:
             self._services[key].accept(client, caller)
+
+    def _accept_virtual(self, client: socket.socket, caller: Resident | None) -> None:
+        namespace = caller.namespace if caller is not None else ""
+        name = self._virtual.get(namespace, {}).get(original_address(client))
+        if name is None:
+            client.close()
+        else:
+            self._services[namespace, name].accept(client, caller)
 
     def _may_name(self, service: Service, caller: Resident | None) -> bool:
         return service.spec.publish or may_find(self._table, caller, service.spec)

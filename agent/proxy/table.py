@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from nomadpy.agent.dns.settings import INSIDE, DnsSettings
+from nomadpy.agent.proxy import transparent
 from nomadpy.models.nodes.proxy import ConsulNames, LookupGrant, ProxiedInstance, ProxiedService
 
 LOOPBACK = ("127.0.0.1", "::1")
@@ -22,6 +23,10 @@ WEB: ServiceKey = ("", "")
 """The placeholder key for the port shared by all services with hostnames."""
 NAMES: ServiceKey = ("", "dns")
 """The placeholder key for DNS."""
+VIRTUAL: ServiceKey = ("", "virtual")
+"""The placeholder key for an allocation's transparent proxy."""
+EXPOSED: ServiceKey = ("", "exposed")
+"""The placeholder key for the ports of exposed paths."""
 
 
 class Listener(msgspec.Struct, frozen=True, order=True):
@@ -51,6 +56,14 @@ class Upstream(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     service: str
 
 
+class ExposedPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An HTTP path that is forwarded from `port` to `target`, both in an allocation's network."""
+
+    path: str
+    port: int
+    target: int
+
+
 class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An allocation on this node that has its own network.
 
@@ -58,6 +71,7 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     addresses: its addresses in that namespace. ports: internal ports by service name. secrets: its tasks' secrets
     directories, one of which has a certificate. namespace, job, group, tasks: what workload policies are bound to;
     job is the parent of a dispatched or periodic job. gateway: the address that its tasks send DNS queries to.
+    transparent: whether it has a transparent proxy.
     """
 
     alloc_id: str
@@ -73,6 +87,8 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     group: str = ""
     tasks: list[str] = []
     gateway: str = ""
+    transparent: bool = False
+    exposed: list[ExposedPath] = []
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -143,6 +159,11 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
         for one in resident.upstreams:
             listener = Listener("tcp", one.address, one.port, resident.inside, resident.made)
             found.setdefault(listener, (one.namespace, one.service))
+        inside = (resident.inside, resident.made)
+        for path in resident.exposed:
+            found.setdefault(Listener("tcp", ANYWHERE[0], path.port, *inside), EXPOSED)
+        if resident.transparent:
+            found[Listener("tcp", LOOPBACK[0], transparent.PORT, *inside)] = VIRTUAL
     return found
 
 

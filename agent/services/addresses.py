@@ -33,13 +33,14 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
     """An allocation's networks, as seen by one task.
 
     host_ip: the node's address. ports: assigned by the scheduler. driver, network: None if the task or allocation
-    has no network of its own.
+    has no network of its own. inside: the path of the allocation's network namespace, or "".
     """
 
     host_ip: str
     ports: list[PortMapping] = []
     driver: DriverNetwork | None = None
     network: AllocNetworkStatus | None = None
+    inside: str = ""
 
 
 def address_of(
@@ -74,6 +75,11 @@ def check_address(place: Place, *, mode: str = "", port: str = "") -> tuple[str,
     """Where a check connects to: without a mode of its own, the allocation's network if it has one, else the host's port."""
     own = place.network is not None and bool(place.network.address)
     return address_of(place, mode=mode if mode not in ("", "auto") else _NATURAL[own], port=port)
+
+
+def port_inside(place: Place, port: str) -> int:
+    """Return the port within the allocation's network for a label or a number. Raises AddressError."""
+    return _port(place, "alloc", port)
 
 
 _NATURAL = {True: "alloc", False: "host"}

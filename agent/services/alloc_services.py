@@ -235,6 +235,7 @@ class AllocServices:
             ports=task_env.ports_of(task.alloc, task.task.name),
             driver=task.network,
             network=own.status if own is not None else None,
+            inside=own.namespace if own is not None else "",
         )
 
     def _check(self, subject: HookedAlloc, wanted: dict[str, tuple[CheckSpec, Place, str]]) -> None:

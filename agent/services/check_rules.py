@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from nomadpy.agent.services.addresses import AddressError, Place, check_address
+from nomadpy.agent.services.addresses import AddressError, Place, check_address, port_inside
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.catalog import CheckState, CheckStatus
@@ -39,6 +39,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     id: its ID in the API. alloc: the allocation name. task: the task to run scripts in and to restart, or "".
     address, port: the target. error: why it cannot run, or "". definition: the rest of the `check` block.
+    inside: for a check with `expose`, the network namespace whose loopback address it connects to.
     """
 
     id: str
@@ -49,6 +50,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     port: int = 0
     problem: str = ""
     provider: str = ""
+    inside: str = ""
     definition: ServiceCheck
 
     @property
@@ -107,6 +109,10 @@ def spec_of(
             address, port = check_address(place, mode=definition.address_mode, port=label)
         except AddressError as error:
             problem = error.message
+    inside = place.inside if check.expose and check.type != "script" and not problem else ""
+    if inside:
+        label = definition.port_label or environment.resolve(service.port_label)
+        address, port = "127.0.0.1", port_inside(place, label)
     task = definition.task_name or service.task_name or owner
     key = (alloc.id, owner, name, service.port_label, msgspec.json.encode(check).decode())
     return CheckSpec(
@@ -118,6 +124,7 @@ def spec_of(
         port=port,
         problem=problem,
         provider=service.provider,
+        inside=inside,
         definition=definition,
     )
 

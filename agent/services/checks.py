@@ -222,9 +222,8 @@ class Checks:
         spec = check.spec
         if spec.problem:
             return Outcome(status="failure", output=f"nomad: {spec.problem}")
-        if spec.definition.type != "script" and not may_connect(
-            check.place, spec.address, spec.port, self._allowed
-        ):
+        own = spec.definition.type == "script" or spec.inside
+        if not own and not may_connect(check.place, spec.address, spec.port, self._allowed):
             return Outcome(
                 status="failure",
                 output=(

@@ -7,6 +7,7 @@ and the path cannot specify another host.
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import errno
 import functools
 import socket
@@ -31,6 +32,8 @@ MAX_OUTPUT = 1024
 RunScript = Callable[[list[str], AsyncIterator[ExecInput]], AsyncIterator[ExecOutput]]
 """Runs a command in the task. Raises NomadError when that cannot be done."""
 
+_INSIDE = contextvars.ContextVar("inside", default="")
+"""The running check's network namespace. The HTTP client gives its socket factory nothing but the address."""
 _SERVING = 1
 _PROTOCOL_ERRORS = (OSError, EOFError, ValueError, aiohttp.ClientError, NomadError)
 
@@ -46,6 +49,7 @@ class Probes:
     async def run(self, spec: CheckSpec, script: RunScript | None) -> Outcome:
         """Run the check once. An error is returned as a result."""
         kind = spec.definition.type
+        _INSIDE.set(spec.inside)
         try:
             async with asyncio.timeout(spec.timeout_s):
                 if kind == "script":
@@ -122,7 +126,7 @@ class Probes:
     async def _open(
         self, spec: CheckSpec, **tls: Any
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        inside = self._inside(spec.address)
+        inside = spec.inside or self._inside(spec.address)
         if not inside:
             return await asyncio.open_connection(spec.address, spec.port, **tls)
         family = socket.AF_INET6 if ":" in spec.address else socket.AF_INET
@@ -136,7 +140,7 @@ class Probes:
 
     def _socket(self, info: aiohttp.AddrInfoType) -> socket.socket:
         family, kind, _, _, address = info
-        return socket_in(self._inside(str(address[0])), family, kind)
+        return socket_in(_INSIDE.get() or self._inside(str(address[0])), family, kind)
 
 
 def url_of(spec: CheckSpec) -> str:

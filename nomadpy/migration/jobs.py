@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 
 from nomadpy.migration.kinds import Item, Kind, NotTakenError, SkippedError
 from nomadpy.migration.reading import Json
 
-_MISSING_DRIVERS = ("java", "qemu")
-_FOREIGN_FUNCTION = re.compile(
-    r'\{\{-?\s*(?:(?:with|range|if)\s+)?(key|keyOrDefault|keyExists|ls|tree)\s+["(]'
+_ENVOY_KINDS = ("connect-proxy:", "connect-ingress:")
+_ADDED_BY_NOMAD = frozenset(
+    f"${{attr.{name}}}"
+    for name in (
+        "consul.connect",
+        "consul.dns.port",
+        "consul.grpc",
+        "consul.version",
+        "plugins.cni.version.consul-cni",
+    )
 )
+"""The targets of the constraints that Nomad adds to groups with Consul services."""
+_MISSING_DRIVERS = ("java", "qemu")
 
 
 class Jobs(Kind):
@@ -111,7 +119,7 @@ class Jobs(Kind):
         item.notes += [note for note in notes if not any(text in note for text in coming)]
 
     def _without_consul(self, group: Json) -> list[str]:
-        """Switch a group's Consul services to built-in service discovery, and return notes for the report."""
+        """Remove what Nomad added for a group's Consul services, and return notes for the report."""
         services = [
             service
             for owner in (group, *group["Tasks"])
@@ -120,19 +128,16 @@ class Jobs(Kind):
         ]
         if not services:
             return []
-        if not self.setting.consul_services:
-            raise NotTakenError(
-                f'service "{services[0]["Name"]}" uses Consul: '
-                "pass -consul-services to use built-in service discovery instead"
-            )
-        for service in services:
-            service.update(Provider="" if service.get("Connect") else "nomad", Identity=None)
-        # Nomad added Envoy and constraints that only nodes running Consul satisfy.
-        group["Tasks"] = [t for t in group["Tasks"] if not t["Kind"].startswith("connect-proxy:")]
+        # The node's own proxy replaces Envoy.
+        group["Tasks"] = [t for t in group["Tasks"] if not t["Kind"].startswith(_ENVOY_KINDS)]
         for owner in (group, *group["Tasks"]):
             owner["Constraints"] = [
-                one for one in owner["Constraints"] or [] if "${attr.consul." not in one["LTarget"]
+                one for one in owner["Constraints"] or [] if one["LTarget"] not in _ADDED_BY_NOMAD
             ]
+        if not self.setting.consul_services:
+            return []
+        for service in services:
+            service.update(Provider="" if service.get("Connect") else "nomad", Identity=None)
         return [
             f'service "{one["Name"]}" now uses built-in service discovery instead of Consul'
             for one in services
@@ -146,12 +151,6 @@ def _refuse_unsupported(group: Json) -> None:
     for task in group["Tasks"]:
         if task.get("CSIPluginConfig"):
             raise NotTakenError(f'task "{task["Name"]}" is a CSI plugin, which is not supported')
-        for template in task.get("Templates") or []:
-            if found := _FOREIGN_FUNCTION.search(template.get("EmbeddedTmpl") or ""):
-                raise NotTakenError(
-                    f'a template in task "{task["Name"]}" reads Consul with `{found[1]}`: '
-                    "use nomadVar instead"
-                )
 
 
 def _forget_policy_ids(group: Json) -> None:

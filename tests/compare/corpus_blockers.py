@@ -9,17 +9,20 @@ import json
 import re
 from collections.abc import Iterator
 
-from tests.compare.corpus_probe import actions_of, functions_of, tasks_of
+from tests.compare.corpus_probe import functions_of, tasks_of
 
 DRIVERS = {"docker", "exec", "raw_exec"}
 CONNECT_FUNCTIONS = {"caLeaf", "caRoots", "connect"}
 _IN_TEXT = {
-    "Consul DNS": (r"\.(service|node|query|virtual|connect)\.([\w-]+\.)?consul\b", "Consul DNS"),
-    "Consul API": (
-        r':850[01]\b|:8600\b|\bconsul (config|kv|connect) |bin/consul"|CONSUL_HTTP_|fabiolb/fabio|consul_sd_config|(?i:providers\.consul)',
-        "Consul's API",
+    "Consul DNS outside the built-in zones": (
+        r"\.(query|connect|ingress)\.([\w-]+\.)?consul\b",
+        "Consul DNS name for",
     ),
-    "Consul or cloud attribute": (r"attr\.(unique\.)?(consul|platform)\.", "is never set"),
+    "Consul API that is not built in": (
+        r"\w:850[1-3]\b|\bconsul (acl|config|connect|intention|snapshot)\b|CONSUL_GRPC_ADDR",
+        "Consul's API that is not built in",
+    ),
+    "cloud attribute": (r"attr\.(unique\.)?platform\.", "is never set"),
 }
 
 Blocker = tuple[str, str]
@@ -52,11 +55,6 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
         for template in task.get("Templates") or ():
             for name in functions_of(template) & CONNECT_FUNCTIONS:
                 yield "Connect", f"function '{name}'|syntax error"
-            if any(
-                re.search(r'\bservice "(consul|nomad|nomad-client|vault)"', one)
-                for one in actions_of(template)
-            ):
-                yield "Consul's own services", "register in Consul"
     for group in job["TaskGroups"]:
         if any(one["Type"] == "csi" for one in (group.get("Volumes") or {}).values()):
             yield "CSI", 'type "csi"'
@@ -66,19 +64,16 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
 
 
 def _in_service(service: dict) -> Iterator[Blocker]:
-    tags, connect = service.get("Tags") or (), service.get("Connect") or {}
-    proxy = (connect.get("SidecarService") or {}).get("Proxy") or {}
-    if service.get("Provider") == "consul" and not connect:
-        yield "Consul provider", 'provider = "consul"'
-    if service.get("Provider") != "nomad":
-        if any(tag.startswith("urlprefix-") for tag in tags):
-            yield "Fabio tags", "Fabio"
-        if any(tag.startswith("traefik.") for tag in tags):
-            yield "Traefik tags in Consul", 'Traefik|provider = "consul"'
-    if (
-        connect.get("Native")
-        or connect.get("Gateway")
-        or proxy.get("TransparentProxy")
-        or proxy.get("Expose")
-    ):
+    connect = service.get("Connect") or {}
+    gateway = connect.get("Gateway") or {}
+    listeners = (gateway.get("Ingress") or {}).get("Listeners") or ()
+    routes_by_host = any(
+        len(services := listener.get("Services") or ()) != 1
+        or services[0]["Name"] == "*"
+        or services[0].get("Hosts") not in (None, [], ["*"])
+        for listener in listeners
+    )
+    if connect.get("Native") or routes_by_host or (gateway and not gateway.get("Ingress")):
         yield "Connect", "connect uses"
+    if "traefik.consulcatalog.connect=true" in (service.get("Tags") or ()):
+        yield "Connect", "Connect certificates"

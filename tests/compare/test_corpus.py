@@ -39,9 +39,9 @@ def test_a_probe_has_only_the_allowed_fields():
 
 
 def test_a_blocker_counts_as_named_only_when_the_output_names_that_feature():
-    blocked = job(Driver="podman", Env={"DB": "db.service.consul"})
+    blocked = job(Driver="podman", Env={"DB": "db.query.consul"})
     assert "blocked and silent" in corpus.judge(blocked, RUNS, RUNS, True, 'driver "podman"')
-    output = 'driver "podman", Consul DNS name'
+    output = 'driver "podman", Consul DNS name for'
     assert list(corpus.judge(blocked, RUNS, RUNS, True, output)) == ["blocked and named"]
 
 

@@ -239,19 +239,13 @@ def test_what_a_real_nomad_answered_is_taken_and_then_found_equal(
     assert nomad.tokens == {None}
 
 
-def test_jobs_that_need_consul_or_csi_are_named(
+def test_jobs_that_need_csi_are_named_and_consul_jobs_are_copied(
     nomad: Recorded, new: RealCluster, migrate: Migrate
 ) -> None:
     base = recording("services_and_search", "job")
     (its,) = base["TaskGroups"]
     consul = {"LTarget": "${attr.consul.version}", "RTarget": ">= 1.8.0", "Operand": "semver"}
-    template = {"DestPath": "local/a", "EmbeddedTmpl": '{{ connect "a" }}'}
     changes = {
-        "-consul-services": {
-            "Services": [{"Name": "a", "Provider": "consul"}],
-            "Constraints": [consul],
-        },
-        "nomadVar": {"Tasks": [its["Tasks"][0] | {"Templates": [template]}]},
         "CSI": {"Volumes": {"a": {"Type": "csi", "Source": "a"}}},
         "negative": {"Count": -1},
     }
@@ -260,8 +254,14 @@ def test_jobs_that_need_consul_or_csi_are_named(
     report = migrate(nomad.url, "-only=job", "-dry-run")
     assert set(report.results.values()) == {"not taken"}
     assert [word for word in changes if word not in report.notes[f"job {word}"]] == []
-    migrate(nomad.url, "-only=job", "-stopped", "-consul-services")
-    assert "consul" not in json.dumps(new.any_api.get("/v1/job/-consul-services")["TaskGroups"])
+    classic = {"Services": [{"Name": "a", "Provider": "consul"}], "Constraints": [consul]}
+    nomad.add(base | {"ID": "classic", "TaskGroups": [its | classic]})
+    migrate(nomad.url, "-only=job", "-stopped")
+    (copied,) = new.any_api.get("/v1/job/classic")["TaskGroups"]
+    assert copied["Services"][0]["Provider"] == "consul"
+    assert "attr.consul" not in json.dumps(copied)
+    migrate(nomad.url, "-only=job", "-stopped", "-overwrite", "-consul-services")
+    assert "consul" not in json.dumps(new.any_api.get("/v1/job/classic")["TaskGroups"])
 
 
 def test_a_source_that_misbehaves_ends_the_run_with_what_was_done(

@@ -7,13 +7,23 @@ from nomadpy.jobspec.findings import nodes, report, variables
 from nomadpy.jobspec.findings.cluster import Cluster
 
 
-def found(**task):
+class Nodes(Cluster):
+    """Knows which of the `consul.*` attributes the nodes have, and nothing else."""
+
+    def __init__(self, *settings):
+        self._attributes = {f"consul.{name}" for name in settings}
+
+    def has(self, kind, name):
+        return name in self._attributes if name.startswith("consul.") else None
+
+
+def found(cluster=None, **task):
     task = {"Name": "t", "Driver": "exec", "Config": {"command": "true"}, **task}
     job = {
         "ID": "j",
         "TaskGroups": [{"Name": "g", "Consul": {"Cluster": "default"}, "Tasks": [task]}],
     }
-    return report.findings(job, Cluster(), [check_block])
+    return report.findings(job, cluster or Nodes(), [check_block])
 
 
 def env(value):
@@ -39,20 +49,23 @@ def service(**fields):
         (env("${attr.unique.platform.aws.public-ipv4}"), "cloud metadata"),
         (template("set -e\nconsul config write a.hcl"), 'line 2: "consul config"'),
         ({"Vault": {"Policies": ["db"]}}, 'token_policies = "db"'),
-        (template('{{ range service "a" }}{{ .ServiceMeta.x }}{{ end }}'), "Consul's catalog"),
         (env("${NOMAD_ENVOY_ADMIN_ADDR_web}"), "Envoy"),
         (env("${node.name}"), "node.unique.name"),
         (template('{{ env "VAULT_TOKEN" }}'), "no vault block"),
-        (template('{{ range service "nomad-client" }}{{ end }}'), "agents register in Consul"),
         (
             template('a\n[[ ls "x" ]] {{ ls }}', LeftDelim="[[", RightDelim="]]"),
             "line 2: function 'ls'",
         ),
         (template("{{ if }}"), "syntax error"),
-        (service(Tags=["traefik.enable=true"]), "providers.nomad"),
-        (service(Meta={"a": "b"}), "meta has no effect"),
+        (env("db.query.consul"), "prepared queries"),
+        (service(Tags=["urlprefix-/web"]), "Fabio"),
+        (service(Tags=["traefik.consulcatalog.connect=true"]), "Connect certificates"),
+        (
+            service(Connect={"SidecarService": {"Proxy": {"TransparentProxy": {"UID": "1"}}}}),
+            "transparent_proxy.uid has no effect",
+        ),
         (service(Connect={"SidecarTask": {"Driver": "docker"}}), "sidecar_task has no effect"),
-        ({"Consul": {}}, "consul has no effect"),
+        ({"Consul": {"Partition": "p"}}, "consul.partition has no effect"),
         ({"CSIPluginConfig": {"ID": "nfs"}}, "CSI is not supported"),
         ({"Secrets": [{"Name": "s", "Provider": "vault", "Path": "p"}]}, 'provider "vault"'),
         ({"Driver": "dokcer"}, 'use driver = "docker"'),
@@ -74,6 +87,8 @@ def test_each_missing_feature_gets_one_finding(task, words):
         env("db.service.nomad service.consulting.example ${meta.rack} $${node.name} consul"),
         template('# was db.service.consul\n${node.name} {{ range service "web" }}{{ end }}'),
         service(Provider="nomad", Tags=["traefik.enable=true"]),
+        service(Provider="consul", Tags=["traefik.enable=true"], Meta={"a": "b"}),
+        {"Consul": {}},
         {"Constraints": [{"LTarget": "${attr.vault.version}", "Operand": "is_not_set"}]},
         {"Driver": "docker", "Config": {"image": "i", "shm_size": "${NOMAD_MEMORY_LIMIT}"}},
         {"Artifacts": [{"GetterSource": "${meta.mirror}/a.tgz"}]},
@@ -81,6 +96,21 @@ def test_each_missing_feature_gets_one_finding(task, words):
 )
 def test_what_works_gets_none(task):
     assert found(**task) == []
+
+
+@pytest.mark.parametrize("cluster", [Nodes("builtin", "resolve_dns"), Nodes("external"), Cluster()])
+def test_consul_is_not_mentioned_unless_the_nodes_are_known_to_lack_it(cluster):
+    assert (
+        found(cluster, **env("consul.service.consul:8500"), **service(Tags=["urlprefix-/"])) == []
+    )
+
+
+def test_a_service_that_would_miss_the_external_consul_is_named():
+    cluster = Nodes("external")
+    cluster.defaults_to_consul = lambda: False
+    (finding,) = found(cluster, **service())
+    assert "will not be registered in your Consul" in finding
+    assert found(cluster, **service(Provider="nomad")) == []
 
 
 def test_the_work_and_the_output_are_bounded():

@@ -33,6 +33,7 @@ EXTENDED = {
     "e2e/test_offsite_backups.py": "backups/test_s3_backups.py",
     "e2e/test_proxy_rules.py": "agent/proxy/test_tenants.py",
     "e2e/test_certificates_renewed.py": "daemon/certificates/test_renewal.py",
+    "consul/test_names_and_connect.py": "agent/dns/test_consul_names.py",
     "e2e/test_named_instances.py": "agent/dns/test_names.py",
     "e2e/test_registry_login.py": "agent/drivers/docker/test_docker_auth.py",
     "e2e/test_rotate_and_revoke.py": "simulation/test_ca_rotation.py",

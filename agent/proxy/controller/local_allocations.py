@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 import msgspec
 
 from nomadpy.agent import task_env
-from nomadpy.agent.proxy.table import Resident, Upstream
+from nomadpy.agent.proxy.table import ExposedPath, Resident, Upstream
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
@@ -75,7 +75,7 @@ class Residents:
             self._known[alloc.id] = found
             self._served -= {alloc.id}
             self.changes.beat()
-        if found.upstreams and not await self._is_served(alloc.id):
+        if (found.upstreams or found.transparent) and not await self._is_served(alloc.id):
             log.warning("allocation upstreams are not listening yet", alloc_id=alloc.id)
 
     async def until_names(self, alloc_id: str) -> None:
@@ -170,11 +170,24 @@ def resident_of(
         },
         secrets=secrets,
         upstreams=[listener for _, listener in _upstreams(alloc)],
+        transparent=is_transparent(alloc),
+        exposed=[
+            ExposedPath(path=one.path, port=port, target=one.local_path_port)
+            for task, service in services
+            for one in service.exposed_paths
+            # Where the ports are the same, the task serves the path itself.
+            if (port := _port(alloc, task, one.listener_port)) not in (0, one.local_path_port)
+        ],
         namespace=alloc.namespace,
         job=(alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id,
         group=alloc.task_group,
         tasks=[task.name for task in task_env.group_of(alloc).tasks or ()],
     )
+
+
+def is_transparent(alloc: Allocation) -> bool:
+    """Whether one of its services has a transparent proxy."""
+    return any(service.transparent_proxy is not None for _, service in _services(alloc))
 
 
 def redirects(alloc: Allocation) -> list[tuple[str, int, int]]:

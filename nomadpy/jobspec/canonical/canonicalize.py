@@ -152,11 +152,29 @@ def _group(raw: Block, job: Block, shared: dict[str, Any]) -> Block:
         group["Networks"] = ports_and_networks(group["Networks"])
     if "Services" in group:
         group["Services"] = services(group["Services"], job, group, None)
-    group["Tasks"] = [task(one, job, group) for one in group.get("Tasks") or []] or None
+    group["Tasks"] = [
+        task(one, job, group) for one in group.get("Tasks") or _gateway_tasks(group)
+    ] or None
     for one in group["Tasks"] or []:
         weigh(one)
         _task_scaling(one, job, group)
     return group
+
+
+def _gateway_tasks(group: Block) -> list[Block]:
+    """The task of a group that has only a gateway. Nomad adds Envoy; here an idle task holds the network and the identity."""
+    return [
+        {
+            "Name": f"connect-ingress-{service['Name']}",
+            "Kind": f"connect-ingress:{service['Name']}",
+            "Driver": "exec",
+            "Config": {"command": "/bin/sleep", "args": ["2147483647"]},
+            "Resources": {"CPU": 10, "MemoryMB": 32},
+            "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 1},
+        }
+        for service in group.get("Services") or ()
+        if (service.get("Connect") or {}).get("Gateway") is not None
+    ][:1]
 
 
 def _disconnect(group: Block) -> Block:

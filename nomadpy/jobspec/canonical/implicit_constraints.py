@@ -12,11 +12,16 @@ from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import CONNECT_LISTENERS, FEATURES_ATTRIBUTE
 
 SERVICE_DISCOVERY = Constraint(
     l_target="${attr.nomad.service_discovery}", r_target="true", operand="="
 )
 SERVICE_CHECKS = Constraint(l_target="${attr.nomad.version}", r_target=">= 1.4.0", operand="semver")
+LISTENERS = Constraint(
+    l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=CONNECT_LISTENERS, operand="set_contains"
+)
+VIRTUAL_NAMES = Constraint(l_target="${attr.consul.resolve_dns}", r_target="true", operand="=")
 CNI_PLUGINS = ("bridge", "firewall", "host-local", "loopback", "portmap")
 
 
@@ -78,6 +83,10 @@ def _group(group: TaskGroup) -> TaskGroup:
         require(SERVICE_DISCOVERY)
         if any(service.checks for service in native):
             require(SERVICE_CHECKS)
+    if any(service.ingress or service.exposed_paths for service in _services(group)):
+        require(LISTENERS)
+    if any(service.transparent_proxy for service in _services(group)):
+        require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):
         for plugin in CNI_PLUGINS:
             require(

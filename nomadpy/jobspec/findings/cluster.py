@@ -17,6 +17,14 @@ class Cluster:
         """Whether any node has something. kind: driver | attr | meta | volume | network | host_network."""
         return None
 
+    def defaults_to_consul(self) -> bool | None:
+        """Whether the servers give `provider = "consul"` to a service that names no provider."""
+        return None
+
+    def older_claim(self, service: str) -> str | None:  # noqa: ARG002
+        """Describe the namespace that keeps a service name for those that the job's namespace is shared with, or return ""."""
+        return None
+
     def variable_exists(self, namespace: str, path: str) -> bool | None:  # noqa: ARG002
         """namespace: "" for the job's."""
         return None

@@ -1,95 +1,135 @@
-"""Find a job's dependencies on Consul: DNS names, API addresses, and service tags and fields."""
+"""Find what a job needs from Consul that no node provides, or that the built-in version lacks."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 
-from nomadpy.jobspec.findings.blocks import MAX_QUOTED, Block, quoted
+from nomadpy.jobspec.findings.blocks import MAX_QUOTED, Block, Fields, quoted
+from nomadpy.jobspec.findings.cluster import Cluster
+from nomadpy.models.consul.catalog import EXTERNAL_ATTRIBUTE
 
 _DOMAIN = re.compile(
-    r"\b(?:service|node|query|connect|virtual|ingress|addr)(?:\.[\w${}-]{1,63}){0,6}?\.consul(?![\w-]|\.\w)"
+    r"\b(service|node|query|connect|virtual|ingress|addr)(?:\.[\w${}-]{1,63}){0,6}?\.consul(?![\w-]|\.\w)"
 )
+_MISSING_ZONES = {
+    "query": "prepared queries",
+    "connect": "Connect proxies",
+    "ingress": "ingress gateways",
+}
 _LABELS = re.compile(r"[\w.-]*")
 _CONSUL_API = re.compile(
-    r"CONSUL_(?:HTTP|GRPC)_(?:ADDR|TOKEN)|(?<=[\w}\]]):(?:850[0-3]|8600)\b|consul://|/v1/(?:kv|catalog|health/service)/"
+    r"CONSUL_HTTP_(?:ADDR|TOKEN)|(?<=[\w}\]]):(?:8500|8600)\b|consul://|/v1/(?:kv|catalog|health/service)/"
     r"|(?i:consul_sd_configs?|providers[._]consul|(?<!traefik\.)consulcatalog|registry[._]consul|fabiolb/fabio)"
     r'|\b(?:storage|backend|service_registration) "consul"|(?:^|bin/)consul(?:-template|-esm)?$'
-    r"|(?<![\w-])consul (?:acl|agent|catalog|config|connect|intention|kv|lock|members|services|snapshot|watch)\b"
+    r"|(?<![\w-])consul (?:agent|catalog|kv|lock|members|services|watch)\b"
+)
+_MISSING_API = re.compile(
+    r"CONSUL_GRPC_ADDR|(?<=[\w}\]]):850[1-3]\b|(?<![\w-])consul (?:acl|config|connect|intention|snapshot)\b"
 )
 _ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
-_CATALOG_FIELD = re.compile(r"\.((?:Service|Node)(?:Meta|TaggedAddresses))\b")
 _HINTS = ("consul", "envoy", ":8", "/v1/", "fabio")
-_AGENT_SERVICE = re.compile(r'\bservice\s+"((?:[\w-]+\.)?(?:consul|nomad|nomad-client|vault))["@|]')
-_CONSUL_ONLY = {
-    "Meta": "meta",
-    "CanaryMeta": "canary_meta",
-    "TaggedAddresses": "tagged_addresses",
-    "Weights": "weights",
-    "EnableTagOverride": "enable_tag_override",
+_WITHOUT_EFFECT = {
+    "UID": "uid",
+    "OutboundPort": "outbound_port",
+    "ExcludeInboundPorts": "exclude_inbound_ports",
+    "ExcludeOutboundPorts": "exclude_outbound_ports",
+    "ExcludeOutboundCIDRs": "exclude_outbound_cidrs",
+    "ExcludeUIDs": "exclude_uids",
 }
+"""The settings of `transparent_proxy`."""
+_ENABLE_API = "set consul { builtin = true } on the clients, or external = true if they run Consul"
 
 
-def in_text(text: str) -> Iterator[str]:
+def in_text(text: str, cluster: Cluster) -> Iterator[str]:
     """What one string of a job needs. Only the matching name is repeated, because the rest may be a secret."""
     lowered = text.lower()
-    if any(hint in lowered for hint in _HINTS):
-        for found in _DOMAIN.finditer(text):
-            before = _LABELS.match(text[max(0, found.start() - MAX_QUOTED) : found.start()][::-1])
-            name = ((before[0][::-1] if before else "") + found[0]).lstrip(".")
-            name = name.removeprefix("urlprefix-")
-            yield f"{quoted(name)} is a Consul DNS name, which nomadpy does not resolve; {_dns_fix(name)}"
-        # A bare "consul" is a provider or a tag, not the program.
-        if text != "consul" and (api := _CONSUL_API.search(text)):
+    if not any(hint in lowered for hint in _HINTS):
+        return
+    if envoy := _ENVOY.search(text):
+        yield f"{quoted(envoy[0])} is never set, because Consul's Envoy sidecar is not used; remove it"
+    if _has_external(cluster):
+        return
+    for found in _DOMAIN.finditer(text):
+        before = _LABELS.match(text[max(0, found.start() - MAX_QUOTED) : found.start()][::-1])
+        name = ((before[0][::-1] if before else "") + found[0]).lstrip(".")
+        name = quoted(name.removeprefix("urlprefix-"))
+        if kind := _MISSING_ZONES.get(found[1]):
+            yield f"{name} is a Consul DNS name for {kind}, which are not supported; use NAME.service.consul"
+        elif cluster.has("attr", "consul.resolve_dns") is False:
             yield (
-                f"{quoted(api[0])} suggests that the task uses Consul's API, which nomadpy does not provide; "
-                "read services from /v1/services or with nomadService, and keys from variables"
+                f"{name} is a Consul DNS name, and every node forwards those to its host's resolver; "
+                "set consul { resolve_dns = true } on the clients"
             )
-        if envoy := _ENVOY.search(text):
-            yield f"{quoted(envoy[0])} is never set, because Consul's Envoy sidecar is not used; remove it"
-    for found in _CATALOG_FIELD.finditer(text):
+    if api := _MISSING_API.search(text):
         yield (
-            f"{quoted(found[1])} is a field of Consul's catalog, which services do not have here; "
-            "use .Tags or .Address"
+            f"{quoted(api[0])} suggests that the task uses a part of Consul's API that is not built in "
+            "(HTTPS, gRPC, ACLs, Connect or snapshots); use plain HTTP on port 8500, or an external Consul"
         )
-    for found in _AGENT_SERVICE.finditer(text):
-        yield (
-            f"{quoted(found[1])} is a service that Nomad agents register in Consul, so it has no instances "
-            "here; use a fixed address, or ${NOMAD_UNIX_ADDR} for the cluster's API"
-        )
+    # A bare "consul" is a provider or a tag, not the program.
+    if text != "consul" and (api := _CONSUL_API.search(text)) and _lacks_api(cluster):
+        yield f"{quoted(api[0])} suggests that the task uses Consul's API, which no node serves; {_ENABLE_API}"
 
 
-def _dns_fix(name: str) -> str:
-    if name.endswith(".service.consul"):
-        return f"use {name.removesuffix('consul')}nomad"
-    return "use NAME.service.nomad"
-
-
-def in_service(service: Block) -> Iterator[str]:
-    """What a service block expects from Consul. On Nomad, a service without a provider is registered there."""
+def in_service(service: Block, cluster: Cluster) -> Iterator[str]:
+    """What a service block expects from Consul."""
     fields = service.fields
     tags = [str(tag) for name in ("Tags", "CanaryTags") for tag in fields.get(name) or ()]
-    by_default = not fields.get("Provider")
-    if tag := _first(tags, "urlprefix-"):
+    if (tag := _first(tags, "urlprefix-")) and _lacks_api(cluster):
+        yield f"tag {quoted(tag)} is for Fabio, which reads Consul's API, and no node serves it; {_ENABLE_API}"
+    if any(tag.lower() == "traefik.consulcatalog.connect=true" for tag in tags):
         yield (
-            f"tag {quoted(tag)} is for Fabio, which only reads Consul and will not see this service; "
-            "use a proxy block with host_names, or Traefik's Nomad provider"
+            'tag "traefik.consulcatalog.connect" makes Traefik ask for Connect certificates, which are not '
+            "supported; remove the tag, and give the service a port that Traefik can reach"
         )
-    if tag := _first(tags, "traefik.consulcatalog."):
-        yield f"tag {quoted(tag)} is for Traefik's Consul provider; use its Nomad provider and remove the tag"
-    elif by_default and (tag := _first(tags, "traefik.")):
+    unnamed = not fields.get("Provider") and not fields.get("Connect")
+    if unnamed and cluster.defaults_to_consul() is False and _has_external(cluster):
         yield (
-            f"tag {quoted(tag)} is not registered in Consul, where Nomad would put this service; "
-            'enable providers.nomad in Traefik, and set provider = "nomad" to confirm'
+            'the service will not be registered in your Consul, because its provider defaults to "nomad"; '
+            'set provider = "consul", or set consul { external = true } on the servers too'
         )
-    for wire, name in _CONSUL_ONLY.items():
-        if by_default and fields.get(wire):
-            yield f"{name} has no effect, because only Consul stores it; use tags, or remove it"
-    connect = fields.get("Connect") or {}
+    name = service.text("Name")
+    if name and "${" not in name and (owner := cluster.older_claim(name)):
+        yield (
+            f"{owner} has an older claim on the name {quoted(name)}, so other namespaces resolve it to that "
+            "service instead of this one; choose another name if they need to reach this one"
+        )
+    yield from _in_connect(fields.get("Connect") or {})
+
+
+def in_consul_block(holder: Block) -> Iterator[str]:
+    """The `consul` block of a group or a task. Its settings select within Consul Enterprise."""
+    block = holder.fields.get("Consul") or {}
+    for name in ("Namespace", "Partition", "Cluster"):
+        if block.get(name) not in (None, "", "default"):
+            yield (
+                f"consul.{name.lower()} has no effect: names and keys resolve in the job's own namespace, "
+                "and in those shared with it; remove the setting"
+            )
+
+
+def _in_connect(connect: Fields) -> Iterator[str]:
     if connect.get("SidecarTask"):
         yield "sidecar_task has no effect: the node's own proxy replaces Consul's Envoy sidecar; remove it"
-    if ((connect.get("SidecarService") or {}).get("Proxy") or {}).get("Config"):
+    proxy = (connect.get("SidecarService") or {}).get("Proxy") or {}
+    if proxy.get("Config"):
         yield "the Connect proxy's config has no effect because it configures Consul's Envoy sidecar; remove it"
+    if any(((connect.get("Gateway") or {}).get("Proxy") or {}).values()):
+        yield "the gateway's proxy block has no effect because it configures Envoy; remove it"
+    for wire, name in _WITHOUT_EFFECT.items():
+        if (proxy.get("TransparentProxy") or {}).get(wire):
+            yield (
+                f"transparent_proxy.{name} has no effect: only connections to NAME.virtual.consul go through "
+                "the proxy; remove it"
+            )
+
+
+def _has_external(cluster: Cluster) -> bool:
+    return bool(cluster.has("attr", EXTERNAL_ATTRIBUTE))
+
+
+def _lacks_api(cluster: Cluster) -> bool:
+    return cluster.has("attr", "consul.builtin") is False and not _has_external(cluster)
 
 
 def _first(tags: list[str], prefix: str) -> str:

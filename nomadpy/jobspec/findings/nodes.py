@@ -20,8 +20,7 @@ _REPLACEMENTS = {
     "podman": 'use driver = "docker"',
     "qemu": 'run QEMU with driver = "raw_exec"',
 }
-_NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?(consul|platform)\.")
-_SOURCES = {"consul": "Consul", "platform": "cloud metadata"}
+_NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?platform\.")
 _REFERENCE = re.compile(r"(?<!\$)\$\{\s*(attr|meta|node)\.([\w./-]+)\s*\}")
 _IN_TEMPLATE = re.compile(r'\b(?:env|mustEnv)\s+["`](attr|meta|node)\.([\w./-]+)["`]')
 
@@ -89,9 +88,9 @@ def in_text(text: str, cluster: Cluster, *, is_template: bool) -> Iterator[str]:
                 yield f"{shown} is not a node property; use one of {known}"
             continue
         present = cluster.has(scope, name)
-        if not present and scope == "attr" and (missing := _NOT_FINGERPRINTED.match(name)):
+        if not present and scope == "attr" and _NOT_FINGERPRINTED.match(name):
             yield (
-                f"{shown} is never set, because nodes do not fingerprint {_SOURCES[missing[1]]}; "
+                f"{shown} is never set, because nodes do not fingerprint cloud metadata; "
                 "set the value in the client's meta block and refer to meta.NAME"
             )
         elif present is False and scope == "attr":

@@ -13,7 +13,6 @@ from nomadpy.jobspec.findings.vault import VaultFindings
 MAX_FINDINGS = 100
 
 _WITHOUT_SUPPORT = {
-    "Consul": "consul has no effect, because services are not registered in Consul; remove the block",
     "CSIPluginConfig": "csi_plugin has no effect, because CSI is not supported; use host volumes",
     "Schedule": "schedule has no effect, so the task runs all the time; use a periodic job",
 }
@@ -51,7 +50,7 @@ def _of_block(block: Block, cluster: Cluster, more: Sequence[BlockCheck]) -> Ite
     reported: set[str] = set()
     for line, text in block.lines():
         for message in itertools.chain(
-            consul.in_text(text), nodes.in_text(text, cluster, is_template=line > 0)
+            consul.in_text(text, cluster), nodes.in_text(text, cluster, is_template=line > 0)
         ):
             if message not in reported:
                 reported.add(message)
@@ -67,17 +66,10 @@ def _of_fields(block: Block, cluster: Cluster) -> Iterator[str]:
         case "volume":
             yield from nodes.in_volume(block, cluster)
         case "service":
-            yield from consul.in_service(block)
+            yield from consul.in_service(block, cluster)
         case "secret":
             yield from variables.in_secret(block, cluster)
+    yield from consul.in_consul_block(block)
     for name, message in _WITHOUT_SUPPORT.items():
-        value = block.fields.get(name)
-        # Nomad's clients add a Consul block with only defaults to every group.
-        if value is not None and (name != "Consul" or _is_set(value, block)):
+        if block.fields.get(name) is not None:
             yield message
-
-
-def _is_set(consul_block: Fields, holder: Block) -> bool:
-    return holder.kind == "task" or any(
-        one not in (None, "", "default") for one in consul_block.values()
-    )

@@ -348,5 +348,5 @@ def proxied_services_of(job: Job) -> list[Service]:
         for group in job.task_groups or ()
         for services in (group.services, *(task.services for task in group.tasks or ()))
         for service in services or ()
-        if service.proxy is not None or service.sidecar is not None
+        if service.proxy is not None or service.sidecar is not None or service.ingress is not None
     ]

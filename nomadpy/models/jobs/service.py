@@ -176,6 +176,9 @@ class ConsulProxy(Wire, frozen=True, kw_only=True):
     config: dict[str, Any] | None = None
 
 
+_NO_PROXY = ConsulProxy()
+
+
 class ConsulSidecarService(Wire, frozen=True, kw_only=True):
     tags: list[str] | None = None
     port: str = ""
@@ -264,9 +267,39 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def upstreams(self) -> list[ConsulUpstream]:
-        """The services that its tasks reach at addresses of their own network."""
-        own = self.sidecar.proxy if self.sidecar is not None else None
-        return list(own.upstreams or ()) if own is not None else []
+        """The services that the proxy serves at addresses in the group's network. An ingress listener is one on all addresses."""
+        found = list(self._sidecar_proxy.upstreams or ())
+        for listener in (self.ingress.listeners or ()) if self.ingress is not None else ():
+            found += [
+                ConsulUpstream(
+                    destination_name=one.name,
+                    local_bind_port=listener.port,
+                    local_bind_address="0.0.0.0",  # noqa: S104 - within the group's own network
+                )
+                for one in (listener.services or ())[:1]
+            ]
+        return found
+
+    @property
+    def ingress(self) -> ConsulIngressConfigEntry | None:
+        """Return the configuration of the ingress gateway that the service is."""
+        gateway = self.connect.gateway if self.connect is not None else None
+        return gateway.ingress if gateway is not None else None
+
+    @property
+    def transparent_proxy(self) -> ConsulTransparentProxy | None:
+        """Return the block that lets tasks reach mesh services without listing them as upstreams."""
+        return self._sidecar_proxy.transparent_proxy
+
+    @property
+    def exposed_paths(self) -> list[ConsulExposePath]:
+        """Return the HTTP paths that are reachable without the mesh, under any of their spellings."""
+        blocks = filter(None, (self._sidecar_proxy.expose, self._sidecar_proxy.expose_config))
+        return [one for block in blocks for one in block.paths or block.path or ()]
+
+    @property
+    def _sidecar_proxy(self) -> ConsulProxy:
+        return (self.sidecar.proxy if self.sidecar is not None else None) or _NO_PROXY
 
     @property
     def meshed(self) -> bool:

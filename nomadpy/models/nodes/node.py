@@ -20,7 +20,9 @@ FEATURES_ATTRIBUTE = "nomadpy.features"
 """The attribute in which an agent lists what earlier releases would silently ignore, so that a constraint can ask for it."""
 ORDERED_PRESTART = "ordered-prestart"
 REDIRECTED_UPSTREAMS = "redirected-upstreams"
-FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS}"
+CONNECT_LISTENERS = "connect-listeners"
+"""Ingress gateways and exposed paths."""
+FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS}"
 
 
 PRESSURE_ATTRIBUTE = "unique.pressure"

@@ -26,6 +26,7 @@ from nomadpy.jobspec.validation.job import validate, warnings
 from nomadpy.jobspec.validation.limits import size_errors
 from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs
 from nomadpy.models.cluster.regions import REGIONS_FORMAT
+from nomadpy.models.consul.catalog import CATALOG_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
@@ -155,6 +156,9 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         'template change_mode "deploy"': SINCE_FORMAT if deploys_inputs(job) else 0,
         "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
         "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
+        "an ingress gateway": (
+            CATALOG_FORMAT if any(one.ingress for one in proxied_services_of(job)) else 0
+        ),
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [

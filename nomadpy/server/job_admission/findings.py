@@ -17,6 +17,8 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.feasibility import has_driver, has_network
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.identity.workloads import bound_policies
+from nomadpy.server.settings import ServerSettings
+from nomadpy.state.catalog.claims import older_rival
 from nomadpy.state.engine.snapshot import Snapshot
 
 NODES_NOT_CHECKED = (
@@ -25,6 +27,7 @@ NODES_NOT_CHECKED = (
 MAX_NODE_SEARCHES = 200
 """Distinct names that are looked up for one job, since each may visit every node."""
 
+_SUBMITS = ("namespace:submit-job", "namespace:register-job")
 _ON_NODE: dict[str, Callable[[Node, str], bool]] = {
     "driver": has_driver,
     "network": has_network,
@@ -41,20 +44,27 @@ def job_findings(
     """Return the warnings for a job as it was submitted. rights: the caller's."""
     raw = request.job
     namespace = request.options.namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
-    acl_enabled = services.core.settings.acl_enabled
-    cluster = _CurrentCluster(snapshot, rights, namespace, str(raw.get("ID") or ""), acl_enabled)
+    cluster = _CurrentCluster(
+        snapshot, rights, namespace, str(raw.get("ID") or ""), services.core.settings
+    )
     return findings(raw, cluster, services.job_checks)
 
 
 class _CurrentCluster(Cluster):
     def __init__(
-        self, snapshot: Snapshot, rights: Rights, namespace: str, job_id: str, acl_enabled: bool
+        self,
+        snapshot: Snapshot,
+        rights: Rights,
+        namespace: str,
+        job_id: str,
+        settings: ServerSettings,
     ) -> None:
         self._snapshot = snapshot
         self._rights = rights
         self._namespace = namespace
         self._job_id = job_id
-        self._acl_enabled = acl_enabled
+        self._acl_enabled = settings.acl_enabled
+        self._external_consul = settings.external_consul
         self._on_nodes: dict[tuple[str, str], bool] = {}
 
     @functools.cached_property
@@ -69,6 +79,17 @@ class _CurrentCluster(Cluster):
         if key not in self._on_nodes and len(self._on_nodes) < MAX_NODE_SEARCHES:
             self._on_nodes[key] = any(_ON_NODE[kind](node, name) for node in self._snapshot.nodes())
         return self._on_nodes.get(key)
+
+    def defaults_to_consul(self) -> bool | None:
+        return self._external_consul
+
+    def older_claim(self, service: str) -> str | None:
+        if not any(self._rights.allows(need, self._namespace) for need in _SUBMITS):
+            return None
+        rival = older_rival(self._snapshot, self._namespace, service)
+        if rival and self._rights.sees_namespace(rival):
+            return f'namespace "{rival}"'
+        return rival and "another namespace"
 
     def variable_exists(self, namespace: str, path: str) -> bool | None:
         namespace = namespace or self._namespace

@@ -6,17 +6,9 @@ ignored setting from a pending one. Remove an entry when its feature is implemen
 
 from __future__ import annotations
 
-from collections import Counter
-
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.service import ConsulUpstream, Service
 from nomadpy.models.jobs.task import Task
-from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
-
-NO_CONNECT = (
-    "which is not supported; remove it. The built-in proxy supports connect { sidecar_service "
-    "{ proxy { upstreams } } }"
-)
+from nomadpy.server.job_admission.connect import connect_errors
 
 
 def refused(job: Job) -> list[str]:
@@ -26,43 +18,8 @@ def refused(job: Job) -> list[str]:
         for group in job.task_groups or []
         for services in (group.services, *(task.services for task in group.tasks or []))
         for service in services or []
-        for reason in _refused_of(service)
+        for reason in connect_errors(service, group)
     ]
-
-
-def _refused_of(service: Service) -> list[str]:
-    connect = service.connect
-    if connect is None:
-        return []
-    sidecar = connect.sidecar_service
-    proxy = sidecar.proxy if sidecar is not None else None
-    parts = {
-        "native": connect.native or (sidecar is None and connect.gateway is None),
-        "gateway": connect.gateway is not None,
-        "transparent_proxy": proxy is not None and proxy.transparent_proxy is not None,
-        "expose": proxy is not None and proxy.expose is not None,
-    }
-    found = [f"connect uses {name}, {NO_CONNECT}" for name, there in parts.items() if there]
-    places = Counter(map(_place, service.upstreams))
-    for one in service.upstreams:
-        elsewhere = one.datacenter or one.destination_peer or one.destination_partition
-        if not one.destination_name or not 0 < one.local_bind_port < 65536:
-            found.append("an upstream requires destination_name and local_bind_port")
-        elif places[_place(one)] > 1:
-            found.append(f"two upstreams use local_bind_port {one.local_bind_port}")
-        elif elsewhere or one.local_bind_socket_path or one.destination_type == "prepared_query":
-            found.append(
-                f'upstream "{one.destination_name}": only services in this cluster can be '
-                "reached, and only through a port; remove datacenter, destination_peer, "
-                "destination_partition, destination_type and local_bind_socket_path"
-            )
-    return list(dict.fromkeys(found))
-
-
-def _place(upstream: ConsulUpstream) -> tuple[str, int]:
-    """What no two upstreams may share: the port, unless they are redirected and have different addresses."""
-    address = upstream.local_bind_address
-    return address if address.startswith(REDIRECTED_PREFIX) else "", upstream.local_bind_port
 
 
 def without_effect(job: Job, *, federated: bool = False) -> list[str]:

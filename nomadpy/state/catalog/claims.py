@@ -35,7 +35,7 @@ def owner_of(reads: Reads, reader: str, name: str) -> str:
 def older_rival(reads: Reads, namespace: str, name: str) -> str:
     """Return another namespace that keeps `name` for callers that `namespace` is shared with, or "" if there is none."""
     share = reads.rows(schema.SHARES).get(namespace)
-    if share is None:
+    if share is None or name.lower() in CLUSTER_SERVICES:
         return ""
     claims = claims_on(reads, name)
     readers = dict.fromkeys(share.since)
@@ -56,7 +56,7 @@ def declared_names(job: Job) -> list[str]:
             service.name.lower()
             for group in job.task_groups or ()
             for holder in (group, *(group.tasks or ()))
-            for service in holder.services or ()  # type: ignore[attr-defined]
+            for service in holder.services or ()
         )
     )
 

@@ -102,7 +102,8 @@ def mark_of(state: Reads, node_id: str) -> str:
     rows = state.services_by_node(node_id)
     # Details count too, so that clients resend them after a restore, and after the upgrade is finalized.
     details = [state.rows(schema.SERVICE_DETAILS).get((row.namespace, row.id)) for row in rows]
-    newest = max((row.modify_index for row in (*rows, *filter(None, details))), default=0)
+    indexes = [row.modify_index for row in rows] + [one.modify_index for one in details if one]
+    newest = max(indexes, default=0)
     suffix = "+" if rows and state.log_format() >= CATALOG_FORMAT else ""
     return f"{len(rows)}.{newest}{suffix}"
 

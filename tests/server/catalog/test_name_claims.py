@@ -7,10 +7,12 @@ import asyncio
 import pytest
 
 from nomadpy.fsm import commands
-from nomadpy.rpc.methods import catalog
+from nomadpy.models import calls
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.rpc.methods import catalog, jobs
 from nomadpy.runtime.errors import ValidationError
 from tests.support.server.catalog_world import client, ports, put, share
-from tests.support.server.server_world import World, job, running
+from tests.support.server.server_world import World, body, job, running
 
 
 async def db(world: World, namespace: str, port: int) -> None:
@@ -49,6 +51,10 @@ async def test_a_job_keeps_its_name_while_it_has_no_instance_and_until_it_is_pur
         assert await ports(world, "db") == []
         assert "db" not in await world.get(catalog.SERVICES)
         assert await ports(world, "db", namespace="newcomer") == [2]
+        late = job("late", count=0, Namespace="newcomer", group=services)
+        request = calls.JobWrite(job=late, options=WriteOptions(namespace="newcomer"))
+        warnings = body(await world.call(jobs.REGISTER, request))["Warnings"]
+        assert 'namespace "infra" has an older claim on the name "DB"' in warnings
         purge = commands.JobDeregister(namespace="infra", job_id="pg", purge=True)
         await world.leader.server.core.propose(purge)
         assert await ports(world, "db") == [2]

@@ -2,6 +2,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.server.job_admission.unsupported import refused, without_effect
 
@@ -51,3 +53,42 @@ def test_unsupported_connect_features_are_rejected_by_name() -> None:
         Connect={"SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "a"}]}}}
     )
     assert "requires destination_name and local_bind_port" in reason
+
+
+def ingress(*services: dict[str, Any], **more: Any) -> dict[str, Any]:
+    return {
+        "Gateway": {"Ingress": {"Listeners": [{"Port": 80, "Services": list(services)}], **more}}
+    }
+
+
+def sidecar(**proxy: Any) -> dict[str, Any]:
+    return {"SidecarService": {"Proxy": proxy}}
+
+
+PATH = {"Path": "/metrics", "LocalPathPort": 9000, "ListenerPort": "http"}
+
+
+@pytest.mark.parametrize(
+    ("connect", "words"),
+    [
+        (ingress({"Name": "api"}), ""),
+        (sidecar(TransparentProxy={}, Expose={"Paths": [PATH]}), ""),
+        (ingress({"Name": "*"}), "without exactly one named service"),
+        (ingress({"Name": "a"}, {"Name": "b"}), "without exactly one named service"),
+        (ingress({"Name": "a", "Hosts": ["a.example.org"]}), "with hosts"),
+        (ingress({"Name": "a"}, TLS={"Enabled": True}), "with tls"),
+        ({"Gateway": {"Terminating": {}}}, "a terminating gateway"),
+        ({"Gateway": {"Mesh": {}}}, "a mesh gateway"),
+        (sidecar(TransparentProxy={"NoDNS": True}), "no_dns"),
+        (sidecar(Expose={"Paths": [{**PATH, "Protocol": "http2"}]}), 'protocol "http2"'),
+        (sidecar(Expose={"Paths": [{**PATH, "ListenerPort": "x"}]}), "not a port label"),
+    ],
+)
+def test_connect_is_accepted_only_where_the_proxy_can_provide_it(connect: Any, words: str) -> None:
+    group = {
+        "Name": "g",
+        "Networks": [{"Mode": "bridge", "DynamicPorts": [{"Label": "http"}]}],
+        "Services": [{"Name": "web", "Connect": connect}],
+    }
+    reasons = refused(canonicalize({"ID": "j", "TaskGroups": [group]}))
+    assert [words in reason for reason in reasons] == ([True] if words else [])

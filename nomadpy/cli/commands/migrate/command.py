@@ -62,7 +62,7 @@ _ADVICE_FOR_SOURCE = {
         Flag("overwrite", "Replace existing objects that differ from the source."),
         Flag(
             "consul-services",
-            "Copy jobs that use Consul services, and switch them to built-in service discovery.",
+            "Change the provider of Consul services to nomad, so that they are not registered in an external Consul.",
         ),
         Flag(
             "consul-kv",

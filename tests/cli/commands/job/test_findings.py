@@ -18,13 +18,13 @@ job "quiet" {
     }
     service {
       name = "quiet"
-      tags = ["urlprefix-/quiet"]
+      tags = ["traefik.consulcatalog.connect=true"]
     }
     task "first" {
       driver = "java"
       env {
-        # Formerly db.service.consul
-        DB = "postgres://app:hunter2@db.service.consul/app"
+        # Formerly db.query.consul
+        DB = "postgres://app:hunter2@db.query.consul/app"
       }
     }
     task "second" {
@@ -86,12 +86,11 @@ def test_without_an_agent_each_finding_has_its_line_and_a_fix(capsys, tmp_path, 
     found = by_line(err)
     assert sorted(found) == [4, 11, 14, 17, 24, 29, 30]
     assert 'use type = "host"' in found[4]
-    assert "Fabio" in found[11]
+    assert "Connect certificates" in found[11]
     assert 'driver = "exec"' in found[14]
-    assert "use db.service.nomad" in found[17]
+    assert "use NAME.service.consul" in found[17]
     assert 'did you mean "command"?' in found[24]
     assert "Connect-native" in found[29]
-    assert "attr.consul.datacenter" in found[30]
     assert "did you mean 'toLower'?" in found[30]
     assert "hunter2" not in err
 
@@ -109,11 +108,11 @@ def test_yaml_and_json_files_get_lines_too(capsys, tmp_path):
 
 
 def test_without_an_agent_an_invalid_job_fails_and_still_gets_its_warnings(capsys, tmp_path):
-    text = JOB.replace('name = "quiet"', 'provider = "consul"')
+    text = JOB.replace('name = "quiet"', "connect { native = true }")
     status, out, err = validate(capsys, tmp_path, text)
     assert (status, out) == (1, "")
-    assert 'provider = "consul" is not supported' in by_line(err)[10]
-    assert "Fabio" in by_line(err)[11]
+    assert "connect uses native" in err
+    assert "Connect certificates" in by_line(err)[11]
 
 
 def test_an_unknown_option_in_a_literal_config_is_an_error_with_its_line(capsys, tmp_path):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import http.client
 import os
 import shutil
 import subprocess
@@ -113,3 +115,43 @@ def test_a_task_resolves_names_in_its_own_namespace_even_without_the_agent(
         seconds=20,
         what="names again",
     )
+
+
+def mesh_job(name: str, script: str, service: Json, *ports: Json) -> Json:
+    network = {"Mode": "bridge", "ReservedPorts": list(ports)}
+    tasks = [isolated(script)] if script else []
+    return job(name, group(*tasks, Networks=[network], Services=[{"Name": name, **service}]))
+
+
+def fetch(port: int, path: str) -> tuple[int, str]:
+    connection = http.client.HTTPConnection(NODE, port, timeout=5)
+    with contextlib.closing(connection):
+        connection.request("GET", path)
+        response = connection.getresponse()
+        return response.status, response.read().decode().strip()
+
+
+def test_a_service_on_loopback_is_reached_through_each_connect_feature(
+    cluster: RealCluster,
+) -> None:
+    serve = "cd local; echo up > health; echo hello > index.html; exec busybox httpd -f -p 127.0.0.1:9000"
+    exposed = {"Paths": [{"Path": "/health", "LocalPathPort": 9000, "ListenerPort": "health"}]}
+    check = {"Type": "http", "Path": "/health", "Expose": True, "Interval": "1s", "Timeout": "1s"}
+    api = {
+        "PortLabel": "9000",
+        "Checks": [check],
+        "Connect": {"SidecarService": {"Proxy": {"Expose": exposed}}},
+    }
+    cluster.run(mesh_job("api", serve, api, {"Label": "health", "Value": 9101}))
+    until(lambda: fetch(9101, "/health?full") == (200, "up"), seconds=20, what="the exposed path")
+    assert fetch(9101, "/index.html") == fetch(9101, "/health/../index.html") == (404, "")
+
+    call = "while sleep 0.3; do busybox wget -qO- http://$(getent ahostsv4 api.virtual.consul | head -1 | cut -d' ' -f1)/; done"
+    transparent = {"Connect": {"SidecarService": {"Proxy": {"TransparentProxy": {}}}}}
+    (caller,) = cluster.run(mesh_job("caller", call, {"PortLabel": "9000", **transparent}))
+    cluster.wait_log(caller, "hello")
+
+    listener = {"Port": 8080, "Protocol": "tcp", "Services": [{"Name": "api"}]}
+    gateway = {"PortLabel": "in", "Connect": {"Gateway": {"Ingress": {"Listeners": [listener]}}}}
+    cluster.run(mesh_job("gate", "", gateway, {"Label": "in", "Value": 9102, "To": 8080}))
+    until(lambda: fetch(9102, "/") == (200, "hello"), seconds=20, what="the gateway")

@@ -1,0 +1,120 @@
+"""Reject the parts of a `connect` block that the node's own proxy cannot provide, each by name."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.service import (
+    ConsulGateway,
+    ConsulIngressListener,
+    ConsulUpstream,
+    Service,
+)
+from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
+
+_ROUTE_BY_HOST = "to route by host name, give the services a proxy block with host_names"
+
+
+def connect_errors(service: Service, group: TaskGroup) -> list[str]:
+    """Return why a service's `connect` block cannot run."""
+    connect = service.connect
+    if connect is None:
+        return []
+    found = [*_upstream_errors(service), *_expose_errors(service, group)]
+    if connect.native or (connect.sidecar_service is None and connect.gateway is None):
+        found.append(_unsupported("native", "use connect { sidecar_service {} }"))
+    if connect.gateway is not None:
+        found += _gateway_errors(connect.gateway)
+    transparent = service.transparent_proxy
+    if transparent is not None and transparent.no_dns:
+        found.append(
+            _unsupported("no_dns", "only NAME.virtual.consul goes through the proxy, so remove it")
+        )
+    bridged = any(network.mode == "bridge" for network in group.networks or ())
+    if (transparent is not None or service.exposed_paths) and not bridged:
+        found.append('transparent_proxy and expose require network { mode = "bridge" }')
+    return list(dict.fromkeys(found))
+
+
+def _unsupported(feature: str, advice: str) -> str:
+    return f"connect uses {feature}, which is not supported; {advice}"
+
+
+def _upstream_errors(service: Service) -> Iterator[str]:
+    places = Counter(map(_place, service.upstreams))
+    for one in service.upstreams:
+        elsewhere = one.datacenter or one.destination_peer or one.destination_partition
+        if not one.destination_name or not 0 < one.local_bind_port < 65536:
+            yield "an upstream requires destination_name and local_bind_port"
+        elif places[_place(one)] > 1:
+            yield f"two upstreams use local_bind_port {one.local_bind_port}"
+        elif elsewhere or one.local_bind_socket_path or one.destination_type == "prepared_query":
+            yield (
+                f'upstream "{one.destination_name}": only services in this cluster can be '
+                "reached, and only through a port; remove datacenter, destination_peer, "
+                "destination_partition, destination_type and local_bind_socket_path"
+            )
+
+
+def _place(upstream: ConsulUpstream) -> tuple[str, int]:
+    """What no two upstreams may share: the port, unless they are redirected and have different addresses."""
+    address = upstream.local_bind_address
+    return address if address.startswith(REDIRECTED_PREFIX) else "", upstream.local_bind_port
+
+
+def _expose_errors(service: Service, group: TaskGroup) -> Iterator[str]:
+    labels = {
+        port.label
+        for network in group.networks or ()
+        for port in (*(network.reserved_ports or ()), *(network.dynamic_ports or ()))
+    }
+    for one in service.exposed_paths:
+        if one.protocol not in ("", "http"):
+            yield _unsupported(f'expose with protocol "{one.protocol}"', 'use "http"')
+        if not one.path.startswith("/") or not 0 < one.local_path_port < 65536:
+            yield "an expose path requires local_path_port, and a path that starts with /"
+        if one.listener_port not in labels:
+            yield f'expose listener_port "{one.listener_port}" is not a port label of the group'
+
+
+def _gateway_errors(gateway: ConsulGateway) -> Iterator[str]:
+    if gateway.terminating is not None:
+        yield _unsupported(
+            "a terminating gateway", "name the external service as an upstream instead"
+        )
+    if gateway.mesh is not None:
+        yield _unsupported("a mesh gateway", "services can be reached only within their region")
+    ingress = gateway.ingress
+    if ingress is None:
+        if gateway.terminating is None and gateway.mesh is None:
+            yield "a gateway requires an ingress block"
+        return
+    if ingress.tls is not None and ingress.tls.enabled:
+        yield _unsupported("an ingress gateway with tls", _ROUTE_BY_HOST)
+    if not ingress.listeners:
+        yield "an ingress gateway requires a listener"
+    for listener in ingress.listeners or ():
+        yield from _listener_errors(listener)
+
+
+def _listener_errors(listener: ConsulIngressListener) -> Iterator[str]:
+    """A listener forwards connections to one service, without reading them."""
+    services = listener.services or []
+    if len(services) != 1 or services[0].name == "*":
+        yield _unsupported("an ingress listener without exactly one named service", _ROUTE_BY_HOST)
+    for one in services:
+        used = {
+            "hosts": one.hosts and one.hosts != ["*"],
+            "tls": one.tls,
+            "request_headers": one.request_headers,
+            "response_headers": one.response_headers,
+            "max_connections": one.max_connections,
+            "max_pending_requests": one.max_pending_requests,
+            "max_concurrent_requests": one.max_concurrent_requests,
+        }
+        for name, value in used.items():
+            if value:
+                advice = _ROUTE_BY_HOST if name in ("hosts", "tls") else "remove it"
+                yield _unsupported(f"an ingress service with {name}", advice)
