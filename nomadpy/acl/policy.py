@@ -173,7 +173,10 @@ class VariableRules(Wire, frozen=True, kw_only=True):
 
 
 class ServiceRules(Wire, frozen=True, kw_only=True):
-    """Whether external services with a name, or with names that match a glob, can be registered. An extension."""
+    """Whether external services with a name, or with names that match a glob, can be registered. An extension.
+
+    `read` or `write` for the name `*` also allows reading Consul's view of the catalog.
+    """
 
     name: str = ""
     policy: str = ""
@@ -420,7 +423,9 @@ class _Reader:
         before, found = len(self.problems), []
         for name, part in self._labelled(entry):
             fields = self._fields(part, ("policy",))
-            self._check_level(fields, "service", (DENY, "write"))
+            # The catalog is not filtered by name, so reading is all or nothing.
+            levels = (DENY, "read", "write") if name == "*" else (DENY, "write")
+            self._check_level(fields, "service", levels)
             found.append(ServiceRules(name=name, policy=fields.policy))
         mistakes = self.problems[before:]
         del self.problems[before:]

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from nomadpy.acl.compiled import service_place
 from nomadpy.acl.principal import Principal
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import (
@@ -53,6 +54,7 @@ TABLES = tuple(
 """Everything that the view depends on."""
 _NODE_TABLES = (schema.NODES.name, schema.CATALOG_NODES.name, schema.SHARES.name)
 MAX_FLAG_VALUES = 64
+_SERVICE_READERS = ("service:read", "service:write")
 
 
 class _Query:
@@ -139,7 +141,13 @@ class CatalogReads:
         return self._queries.reply(options, Found(index=found.index, value=body.body))
 
     def _is_exempt(self, principal: Principal, namespace: str) -> bool:
-        """As in Nomad's view, tasks need no permission in their own namespace, nor in others unless lookups are restricted."""
+        """Return whether the caller can read without `read-job`, which would also reveal job specifications.
+
+        As in Nomad's view, tasks need no permission in their own namespace, nor in others unless lookups are restricted.
+        """
+        every_service = service_place(namespace, "*")
+        if any(principal.rights.allows(one, every_service) for one in _SERVICE_READERS):
+            return True
         if principal.kind != "workload":
             return False
         own = (principal.claims or {}).get("nomad_namespace")
