@@ -10,7 +10,6 @@ from nomadpy.cli.commands.restore_warnings import new_cluster_warning
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
-from nomadpy.daemon.setup.transit_keys import open_keyring
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.state.persistence import archive
@@ -55,6 +54,8 @@ class Backup:
 
     def authority(self, config: Config) -> RootKey:
         """Return the decrypted CA. Raises CliError unless `config` can also decrypt the keyring."""
+        from nomadpy.daemon.setup.transit_keys import open_keyring
+
         try:
             keyring = open_keyring(keyring_settings(config))
             for key in self._root_keys:
