@@ -24,6 +24,8 @@ from nomadpy.state.tables.services import SILENT
 
 MAX_HOLDERS = 16
 """How many jobs a claim remembers. Any instance keeps it too, so more are not needed."""
+MAX_CLAIMS_WITH_INTERPOLATED = 1000
+"""Up to this many claims, a shared namespace keeps interpolated names that have no instance. Such names can differ in every allocation."""
 
 _Name = tuple[str, str]
 """A namespace and a lowercase service name."""
@@ -125,7 +127,7 @@ class _Upkeep:
             namespace, name = key
             before = tx.rows(schema.NAME_CLAIMS).get(key)
             known = dict.fromkeys((*(before.jobs if before else ()), *candidates))
-            jobs = [one for one in known if _holds(tx.job(namespace, one), name)][:MAX_HOLDERS]
+            jobs = [one for one in known if self._holds(namespace, one, name)][:MAX_HOLDERS]
             if not jobs and not tx.rows(schema.SERVICES).count("lowercase_name", key):
                 if tx.delete(schema.NAME_CLAIMS, key) is not None:
                     # The name may now refer to another namespace's service.
@@ -135,6 +137,17 @@ class _Upkeep:
                 self._put(NameClaim(namespace=namespace, name=name, create_index=tx.index), jobs)
             elif key in self._changed or jobs != before.jobs:
                 self._put(before, jobs)
+
+    def _holds(self, namespace: str, job_id: str, name: str) -> bool:
+        tx = self._tx
+        job = tx.job(namespace, job_id)
+        declared = declared_names(job) if job is not None else []
+        return name in declared or (
+            any("${" in one for one in declared)
+            and tx.rows(schema.SHARES).get(namespace) is not None
+            and tx.rows(schema.NAME_CLAIMS).count("namespace", namespace)
+            <= MAX_CLAIMS_WITH_INTERPOLATED
+        )
 
     def _put(self, claim: NameClaim, jobs: list[str]) -> None:
         claim = msgspec.structs.replace(claim, jobs=jobs, modify_index=self._tx.index)
@@ -161,10 +174,6 @@ class _Upkeep:
             tx.delete(schema.SERVICE_DETAILS, (row.namespace, row.id))
         for key in tx.rows(schema.CATALOG_NODES).members("name", name.lower()):
             tx.delete(schema.CATALOG_NODES, key)
-
-
-def _holds(job: Job | None, name: str) -> bool:
-    return job is not None and any(one == name or "${" in one for one in declared_names(job))
 
 
 def _shown(node: Node) -> tuple[object, ...]:

@@ -411,3 +411,37 @@ async def test_group_checks_count_no_failures_while_the_task_waits_to_restart(
             await asyncio.sleep(1)
         await asyncio.sleep(25)
         assert kinds(world.servers.reported[alloc.id])[-1] == "Started"
+
+
+async def test_a_canary_reports_its_consul_fields_and_each_checks_status(answers: Answers) -> None:
+    world = World()
+    web = service(
+        provider="consul",
+        meta={"track": "stable"},
+        canary_meta={"track": "canary-${NOMAD_TASK_NAME}"},
+        tagged_addresses={"wan": "1.2.3.4:80", "x": "5.6.7.8", "six": "fd00::1"},
+        checks=[check(failures_before_warning=1, failures_before_critical=3)],
+    )
+    alloc = placed(task("app", services=[web]))
+    canary = msgspec.structs.replace(alloc, deployment_status=AllocDeploymentStatus(canary=True))
+
+    async def until_status(status: str) -> Any:
+        def details() -> Any:
+            return getattr(rows(world).get("web"), "details", None)
+
+        await world.servers.until(lambda: details() and details().checks[0].status == status)
+        return details()
+
+    async with world.running():
+        world.servers.want(canary)
+        details = await until_status("passing")
+        answers.found["alive"] = "failure"
+        await until_status("warning")
+        await until_status("critical")
+    assert details.meta == {"track": "canary-app"}
+    # As in Nomad, an address without a port gets the service's.
+    assert {tag: (one.address, one.port) for tag, one in details.tagged_addresses.items()} == {
+        "wan": ("1.2.3.4", 80),
+        "x": ("5.6.7.8", 21000),
+        "six": ("fd00::1", 21000),
+    }

@@ -12,7 +12,9 @@ from nomadpy.models.consul.catalog import CheckState, ServiceDetails, TaggedAddr
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.rpc.methods import catalog, service_registrations
 from nomadpy.runtime.errors import InvalidRequestError
-from tests.support.server.catalog_world import client, ports, put
+from nomadpy.state import schema
+from nomadpy.state.catalog import upkeep
+from tests.support.server.catalog_world import client, ports, put, share
 from tests.support.server.server_world import FakeNode, World, job, running
 
 
@@ -122,3 +124,19 @@ async def test_a_blocking_query_returns_only_for_changes_to_its_own_service() ->
             waiting = await blocked()
             await change()
             await asyncio.wait_for(waiting, 1)
+
+
+@pytest.mark.parametrize(("readers", "kept"), [((), 0), (("*",), 2)])
+async def test_names_that_differ_in_every_allocation_do_not_pile_up(
+    readers: tuple[str, ...], kept: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upkeep, "MAX_CLAIMS_WITH_INTERPOLATED", 2)
+    async with running() as world:
+        node = await client(world)
+        await share(world, "default", *readers)
+        await world.register(job(group={"Services": [{"Name": "web-${NOMAD_ALLOC_INDEX}"}]}))
+        await world.settled()
+        for number in range(5):
+            await report(world, node, service(f"web-{number}"))
+            await report(world, node)
+        assert len(world.state.rows(schema.NAME_CLAIMS)) == kept
