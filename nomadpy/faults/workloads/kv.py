@@ -52,6 +52,8 @@ class KVLock(Lock):
         "KV locks held by sessions: leases do not overlap, and former holders cannot write"
     )
     lease_s: ClassVar[int] = LEASE_S
+    lasting_requests: ClassVar[int] = 80
+    """At the kit's default rate this outlasts a lease, and leaves time for many more holders."""
 
     def _once(self, client: NodeClient, request: Request) -> Outcome:
         key = f"{self.prefix}/{request.key}"

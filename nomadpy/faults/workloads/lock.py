@@ -44,6 +44,8 @@ class Lock(Workload):
     )
     pace_s: ClassVar[float] = 0.05
     lease_s: ClassVar[int] = TTL_S
+    lasting_requests: ClassVar[int] = 300
+    """How many requests a long-term holder sends: at about 20 a second, more than a lease."""
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
@@ -135,8 +137,7 @@ class Lock(Workload):
     def _manner(self, number: int) -> tuple[str, int]:
         if number % 8 == 0:
             return "forgetful", 0
-        # At the clients' pace of about 20 a second: two leases and more.
-        return ("lasting", 30 * self.lease_s) if number % 4 == 1 else ("brief", 5)
+        return ("lasting", self.lasting_requests) if number % 4 == 1 else ("brief", 5)
 
     def finals(self) -> list[Request]:
         still = [h for h in self._held.values() if not h.released and h.manner != "forgetful"]
