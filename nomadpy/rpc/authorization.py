@@ -33,6 +33,9 @@ Q = TypeVar("Q", bound=msgspec.Struct)
 Capability = Literal[
     "agent:read",
     "agent:write",
+    "kv:list",
+    "kv:read",
+    "kv:write",
     "management",
     "namespace:alloc-exec",
     "namespace:alloc-lifecycle",
