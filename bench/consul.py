@@ -193,6 +193,10 @@ async def wakeups(
 
 async def measure(servers: list[Server], options: argparse.Namespace) -> None:
     await throughput(servers, options)
+    # Make room: a namespace can have 5,000 external services.
+    nodes = [b'{"Node": "node-web-%d"}' % number for number in range(INSTANCES)]
+    for server in servers:
+        await send_all(server, (put("/v1/catalog/deregister", node) for node in nodes))
     for kind, path, change in (
         ("keys", "/v1/kv/bench/{}", put_key),
         ("services", "/v1/health/service/s{}", lambda number: register(f"s{number}", 0)),
