@@ -46,6 +46,7 @@ from nomadpy.models.jobs.job import (
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
 from nomadpy.models.quotas import usage
@@ -285,6 +286,21 @@ NODES: TableSpec[str, Node] = TableSpec(
         "name": lambda node: node.name.lower(),
     },
 )
+CLUSTER_NETWORK: TableSpec[str, ClusterNetwork] = TableSpec(
+    "cluster_network", key_type=str, row_type=ClusterNetwork
+)
+NODE_SUBNETS: TableSpec[str, NodeSubnet] = TableSpec(
+    "node_subnets",
+    key_type=str,
+    row_type=NodeSubnet,
+    indexes={
+        "node": lambda row: None if row.state == "released" else row.node_id,
+        "state": attrgetter("state"),
+        "key": lambda row: (row.endpoint.public_key or None) if row.state == "active" else None,
+    },
+    orders={"changed": OrderSpec(place=attrgetter("modify_index", "subnet"), key=itemgetter(1))},
+)
+"""By subnet."""
 NODE_POOLS: TableSpec[str, NodePool] = TableSpec(
     "node_pools", key_type=str, row_type=NodePool, first_index=1
 )
@@ -567,6 +583,8 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         SCALING_EVENTS,
         NODES,
         NODE_POOLS,
+        CLUSTER_NETWORK,
+        NODE_SUBNETS,
         ALLOCS,
         EVALS,
         DEPLOYMENTS,

@@ -11,6 +11,7 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.fingerprint import NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
+from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.consul import consul_of
 from nomadpy.config.model import Config
@@ -27,6 +28,7 @@ class NodeNetworks:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._settings = network_settings(config)
         self._region = config.region
+        self.membership = Membership()
         self._consul = consul_of(config)
         self._plugins = Plugins(self._settings.plugin_dirs)
         self._firewall = Firewall(self._settings.run_dir)

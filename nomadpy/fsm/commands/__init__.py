@@ -22,6 +22,7 @@ from nomadpy.fsm.commands.health import *
 from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
+from nomadpy.fsm.commands.overlay import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
@@ -124,6 +125,9 @@ Command = (
     | CatalogRegister
     | CatalogDeregister
     | CatalogCheckUpdate
+    | ClusterNetworkSet
+    | SubnetClaim
+    | SubnetRelease
 )
 
 

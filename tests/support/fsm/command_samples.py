@@ -54,6 +54,7 @@ from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, La
 from nomadpy.models.jobs.job import JobSubmission
 from nomadpy.models.jobs.resources import RequestedDevice
 from nomadpy.models.jobs.service import ReportedService
+from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
@@ -538,6 +539,9 @@ COMMANDS: list[c.Command] = [
     ),
     c.SessionInvalidate(sessions=[("default", "session-1")]),
     c.LockDelayEnd(delays=[("default", "service/db/leader", 9)]),
+    c.ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
+    c.SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
+    c.SubnetRelease(subnets=[]),
     c.CatalogRegister(
         change=Registration(
             namespace="default",
