@@ -49,6 +49,7 @@ from nomadpy.api.routes import (
     usage,
     variables,
     volumes,
+    web_certificates,
 )
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.rpc.acl_guard import Guard
@@ -83,6 +84,7 @@ _MODULES = (
     status,
     usage,
     kv,
+    web_certificates,
     variables,
     volumes,
     acl,

@@ -134,6 +134,14 @@ COMMANDS: dict[str, Entry] = {
     "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
     "job usage": Entry("usage", "job_usage", "Show a job's usage history"),
     "job validate": Entry("job.plan", "validate", "Validate a job file"),
+    "ingress certificate delete": Entry(
+        "ingress.certificates", "delete", "Delete an uploaded certificate"
+    ),
+    "ingress certificate list": Entry("ingress.certificates", "list_", "List ingress certificates"),
+    "ingress certificate retry": Entry(
+        "ingress.certificates", "retry", "Retry a failed ACME order"
+    ),
+    "ingress certificate upload": Entry("ingress.certificates", "upload", "Upload a certificate"),
     "kv delete": Entry("kv", "delete", "Delete a key or a tree of keys"),
     "kv export": Entry("kv", "export", "Export keys in Consul's format"),
     "kv get": Entry("kv", "get", "Print a key's value"),

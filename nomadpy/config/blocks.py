@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.config.acme import AcmeBlock
 from nomadpy.config.autoscaler import AutoscalerBlock
 from nomadpy.config.devices import Device, DevicePlugin
 from nomadpy.config.health_webhook import HealthWebhookBlock
@@ -198,6 +199,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     eviction_pace: EvictionPaceBlock = EvictionPaceBlock()
     fair_share: FairShare = FairShare()
     autoscaler: AutoscalerBlock = AutoscalerBlock()
+    acme: AcmeBlock = AcmeBlock()
     health_webhook: HealthWebhookBlock = HealthWebhookBlock()
     plan_apply_pipeline: int = 1
     enable_event_broker: bool = True

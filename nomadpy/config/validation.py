@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 
+from nomadpy.config.acme import acme_errors
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
@@ -264,6 +265,9 @@ def _server(config: Config) -> list[str]:
             refuse(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
     for name, problem in autoscaler_errors(server.autoscaler):
         refuse(f"autoscaler.{name}", problem)
+    if "server.acme" in config.origins:
+        for name, error in acme_errors(server.acme):
+            refuse(f"acme.{name}", error)
     if "server.health_webhook" in config.origins:
         for name, error in health_webhook_errors(server.health_webhook):
             refuse(f"health_webhook.{name}", error)

@@ -115,6 +115,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         node_certificate_ttl_s=server.node_certificate_ttl / 1e9,
         auto_finalize_after_s=server.auto_finalize_after / 1e9,
         state_check_interval_s=server.state_check_interval / 1e9,
+        acme=server.acme if "server.acme" in config.origins else None,
         identities=identity_settings(config),
         external_consul=consul_of(config).external,
         inherited_settings=inherited_settings(config),

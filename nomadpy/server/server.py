@@ -113,6 +113,7 @@ from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.server.trust.distribution import TrustDistribution
 from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
+from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.store import StateStore
 
@@ -161,6 +162,7 @@ _ENDPOINTS = (
     KVWrites,
     KVSessions,
     RootKeys,
+    WebCertificates,
     Joining,
     Revocations,
     HostVolumes,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy import __version__
+from nomadpy.config.acme import AcmeBlock
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.identities import IdentitySettings
 from nomadpy.fsm.formats import OWN, Formats
@@ -172,6 +173,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl_token_gc_s: float = 3600.0
     event_buffer_size: int = 10_000
     data_dir: str = ""
+    acme: AcmeBlock | None = None
     identities: IdentitySettings = IdentitySettings()
     external_consul: bool = False
     """Whether a service without a `provider` is registered in an external Consul, as on Nomad."""

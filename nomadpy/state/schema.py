@@ -46,6 +46,7 @@ from nomadpy.models.jobs.job import (
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
@@ -517,6 +518,17 @@ ACL_BINDING_RULES: TableSpec[str, BindingRule] = TableSpec(
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
 )
+WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
+    "web_certificates",
+    key_type=CertificateKey,
+    row_type=StoredCertificate,
+    indexes={
+        "namespace": attrgetter("namespace"),
+        "uploaded": lambda row: row.namespace if row.kind == "uploaded" else None,
+        "failing": lambda row: row.namespace if row.error and row.jobs else None,
+        "root_key": lambda row: row.sealed and row.sealed.key_id,
+    },
+)
 NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
     "node_authority", key_type=str, row_type=RootKey
 )
@@ -611,6 +623,7 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         NAME_CLAIMS,
         SHARES,
         NODE_AUTHORITY,
+        WEB_CERTIFICATES,
         JOIN_TOKENS,
         FRAMEWORKS,
         FRAMEWORK_ROLES,

@@ -28,6 +28,8 @@ GROUPS = {
     "event": "Stream cluster events",
     "framework": "Manage scheduling frameworks and their roles",
     "job": "Run, inspect, scale, and revert jobs",
+    "ingress": "Manage HTTPS ingress",
+    "ingress certificate": "Manage the certificates of ingress host names",
     "kv": "Read and write the Consul-compatible KV store",
     "namespace": "Manage namespaces",
     "node": "Inspect and drain nodes, and manage node pools",

@@ -26,6 +26,7 @@ from nomadpy.fsm.commands.overlay import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
+from nomadpy.fsm.commands.web_certificates import *
 
 Command = (
     JobRegister
@@ -128,6 +129,7 @@ Command = (
     | ClusterNetworkSet
     | SubnetClaim
     | SubnetRelease
+    | WebCertificatesWrite
 )
 
 

@@ -274,6 +274,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.HealthNotificationsDelivered), ""),
     (of(c.KVApply), ""),
     (of(c.KVReseal), ""),
+    (of(c.WebCertificatesWrite), ""),
     (of(c.SessionCreate), ""),
     (of(c.SessionInvalidate), ""),
     (of(c.LockDelayEnd), ""),

@@ -493,6 +493,16 @@ ROWS = [
     Row("DELETE", "/v1/var/none", "variables:destroy", 204),
     Row("PATCH", "/v1/var/none", OPEN, 400),
     # -- the KV store, which is our own
+    Row("GET", "/v1/ingress/certificates", "namespace:read-job"),
+    Row(
+        "PUT POST",
+        "/v1/ingress/certificate/none",
+        "namespace:submit-job",
+        400,
+        body={"Name": "none"},
+    ),
+    Row("DELETE", "/v1/ingress/certificate/none", "namespace:submit-job", 404),
+    Row("PUT POST", "/v1/ingress/certificate/none/retry", "namespace:submit-job", 404),
     Row("GET", "/v1/kv/keys", "kv:list"),
     Row("GET", "/v1/kv/entries", "kv:read"),
     Row("GET", "/v1/kv/entry", "kv:read", 404, query="key=none"),
