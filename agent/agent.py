@@ -46,8 +46,8 @@ from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
-from nomadpy.config.consul import Consul
-from nomadpy.config.vault import VaultCluster
+from nomadpy.config.integrations.consul import Consul
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply

@@ -14,7 +14,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from nomadpy.config.consul import Consul
+from nomadpy.config.integrations.consul import Consul
 from nomadpy.pki.pem import verifying_context
 from nomadpy.runtime.errors import (
     ConnectionLostError,

@@ -16,7 +16,7 @@ from nomadpy.agent.consul.tokens import ConsulTokens
 from nomadpy.agent.hooks.base import HookedTask
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.watches import Read, Reading
-from nomadpy.config.consul import Consul
+from nomadpy.config.integrations.consul import Consul
 from nomadpy.jobspec.template.inputs import Input
 from nomadpy.models.consul.catalog import EXTERNAL_ATTRIBUTE
 from nomadpy.runtime import logs

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.config.consul import consul_of
+from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.models.consul.catalog import CONSUL_VERSION
 

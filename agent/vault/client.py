@@ -14,7 +14,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from nomadpy.config.vault import VaultCluster, is_valid_address
+from nomadpy.config.integrations.vault import VaultCluster, is_valid_address
 from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError
 
 TIMEOUT_S = 30.0

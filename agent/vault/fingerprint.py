@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.agent.vault.client import Request, Transport
-from nomadpy.config.vault import VaultCluster
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.jobspec.vault_paths import attribute
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.agent.vault.client import HttpTransport, Request, Response, VaultClient
-from nomadpy.config.vault import VaultCluster, cluster_from_environment
+from nomadpy.config.integrations.vault import VaultCluster, cluster_from_environment
 from nomadpy.runtime.errors import ConfigError
 
 

@@ -30,7 +30,7 @@ from nomadpy.agent.vault.events import ProblemEvents
 from nomadpy.agent.vault.leases import NEVER, SECOND, Term
 from nomadpy.agent.vault.saved_session import SavedSession, Secret, SessionFile
 from nomadpy.agent.vault.secret_requests import SecretRequests
-from nomadpy.config.vault import VaultCluster
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.jobspec.template.inputs import VAULT_TOKEN, Input
 from nomadpy.jobspec.template.limits import MAX_INPUTS
 from nomadpy.models.allocations.allocation import Allocation

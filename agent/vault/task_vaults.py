@@ -13,7 +13,7 @@ from nomadpy.agent.vault.builtin import BuiltinSecrets
 from nomadpy.agent.vault.client import HttpTransport, Transport, VaultClient
 from nomadpy.agent.vault.saved_session import KEY_BYTES
 from nomadpy.agent.vault.session import MAX_BACKOFF_S, SessionParts, VaultSession
-from nomadpy.config.vault import DEFAULT_CLUSTER, VaultCluster
+from nomadpy.config.integrations.vault import DEFAULT_CLUSTER, VaultCluster
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)

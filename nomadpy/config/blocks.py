@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.config.acme import AcmeBlock
 from nomadpy.config.autoscaler import AutoscalerBlock
 from nomadpy.config.devices import Device, DevicePlugin
 from nomadpy.config.health_webhook import HealthWebhookBlock
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 

@@ -8,9 +8,13 @@ import os
 
 import msgspec
 
-from nomadpy.config.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block
+from nomadpy.config.integrations.vault import (
+    VaultCluster,
+    cluster_from_environment,
+    is_valid_address,
+)
 from nomadpy.config.model import Config
-from nomadpy.config.vault import VaultCluster, cluster_from_environment, is_valid_address
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.runtime.errors import ConfigError
 

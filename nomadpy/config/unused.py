@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from nomadpy.config.consul import consul_warnings
-from nomadpy.config.identities import identity_warnings
+from nomadpy.config.integrations.consul import consul_warnings
+from nomadpy.config.integrations.identities import identity_warnings
+from nomadpy.config.integrations.vault import vault_warnings
 from nomadpy.config.model import Config
-from nomadpy.config.vault import vault_warnings
 
 _ENTERPRISE = "it is a Nomad Enterprise setting"
 _GOSSIP = "servers discover each other over RPC and do not use gossip"

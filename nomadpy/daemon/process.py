@@ -22,7 +22,7 @@ from nomadpy.api.context import ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
-from nomadpy.config.consul import consul_of
+from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config

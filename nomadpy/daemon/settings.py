@@ -22,10 +22,10 @@ from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
 from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.cluster_defaults import inherited_settings
-from nomadpy.config.consul import consul_of, external_consul
-from nomadpy.config.identities import identity_settings
+from nomadpy.config.integrations.consul import consul_of, external_consul
+from nomadpy.config.integrations.identities import identity_settings
+from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.model import Config
-from nomadpy.config.vault import vault_clusters
 from nomadpy.daemon.setup.private_paths import private_paths
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.models.cluster.operator import PreemptionConfig

@@ -37,6 +37,7 @@ Capability = Literal[
     "kv:read",
     "kv:write",
     "management",
+    "service:write",
     "namespace:alloc-exec",
     "namespace:alloc-lifecycle",
     "namespace:alloc-node-exec",

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy import __version__
-from nomadpy.config.acme import AcmeBlock
 from nomadpy.config.blocks import AwsStorage
-from nomadpy.config.identities import IdentitySettings
+from nomadpy.config.integrations.acme import AcmeBlock
+from nomadpy.config.integrations.identities import IdentitySettings
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.validation.limits import MAX_COUNT
 from nomadpy.models.cluster.operator import PreemptionConfig

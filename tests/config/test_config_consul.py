@@ -1,8 +1,8 @@
 import pytest
 
 from nomadpy.config.cluster_defaults import inherited_settings, new_cluster_settings, render
-from nomadpy.config.consul import consul_of
-from nomadpy.config.identities import identity_settings
+from nomadpy.config.integrations.consul import consul_of
+from nomadpy.config.integrations.identities import identity_settings
 from nomadpy.config.load import load_text, unused_settings
 from nomadpy.runtime.errors import ConfigError
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from nomadpy.config.consul import anonymous_access, consul_errors
+from nomadpy.config.integrations.consul import anonymous_access, consul_errors
 from nomadpy.config.model import Config
 from tests.support.agent_process import AgentProcess, free_port
 

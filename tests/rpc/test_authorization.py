@@ -374,6 +374,7 @@ def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_t
         "Executor.Stream",
         "Executor.Update",
         "Keyring.JWKS",
+        "Keyring.GetConfig",
         "Namespace.Get",  # shows what the caller may see
         "Namespace.List",
         "Search.Fuzzy",

@@ -9,7 +9,7 @@ from aiohttp.test_utils import RawTestServer
 
 from nomadpy.agent.vault import client
 from nomadpy.agent.vault.client import HttpTransport, Request, VaultClient
-from nomadpy.config.vault import VaultCluster
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.runtime.errors import NomadError
 
 pytestmark = pytest.mark.real_time

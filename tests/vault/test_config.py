@@ -2,8 +2,8 @@
 
 import pytest
 
+from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.load import load_text, unused_settings
-from nomadpy.config.vault import vault_clusters
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.entropy import SeededEntropy

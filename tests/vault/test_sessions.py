@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 from nomadpy.agent.vault import saved_session
-from nomadpy.config.vault import VaultCluster
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.models.jobs.task_blocks import Secret, Vault
 from tests.support.agent.template_world import template, templated
 from tests.support.vault.vault_world import VaultWorld, using_vault

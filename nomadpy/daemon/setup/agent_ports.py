@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.agent.dns.settings import PORT, DnsSettings
 from nomadpy.agent.proxy.table import Table
 from nomadpy.config.addresses import split_host_port
-from nomadpy.config.consul import consul_of
+from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.config.validation import listen_addresses_for
 from nomadpy.models.nodes.host_ports import (

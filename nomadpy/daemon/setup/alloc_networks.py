@@ -13,7 +13,7 @@ from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.proxy.controller.local_allocations import Residents
-from nomadpy.config.consul import consul_of
+from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.daemon.settings import network_settings
 from nomadpy.models.nodes.node import Node

@@ -40,7 +40,7 @@ from nomadpy.agent.task_logs.receiver import NodeLabels
 from nomadpy.agent.task_logs.service import TaskLogService, live_logs
 from nomadpy.agent.usage.stats import HostSampler
 from nomadpy.api.listener.task_sockets import TaskSockets
-from nomadpy.config.consul import consul_of
+from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.config.model import Config
 from nomadpy.daemon.gauges.collect import (

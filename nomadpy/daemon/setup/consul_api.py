@@ -12,7 +12,7 @@ from nomadpy.api.consul.task_listeners import TaskListeners
 from nomadpy.api.context import Api, ApiConfig
 from nomadpy.api.rate_limit import ClientLimit
 from nomadpy.config.addresses import is_ip, split_host_port
-from nomadpy.config.consul import anonymous_access, consul_of, is_builtin_required
+from nomadpy.config.integrations.consul import anonymous_access, consul_of, is_builtin_required
 from nomadpy.config.model import Config
 from nomadpy.daemon.setup.client_setup import ClientParts
 from nomadpy.daemon.setup.consul_dns_port import ConsulDnsPort

@@ -20,7 +20,7 @@ from nomadpy.agent.proxy.table import Table
 from nomadpy.api.consul.node_listener import LOOPBACK, REFRESH_S, local_interfaces
 from nomadpy.api.listener.interface_filter import accept_only_from
 from nomadpy.config.addresses import is_any, join_host_port
-from nomadpy.config.consul import consul_of, is_builtin_required
+from nomadpy.config.integrations.consul import consul_of, is_builtin_required
 from nomadpy.config.model import Config
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError

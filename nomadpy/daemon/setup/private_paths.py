@@ -8,8 +8,8 @@ import os
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
+from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.model import Config
-from nomadpy.config.vault import vault_clusters
 from nomadpy.daemon.diagnostics.log_file import log_path
 
 # What `cluster init` and `tls ca create` leave next to the configuration.

@@ -19,7 +19,7 @@ def _read(name: str) -> Method[calls.Read, Answer]:
 
 def _write(name: str) -> Method[calls.CatalogWrite, Answer]:
     # The permission depends on the service's name, which the handlers look up.
-    return write(f"Catalog.{name}", calls.CatalogWrite, authorize=by_rows)
+    return write(f"Catalog.{name}", calls.CatalogWrite, "service:write", authorize=by_rows)
 
 
 DATACENTERS = _read("Datacenters")  # /v1/catalog/datacenters

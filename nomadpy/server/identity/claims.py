@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.config.identities import DefaultIdentity, IdentitySettings
+from nomadpy.config.integrations.identities import DefaultIdentity, IdentitySettings
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, TaskGroup

@@ -14,11 +14,11 @@ import requests
 from acme import challenges, client, errors, messages
 
 from nomadpy import __version__
-from nomadpy.config.acme import AcmeBlock
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.pki.web import KeyPair, key_pair, new_key, signing_request
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.web_certificates.orders import OrderError
+from nomadpy.server.web_certificates.order_error import OrderError
 
 log = logs.get(__name__)
 

@@ -24,6 +24,7 @@ from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.web_certificates import orders
+from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.plan import SECOND, Issuers, attempting, plan
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
 from nomadpy.state import schema
@@ -181,16 +182,16 @@ class CertificateManager(Duty):
     async def _order(self, row: StoredCertificate, account_key: bytes) -> None:
         settings = self._core.settings.acme
         assert settings is not None
-        result: KeyPair | orders.OrderError
+        result: KeyPair | OrderError
         try:
             result = await orders.order(settings, account_key, row.name)
             log.info("ingress certificate issued", namespace=row.namespace, host_name=row.name)
-        except orders.OrderError as error:
+        except OrderError as error:
             log.warning("failed to order ingress certificate", host_name=row.name, error=str(error))
             result = error
         except Exception:
             log.exception("unexpected error in ACME order", host_name=row.name)
-            result = orders.OrderError("internal error; see the leader's log")
+            result = OrderError("internal error; see the leader's log")
         # An issued certificate counts against the CA's rate limits, so it must not be lost to a conflicting write.
         while current := self._core.snapshot().rows(schema.WEB_CERTIFICATES).get(row.key):
             try:
@@ -203,7 +204,7 @@ class CertificateManager(Duty):
         self._changed.set()
 
     def _with_result(
-        self, row: StoredCertificate, result: KeyPair | orders.OrderError, directory: str
+        self, row: StoredCertificate, result: KeyPair | OrderError, directory: str
     ) -> StoredCertificate:
         now_ns = self._core.clock.now_ns()
         if isinstance(result, KeyPair):

@@ -12,22 +12,13 @@ import msgspec
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from nomadpy.config.acme import AcmeBlock
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.pki.web import KeyPair
 
 BURST = 50
 INTERVAL_S = 45.0
 """With BURST, at most 290 orders in three hours. Let's Encrypt allows an account 300."""
-MAX_REASON = 300
-
-
-class OrderError(Exception):
-    """An order failed. wait_s: how long the CA asked us to wait, or 0."""
-
-    def __init__(self, reason: str, *, wait_s: float = 0.0) -> None:
-        super().__init__(" ".join(reason.split())[:MAX_REASON])
-        self.wait_s = wait_s
 
 
 async def order(settings: AcmeBlock, account_key_pem: bytes, host_name: str) -> KeyPair:

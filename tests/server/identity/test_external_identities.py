@@ -3,7 +3,7 @@
 import jwt
 import pytest
 
-from nomadpy.config.identities import identity_settings
+from nomadpy.config.integrations.identities import identity_settings
 from nomadpy.config.load import load_text, unused_settings
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace

@@ -9,10 +9,11 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from nomadpy.config.acme import AcmeBlock
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.pki.web import new_key
 from nomadpy.server.web_certificates.acme_client import order_certificate
-from nomadpy.server.web_certificates.orders import OrderError, thumbprint
+from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.orders import thumbprint
 from tests.support.server.pebble import pebble
 
 pytestmark = pytest.mark.real_time

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from nomadpy.config.acme import AcmeBlock
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.fsm.commands import NodeAuthoritySet
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
@@ -29,6 +29,7 @@ from nomadpy.server.health.assess import assess
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.web_certificates import orders
 from nomadpy.server.web_certificates.manager import CertificateManager
+from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.state import schema
 from tests.support.server.server_world import body, job, running
 
@@ -133,7 +134,7 @@ async def test_a_certificate_is_ordered_once_and_renewed_by_the_next_leader(ca):
 
 async def test_failures_back_off_and_show_in_the_jobs_health(ca):
     async with running(acme=ACME) as world:
-        ca.world, ca.error, node = world, orders.OrderError("no A record"), await world.node()
+        ca.world, ca.error, node = world, OrderError("no A record"), await world.node()
         await world.register(site())
         await world.settled()
         await node.obey()
@@ -158,7 +159,7 @@ async def test_failures_back_off_and_show_in_the_jobs_health(ca):
 
 async def test_a_rate_limit_cannot_be_skipped(ca):
     async with running(acme=ACME) as world:
-        ca.world, ca.error = world, orders.OrderError("too many", wait_s=5 * HOUR_S)
+        ca.world, ca.error = world, OrderError("too many", wait_s=5 * HOUR_S)
         await world.register(site())
         await world.until(lambda: row(world).error)
         assert row(world).retry_ns - now_ns(world) > 4.9 * HOUR_S * SECOND

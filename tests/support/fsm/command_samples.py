@@ -540,9 +540,6 @@ COMMANDS: list[c.Command] = [
     ),
     c.SessionInvalidate(sessions=[("default", "session-1")]),
     c.LockDelayEnd(delays=[("default", "service/db/leader", 9)]),
-    c.ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
-    c.SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
-    c.SubnetRelease(subnets=[]),
     c.CatalogRegister(
         change=Registration(
             namespace="default",
@@ -572,6 +569,9 @@ COMMANDS: list[c.Command] = [
     c.CatalogCheckUpdate(
         namespace="default", node="rds", check_id="service:db1", status="passing", output="ok"
     ),
+    c.ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
+    c.SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
+    c.SubnetRelease(subnets=[]),
     c.WebCertificatesWrite(
         rows=[
             StoredCertificate(

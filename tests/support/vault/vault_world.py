@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from urllib.parse import parse_qsl, unquote
 
 from nomadpy.agent.vault.client import VaultUnavailableError
-from nomadpy.config.vault import VaultCluster
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.models.jobs.task_blocks import Vault
 from tests.support.agent.agent_world import SECOND, LoopClock
 from tests.support.agent.template_world import Signed, TemplateWorld, said, template, templated

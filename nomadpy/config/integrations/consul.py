@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from nomadpy.config.addresses import is_ip
-from nomadpy.config.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block
 from nomadpy.config.model import Config
 from nomadpy.models.base import Duration
 

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy.config.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block
 from nomadpy.config.model import Config
 from nomadpy.models.base import Duration
 

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy.config.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block
 from nomadpy.config.model import Config
 
 DEFAULT_CLUSTER = "default"
