@@ -63,6 +63,11 @@ class NodeServices:
         """The results of an allocation's checks."""
         return self._allocs[alloc_id].statuses() if alloc_id in self._allocs else {}
 
+    def may_probe(self, namespace: str, address: str, port: int) -> bool:
+        """Whether a check of some running task in a namespace could connect to an address."""
+        places = (place for one in self._allocs.values() for place in one.places(namespace))
+        return self._checks.may_probe(places, address, port)
+
     def unhealthy(self, alloc: Allocation) -> str:
         """The check that a deployment has to wait for, "" for none."""
         return self.of(alloc).unhealthy()

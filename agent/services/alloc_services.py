@@ -120,6 +120,12 @@ class AllocServices:
 
     # -- what others ask --------------------------------------------------------------------------
 
+    def places(self, namespace: str) -> list[Place]:
+        """Return the addresses of the running tasks, if the allocation is in this namespace."""
+        if self._alloc.namespace != namespace:
+            return []
+        return [self._place(running.task) for running in self._tasks.values()]
+
     def statuses(self) -> dict[str, AllocCheckStatus]:
         """The newest result of each check, by its id."""
         return {check.spec.id: check.shown() for check in self._checks.values()}

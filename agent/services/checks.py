@@ -146,6 +146,11 @@ class Checks:
         """The record of a check that has not run yet."""
         return first_record(spec, self._now_s())
 
+    def may_probe(self, places: Iterable[Place], address: str, port: int) -> bool:
+        """Whether a check of one of these places, or of none, may connect to an address."""
+        nowhere = Place(host_ip="", ports=[], driver=None, network=None)
+        return any(may_connect(one, address, port, self._allowed) for one in (nowhere, *places))
+
     def is_reachable_from_host(self, check: Check) -> bool:
         """Whether another program on this host could run the check, and the job may have it connect to the target."""
         spec = check.spec

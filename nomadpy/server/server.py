@@ -30,6 +30,7 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.catalog.dns_names import ConsulDnsNames
+from nomadpy.server.catalog.probes import CatalogProbes
 from nomadpy.server.catalog.reads import CatalogReads
 from nomadpy.server.catalog.writes import CatalogWrites
 from nomadpy.server.core import Core, Replication
@@ -154,6 +155,7 @@ _ENDPOINTS = (
     ServiceRegistrations,
     CatalogReads,
     CatalogWrites,
+    CatalogProbes,
     Proxies,
     Absent,
     FuzzySearch,

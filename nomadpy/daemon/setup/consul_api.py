@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 
+from nomadpy.agent.agent import Agent
+from nomadpy.agent.services.registered_checks import RegisteredChecks
 from nomadpy.api.consul.app import MAX_BODY_BYTES
 from nomadpy.api.consul.context import ConsulApi, ConsulSettings
 from nomadpy.api.consul.node_listener import NodeListener
@@ -17,6 +19,7 @@ from nomadpy.config.model import Config
 from nomadpy.daemon.setup.client_setup import ClientParts
 from nomadpy.daemon.setup.consul_dns_port import ConsulDnsPort
 from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
@@ -97,7 +100,16 @@ class BuiltinConsul:
         async with asyncio.TaskGroup() as tasks:
             if self._dns is not None:
                 tasks.create_task(self._dns.run(), name="consul-dns")
+            if self._agent is not None:
+                tasks.create_task(self._run_checks(self._agent), name="consul-checks")
             await self._node.run()
+
+    async def _run_checks(self, agent: Agent) -> None:
+        await agent.registration.registered.wait()
+        checks = RegisteredChecks(
+            self._api.caller, agent.credentials, agent.services.may_probe, SystemEntropy()
+        )
+        await checks.run()
 
     async def stop(self) -> None:
         """Close every listener."""

@@ -26,7 +26,7 @@ class CatalogDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
 
 
 class CatalogCheckUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=97):
-    """Set the status of a TTL check. `permitted` is None when the leader expires it."""
+    """Set the status of a check. `permitted` is None when the leader expires it, or its node reports a result."""
 
     namespace: str
     node: str

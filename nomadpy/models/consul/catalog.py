@@ -32,6 +32,20 @@ class _Stored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The base class of these rows. They are never sent to API clients as they are."""
 
 
+class Probe(_Stored, frozen=True, kw_only=True, omit_defaults=True):
+    """An external service's check that its node runs. protocol: tcp, http or https. address: an IP address."""
+
+    protocol: str
+    address: str
+    port: int
+    interval_s: float
+    timeout_s: float
+    method: str = ""
+    path: str = ""
+    tls_skip_verify: bool = False
+    tls_server_name: str = ""
+
+
 class CheckState(_Stored, frozen=True, kw_only=True, omit_defaults=True):
     """A check and its status.
 
@@ -47,6 +61,7 @@ class CheckState(_Stored, frozen=True, kw_only=True, omit_defaults=True):
     output: str = ""
     ttl_s: float = 0.0
     deregister_after_s: float = 0.0
+    probe: Probe | None = None
 
 
 class TaggedAddress(_Stored, frozen=True, kw_only=True, omit_defaults=True):

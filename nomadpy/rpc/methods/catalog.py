@@ -7,9 +7,10 @@ Names resolve in `options.namespace` first, then in the namespaces that are shar
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.consul.probes import NodeProbes, ProbeReport
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import by_rows
-from nomadpy.rpc.method import Method, read, write
+from nomadpy.rpc.method import AGENTS, Method, read, write
 
 
 def _read(name: str) -> Method[calls.Read, Answer]:
@@ -50,3 +51,14 @@ UPDATE_CHECK = _write("UpdateCheck")  # /v1/agent/check/update/ID
 # Both take the flags `enable` and `reason`.
 SERVICE_MAINTENANCE = _write("ServiceMaintenance")  # /v1/agent/service/maintenance/ID
 NODE_MAINTENANCE = _write("NodeMaintenance")  # /v1/agent/maintenance
+
+NODE_PROBES = Method(
+    name="Catalog.NodeProbes",
+    request=calls.ProxyTableRequest,
+    reply=NodeProbes,
+    where="read",
+    roles=AGENTS,
+)
+REPORT_PROBE = Method(
+    name="Catalog.ReportProbe", request=ProbeReport, reply=Answer, where="leader", roles=AGENTS
+)

@@ -167,7 +167,8 @@ class CheckTimers(Duty):
             self._timers[key] = timer
             now = self._core.clock.monotonic()
             if check.status != "critical":
-                self._set(key, timer, now + check.ttl_s)
+                if check.ttl_s:
+                    self._set(key, timer, now + check.ttl_s)
             elif check.deregister_after_s and timer.service_id:
                 self._set(key, timer, now + check.deregister_after_s)
 
@@ -194,7 +195,7 @@ def _timers_of(row: StoredDetails | NodeEntry | None) -> dict[_Key, _Timer]:
     return {
         (row.namespace, node.lower(), check.id): _Timer(check, service_id)
         for check in checks
-        if check.ttl_s
+        if check.ttl_s or check.probe
     }
 
 

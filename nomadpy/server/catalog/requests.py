@@ -1,7 +1,6 @@
 """Parse and validate the bodies of Consul's registration requests. Pure. Every function raises InvalidRequestError.
 
-Checks that connect to an address or run a command are rejected. Whoever may register a service could otherwise make a node probe
-any host that it reaches, including its own loopback and cloud metadata services, and read the response in the check's output.
+Checks that run a command are rejected. HTTP and TCP checks are run by the service's node, which limits their targets.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ import ipaddress
 import re
 from collections.abc import Iterable
 from typing import Any, NoReturn, TypeVar, cast
+from urllib.parse import urlsplit
 
 from nomadpy.jobspec.parsing.decode import load_json
 from nomadpy.jobspec.parsing.durations import SECOND, go_quote, parse_duration
@@ -21,6 +21,7 @@ from nomadpy.models.consul.catalog import (
     CheckStatus,
     ExternalService,
     NodeEntry,
+    Probe,
     Registration,
     Removal,
     ServiceDetails,
@@ -38,6 +39,10 @@ MIN_TTL_S, MAX_DURATION_S = 1.0, 366 * 86_400.0
 MIN_DEREGISTER_S = 60.0
 """As in Consul, a shorter DeregisterCriticalServiceAfter is raised to this."""
 
+MIN_INTERVAL_S, MAX_TIMEOUT_S = 1.0, 10.0
+"""Other values are clamped to these."""
+
+_METHOD = re.compile(r"[A-Za-z]{0,16}")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _STATUSES = ("passing", "warning", "critical")
 _SCRIPTS = ("Args", "ScriptArgs", "Script", "Shell", "DockerContainerID", "OSService")
@@ -113,7 +118,7 @@ def service_registration(body: bytes, namespace: str, node: str) -> Registration
     for number, one in enumerate(definitions, 1):
         default_id = f"service:{service.id}" + (f":{number}" if len(definitions) > 1 else "")
         name = one.text("Name") or f"Service '{service.name}' check"
-        checks.append((service.id, _ttl_check(one, _check_id(one) or default_id, name)))
+        checks.append((service.id, _agent_check(one, _check_id(one) or default_id, name)))
     return Registration(namespace=namespace, node=node, service=service, checks=checks)
 
 
@@ -123,7 +128,9 @@ def check_registration(body: bytes, namespace: str, node: str) -> Registration:
     name, service_id = fields.text("Name"), fields.text("ServiceID")
     if not name:
         _fail("Missing check name")
-    check = _ttl_check(fields, _check_id(fields) or name, name)
+    check = _agent_check(fields, _check_id(fields) or name, name)
+    if check.probe is not None and not service_id:
+        _fail("an HTTP or TCP check needs a ServiceID; use a TTL check for a node")
     return Registration(namespace=namespace, node=node, checks=[(service_id, check)])
 
 
@@ -235,16 +242,20 @@ def _check_id(fields: _Fields) -> str:
     return check_id or short
 
 
-def _ttl_check(fields: _Fields, check_id: str, name: str) -> CheckState:
-    _reject_probes(fields, "use a TTL check, or run the service as a job with a check block")
+def _agent_check(fields: _Fields, check_id: str, name: str) -> CheckState:
+    probe = _probe(fields)
+    _reject_probes(fields, "use an HTTP, TCP or TTL check, or run the service as a job")
     ttl_s, deregister_s = fields.seconds("TTL"), fields.seconds("DeregisterCriticalServiceAfter")
-    if ttl_s < MIN_TTL_S:
+    if probe is not None and ttl_s:
+        _fail("Invalid check: Interval and TTL cannot both be specified")
+    if probe is None and ttl_s < MIN_TTL_S:
         _fail(f"Invalid check: TTL must be at least {MIN_TTL_S:g}s")
     check = CheckState(
         id=_unreserved(check_id),
         name=name,
         status=_status(fields.take("Status", str) or "critical"),
-        type="ttl",
+        type="ttl" if probe is None else probe.protocol.removesuffix("s"),
+        probe=probe,
         notes=fields.take("Notes", str)[:MAX_TEXT],
         ttl_s=ttl_s,
         deregister_after_s=deregister_s and max(deregister_s, MIN_DEREGISTER_S),
@@ -252,6 +263,43 @@ def _ttl_check(fields: _Fields, check_id: str, name: str) -> CheckState:
     # Consul ignores these in a TTL check too.
     fields.finish("Token", "Timeout", "TLSSkipVerify", "OutputMaxSize", "ServiceID")
     return check
+
+
+def _probe(fields: _Fields) -> Probe | None:
+    url, tcp = fields.text("HTTP"), fields.text("TCP")
+    if not (url or tcp):
+        return None
+    try:
+        target = urlsplit(url or f"tcp://{tcp}")
+        host = "127.0.0.1" if target.hostname == "localhost" else target.hostname or ""
+        address = str(ipaddress.ip_address(host))
+        port = target.port or {"http": 80, "https": 443}[target.scheme]
+    except (ValueError, KeyError):
+        _fail(
+            "Invalid check: HTTP must be a URL, or TCP a HOST:PORT, whose host is an IP address or localhost"
+        )
+    if url and (tcp or target.scheme not in ("http", "https") or target.username is not None):
+        _fail(
+            "Invalid check: set either TCP, or HTTP to an http:// or https:// URL without credentials"
+        )
+    interval_s, method = fields.seconds("Interval"), fields.text("Method")
+    if not interval_s:
+        _fail("Invalid check: Interval must be > 0 for HTTP or TCP checks")
+    if not _METHOD.fullmatch(method):
+        _fail(f"Invalid check: {go_quote(method)} is not an HTTP method")
+    # Redirects are never followed.
+    fields.take("DisableRedirects", bool)
+    return Probe(
+        protocol=target.scheme,
+        address=address,
+        port=port,
+        interval_s=max(interval_s, MIN_INTERVAL_S),
+        timeout_s=min(fields.seconds("Timeout") or MAX_TIMEOUT_S, MAX_TIMEOUT_S),
+        method=method,
+        path=target.path + (f"?{target.query}" if target.query else ""),
+        tls_skip_verify=fields.take("TLSSkipVerify", bool),
+        tls_server_name=fields.text("TLSServerName"),
+    )
 
 
 def _static_check(fields: _Fields) -> tuple[str, CheckState]:

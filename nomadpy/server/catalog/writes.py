@@ -88,7 +88,7 @@ class CatalogWrites:
         return await self._remove(context, request, change)
 
     async def register_check(self, context: CallContext, request: calls.CatalogWrite) -> Answer:
-        """Register a TTL check on the agent's node."""
+        """Register a check on the agent's node."""
         namespace = await self._begin(request)
         change = requests.check_registration(request.body, namespace, request.node)
         return await self._register(context, request, change)
@@ -168,6 +168,10 @@ class CatalogWrites:
                 f'the service name "{change.service.name}" is reserved for agents; choose another'
             )
         if change.entry is None and nodes.client_node(snapshot, change.node) is None:
+            if any(check.probe for _, check in change.checks):
+                raise InvalidRequestError(
+                    "only clients run HTTP and TCP checks; register with a client agent, or use a TTL check"
+                )
             change = replace(change, entry=self._server_entry(change))
         names = external.affected_names(snapshot, change)
         _authorize(context, namespace, names)

@@ -118,7 +118,7 @@ def register(tx: Transaction, change: Registration) -> None:
         found, registered = known.get(check.id), check
         if found is not None and found.service_id != service_id:
             _set_check(tx, namespace, node, found.service_id, check.id, None)
-        elif found is not None and check.ttl_s and found.check.ttl_s:
+        elif found is not None and _is_same_kind(check, found.check):
             # Applications register again periodically, which must not make them unhealthy.
             registered = replace(check, status=found.check.status, output=found.check.output)
         _set_check(tx, namespace, node, service_id, check.id, registered)
@@ -155,6 +155,11 @@ def known_check(reads: Reads, namespace: str, node: str, check_id: str) -> Found
             f'Unknown check ID "{check_id[:128]}". Pass the ID of a check that was registered on this node, not its name'
         )
     return found
+
+
+def _is_same_kind(check: CheckState, before: CheckState) -> bool:
+    """Whether both are TTL checks, or run the same probe."""
+    return check.probe == before.probe if check.probe else bool(check.ttl_s and before.ttl_s)
 
 
 def _removed_names(reads: Reads, change: Removal) -> list[str]:

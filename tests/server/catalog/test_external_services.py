@@ -136,8 +136,11 @@ async def test_a_token_changes_only_the_names_that_its_policy_lists() -> None:
     ("fields", "message"),
     [
         ({"Check": {"Args": ["true"], "Interval": "1s"}}, r"script checks \(Args\) cannot"),
-        ({"Check": {"http": "http://db.test/", "interval": "1s"}}, "HTTP checks cannot"),
-        ({"Checks": [{"TCP": "db.test:1"}]}, "TCP checks cannot"),
+        ({"Check": {"http": "http://db.test/", "interval": "1s"}}, "whose host is an IP address"),
+        ({"Check": {"HTTP": "file://127.0.0.1:1/x", "Interval": "1s"}}, "http:// or https://"),
+        ({"Check": {"TCP": "127.0.0.1:1"}}, "Interval must be"),
+        ({"Check": {"TCP": "127.0.0.1:1", "Interval": "1s"}}, "only clients run"),
+        ({"Checks": [{"GRPC": "db.test:1"}]}, "GRPC checks cannot"),
         ({"Check": {"TTL": "1ms"}}, "TTL must be at least 1s"),
         ({"Check": {"TTL": "5s", "CheckID": "serfHealth"}}, "is reserved"),
         ({"Kind": "connect-proxy"}, '"Kind" is not supported'),
