@@ -65,13 +65,16 @@ def _placeholder(text: str, name: str) -> str:
 
 
 def seed(agent: Agent, probes: list[dict]) -> None:
-    """Create the variables and services that the templates read."""
+    """Create the variables, keys and services that the templates read."""
     variables, services = corpus_probe.inputs_of(probes)
     for path, items in variables.items():
         try:
             agent.call(f"/v1/var/{path}", {"Path": path, "Items": items})
         except ApiError as error:
             print(f"Variable {path} was not created: {error.body}", file=sys.stderr)
+    for key in corpus_probe.keys_of(probes):
+        # The value 1 is also valid JSON, and a valid number.
+        agent.call("/v1/kv/txn", [{"KV": {"Verb": "set", "Key": key, "Value": "MQ=="}}])
     if services:
         agent.call("/v1/jobs", {"Job": corpus_probe.seed_job(services)})
         until(

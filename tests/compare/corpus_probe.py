@@ -158,6 +158,15 @@ def inputs_of(probes: list[dict]) -> tuple[dict[str, dict[str, str]], list[str]]
     return variables, sorted(services)
 
 
+def keys_of(probes: list[dict]) -> list[str]:
+    """The Consul keys that the probes' templates wait for."""
+    templates = (one for probe in probes for task in tasks_of(probe) for one in task["Templates"])
+    code = "\n".join(action for one in templates for action in actions_of(one))
+    keys = re.findall(r'(?<![\w.$])key\s+"/?([^"@?]+)', code)
+    prefixes = re.findall(r'\b(?:ls|safeLs|tree|safeTree)\s+"/?([^"@?]+)', code)
+    return sorted({*keys, *(f"{prefix.rstrip('/')}/seed" for prefix in prefixes)})
+
+
 def seed_job(services: list[str]) -> dict:
     """A job that registers one instance of each service."""
     network = [{"ReservedPorts": [{"Label": "seed", "Value": SEED_PORT}]}]
