@@ -12,6 +12,8 @@ from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 BRIDGE = "nomadpy0"
 WIREGUARD = "nomadpy-wg"
 VXLAN = "nomadpy-vx"
+STATE_DIR_NAME = "overlay"
+"""The directory in the client's state directory with its keys and its copy of the subnet table."""
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,8 +34,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 class Membership:
     """`member` is None while the node does not take part, and `problem` says why if it should.
 
-    With both set, running allocations are connected but new ones use the local bridge. `decided` is set once the first
-    attempt to join has ended, or the servers have reported that there is no cluster network.
+    With both set, running allocations are connected but new ones use the local bridge. `decided` is clear
+    until the first attempt to join has ended, if the cluster has a network.
     """
 
     def __init__(self) -> None:
@@ -54,3 +56,8 @@ class Membership:
         if (member, problem) != (self.member, self.problem):
             self.member, self.problem = member, problem
             self.changes.beat()
+
+
+def cni_network(subnet: str) -> str:
+    """Return the name of a subnet's CNI network, which keeps its address leases apart from those of a former subnet."""
+    return f"{BRIDGE}-{subnet.replace('/', '-')}"

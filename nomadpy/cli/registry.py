@@ -160,6 +160,10 @@ COMMANDS: dict[str, Entry] = {
     "namespace inspect": Entry("namespace", "inspect", "Print a namespace as JSON"),
     "namespace list": Entry("namespace", "list_", "List namespaces"),
     "namespace status": Entry("namespace", "status", "Show a namespace"),
+    "network disable": Entry("network.cluster", "disable", "Disable the cluster network"),
+    "network enable": Entry("network.cluster", "enable", "Enable or configure the cluster network"),
+    "network release": Entry("network.cluster", "release", "Free the subnets of removed nodes"),
+    "network status": Entry("network.cluster", "status", "Show each node's subnet and tunnel"),
     "node cleanup": Entry(
         "node.cleanup", "cleanup", "Clean up after a stopped client on this host"
     ),

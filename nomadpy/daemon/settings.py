@@ -147,6 +147,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         acl_enabled=config.acl.enabled,
         acl_token_ttl_s=config.acl.token_ttl / 1e9,
         restrict_service_lookups=config.acl.enabled and config.acl.restrict_service_lookups,
+        cluster_network=server.cluster_network.initial,
         restrict_privileged_ports=server.restrict_privileged_ports,
         token_min_ttl_s=config.acl.token_min_expiration_ttl / 1e9,
         token_max_ttl_s=config.acl.token_max_expiration_ttl / 1e9,

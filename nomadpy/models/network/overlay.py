@@ -70,10 +70,14 @@ class NetworkNode(Wire, frozen=True, kw_only=True):
 
 
 class NetworkStatus(Wire, frozen=True, kw_only=True):
-    """The response of GET /v1/operator/network."""
+    """The response of GET /v1/network/status."""
 
     config: ClusterNetwork
     nodes: list[NetworkNode]
+
+
+class SubnetReleaseRequest(Wire, frozen=True, kw_only=True):
+    subnets: list[str] | None = None
 
 
 def gateway_of(subnet: str) -> str:

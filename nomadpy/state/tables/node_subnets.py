@@ -48,10 +48,10 @@ def changed_since(reads: Reads, index: int) -> Iterator[NodeSubnet]:
 def configure(tx: Transaction, config: ClusterNetwork, cas: int) -> None:
     """Store the settings if `cas` is their current index. Raises InvalidRequestError or ConflictError."""
     before = cluster_network(tx)
-    if cas != before.modify_index:
-        raise ConflictError("the cluster network settings changed in the meantime: retry")
     if problem := settings_problem(config):
         raise InvalidRequestError(problem)
+    if cas != before.modify_index:
+        raise ConflictError("the cluster network settings changed in the meantime: retry")
     if (config.cidr, config.node_prefix) != (before.cidr, before.node_prefix):
         _check_renumbering(tx, config)
         for row in subnets_in(tx, "active"):
