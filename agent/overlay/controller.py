@@ -97,6 +97,10 @@ class Overlay:
     async def run(self, loaded: asyncio.Event) -> None:
         """Restore the network from disk and then follow the servers. loaded: set once the node has its ID and address."""
         await loaded.wait()
+        with contextlib.closing(self._kernel):
+            await self._serve()
+
+    async def _serve(self) -> None:
         self._table = await asyncio.to_thread(self._journal.load)
         if self._table.index:
             await self._reconcile()

@@ -6,7 +6,6 @@ Everything here outlives the agent, and nothing is recreated that is already rig
 from __future__ import annotations
 
 import fcntl
-import itertools
 import json
 import os
 import shutil
@@ -58,6 +57,12 @@ class Kernel:
                 "former one with `nomadpy node cleanup`"
             )
         self._lock = lock
+
+    def close(self) -> None:
+        """Release the lock. The interfaces stay."""
+        if self._lock is not None:
+            self._lock.close()
+            self._lock = None
 
     def configure(
         self,
@@ -234,7 +239,8 @@ def _observe(member: Member) -> object:
 def _execute(batch: plan.Batch) -> None:
     if batch.nft:
         run("nft", "-f", "-", stdin="\n".join([*batch.nft, ""]))
-    for chunk in itertools.batched(batch.wg, _PEERS_PER_CALL):
+    for start in range(0, len(batch.wg), _PEERS_PER_CALL):
+        chunk = batch.wg[start : start + _PEERS_PER_CALL]
         run("wg", "set", WIREGUARD, *" ".join(chunk).split())
     for program, lines in (("bridge", batch.bridge), ("ip", batch.ip)):
         if lines:

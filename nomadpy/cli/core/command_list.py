@@ -32,6 +32,7 @@ GROUPS = {
     "ingress certificate": "Manage the certificates of ingress host names",
     "kv": "Read and write the Consul-compatible KV store",
     "namespace": "Manage namespaces",
+    "network": "Manage the cluster network",
     "node": "Inspect and drain nodes, and manage node pools",
     "operator": "Manage snapshots, Raft, keyrings, and the scheduler",
     "quota": "Manage resource quotas",
