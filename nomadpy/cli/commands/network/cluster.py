@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from nomadpy.cli.core.command import JSON, TEMPLATE, VERBOSE, Call, command
@@ -59,7 +60,7 @@ def status(call: Call) -> int:
 def enable(call: Call) -> int:
     """Enable the cluster network."""
     options = call.options
-    values = {
+    values: dict[str, tuple[str, Callable[[str], object]]] = {
         "cidr": ("CIDR", options.text),
         "node-prefix": ("NodePrefix", options.number),
         "service-cidr": ("ServiceCIDR", options.text),
