@@ -48,6 +48,7 @@ from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
+from nomadpy.models.network.policy import AllocEndpoint, VirtualAddress
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
 from nomadpy.models.quotas import usage
@@ -302,6 +303,27 @@ NODE_SUBNETS: TableSpec[str, NodeSubnet] = TableSpec(
     orders={"changed": OrderSpec(place=attrgetter("modify_index", "subnet"), key=itemgetter(1))},
 )
 """By subnet."""
+ALLOC_ENDPOINTS: TableSpec[str, AllocEndpoint] = TableSpec(
+    "alloc_endpoints",
+    key_type=str,
+    row_type=AllocEndpoint,
+    indexes={
+        "alloc": attrgetter("alloc_id"),
+        "node": attrgetter("node_id"),
+        "namespace": attrgetter("profile.namespace"),
+        "job": attrgetter("profile.namespace", "job_id"),
+        "has_allow_from": lambda row: bool(row.profile.allow_from) or None,
+        "serves": lambda row: bool(row.serves) or None,
+    },
+)
+"""By address."""
+VIRTUAL_ADDRESSES: TableSpec[str, VirtualAddress] = TableSpec(
+    "virtual_addresses",
+    key_type=str,
+    row_type=VirtualAddress,
+    indexes={"name": attrgetter("namespace", "name"), "namespace": attrgetter("namespace")},
+)
+"""By address."""
 NODE_POOLS: TableSpec[str, NodePool] = TableSpec(
     "node_pools", key_type=str, row_type=NodePool, first_index=1
 )
@@ -597,6 +619,8 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         NODE_POOLS,
         CLUSTER_NETWORK,
         NODE_SUBNETS,
+        ALLOC_ENDPOINTS,
+        VIRTUAL_ADDRESSES,
         ALLOCS,
         EVALS,
         DEPLOYMENTS,

@@ -129,6 +129,7 @@ Command = (
     | ClusterNetworkSet
     | SubnetClaim
     | SubnetRelease
+    | AllocAddressBind
     | WebCertificatesWrite
 )
 

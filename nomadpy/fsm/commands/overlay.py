@@ -26,3 +26,11 @@ class SubnetRelease(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """Allow the subnets of removed nodes to be reassigned."""
 
     subnets: list[str]
+
+
+class AllocAddressBind(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=102):
+    """Record that an allocation has an address in its node's subnet."""
+
+    node_id: str
+    alloc_id: str
+    address: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import node_subnets
+from nomadpy.state.tables import alloc_endpoints, node_subnets
 
 
 def apply_cluster_network_set(tx: Transaction, c: commands.ClusterNetworkSet) -> None:
@@ -17,3 +17,7 @@ def apply_subnet_claim(tx: Transaction, c: commands.SubnetClaim) -> None:
 
 def apply_subnet_release(tx: Transaction, c: commands.SubnetRelease) -> None:
     node_subnets.release(tx, c.subnets)
+
+
+def apply_alloc_address_bind(tx: Transaction, c: commands.AllocAddressBind) -> None:
+    alloc_endpoints.bind(tx, c.node_id, c.alloc_id, c.address)

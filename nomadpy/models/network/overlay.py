@@ -24,6 +24,7 @@ class ClusterNetwork(Wire, frozen=True, kw_only=True):
 
     enabled: whether new allocations join. cidr: divided into node subnets of length `node_prefix`. service_cidr: reserved
     for virtual service addresses. allow_unencrypted: whether nodes without WireGuard may use VXLAN.
+    isolate_namespaces: whether connections between namespaces need an `allow_from` entry.
     """
 
     enabled: bool = False
@@ -31,6 +32,7 @@ class ClusterNetwork(Wire, frozen=True, kw_only=True):
     node_prefix: int = 24
     service_cidr: str = "10.159.0.0/16"
     allow_unencrypted: bool = False
+    isolate_namespaces: bool = False
     modify_index: int = 0
 
 

@@ -281,6 +281,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.ClusterNetworkSet), ""),
     (of(c.SubnetClaim), ""),
     (of(c.SubnetRelease), ""),
+    (of(c.AllocAddressBind), ""),
     (of(c.CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
     (of(c.CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
     (of(c.CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
