@@ -29,7 +29,6 @@ GROUPS = {
     "framework": "Manage scheduling frameworks and their roles",
     "job": "Run, inspect, scale, and revert jobs",
     "ingress": "Manage HTTPS ingress",
-    "ingress certificate": "Manage the certificates of ingress host names",
     "kv": "Read and write the Consul-compatible KV store",
     "namespace": "Manage namespaces",
     "network": "Manage the cluster network",

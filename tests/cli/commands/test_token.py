@@ -55,6 +55,7 @@ BY_ANOTHER_COMMAND = {"chaos"}
 TWO_CLUSTERS = {"migrate-from"}
 """Its own tests give each cluster another token."""
 REFUSE_THE_FILE = {
+    "kv import",
     "node pool apply",
     "operator snapshot restore",
     "volume create",
