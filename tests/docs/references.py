@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.cli.core.command import GENERAL, JSON, TEMPLATE, Command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.registry import ALIASES, COMMANDS
+from nomadpy.config.integrations.consul import Consul
 from nomadpy.config.model import Settings
 from nomadpy.config.unused import REASONS
 from nomadpy.models.base import Duration
@@ -104,7 +105,9 @@ def _settings(block: type[msgspec.Struct], prefix: str) -> Iterator[tuple[str, s
     hints = typing.get_type_hints(block, include_extras=True)
     for field in msgspec.structs.fields(block):
         path, kind = f"{prefix}{field.encode_name}", hints[field.name]
-        if inner := _block_in(kind):
+        if path == "consul":
+            yield from _settings(Consul, "consul.")
+        elif inner := _block_in(kind):
             several = typing.get_origin(kind) in (dict, list)
             yield from _settings(inner, f"{path}.NAME." if several else f"{path}.")
         else:

@@ -53,8 +53,8 @@ def service(**fields):
         (env("${node.name}"), "node.unique.name"),
         (template('{{ env "VAULT_TOKEN" }}'), "no vault block"),
         (
-            template('a\n[[ ls "x" ]] {{ ls }}', LeftDelim="[[", RightDelim="]]"),
-            "line 2: function 'ls'",
+            template('a\n[[ caLeaf "x" ]] {{ caLeaf }}', LeftDelim="[[", RightDelim="]]"),
+            "line 2: function 'caLeaf'",
         ),
         (template("{{ if }}"), "syntax error"),
         (env("db.query.consul"), "prepared queries"),
