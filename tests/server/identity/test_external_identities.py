@@ -52,6 +52,7 @@ def job_with(services=(), **task):
 
 async def placed(world, made):
     node = await world.node()
+    await node.register(attributes={**node.node.attributes, "vault.accessible": "true"})
     await world.register(made)
     await world.settled()
     return node, node.wanted()[0].id
