@@ -19,7 +19,6 @@ from nomadpy.api.routes import (
     agent_control,
     allocations,
     client,
-    cluster_network,
     csi,
     deployments,
     evaluations,
@@ -50,7 +49,6 @@ from nomadpy.api.routes import (
     usage,
     variables,
     volumes,
-    web_certificates,
 )
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.rpc.acl_guard import Guard
@@ -73,7 +71,6 @@ _MODULES = (
     events,
     deployments,
     client,
-    cluster_network,
     agent,
     agent_control,
     operator,
@@ -86,7 +83,6 @@ _MODULES = (
     status,
     usage,
     kv,
-    web_certificates,
     variables,
     volumes,
     acl,

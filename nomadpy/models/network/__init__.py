@@ -1,1 +1,0 @@
-"""The cluster network, network policy, ingress and its certificates."""

@@ -1,1 +1,0 @@
-"""The servers' part of the cluster network."""

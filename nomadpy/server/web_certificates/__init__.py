@@ -1,1 +1,0 @@
-"""Certificates for ingress host names: issued by ACME or the cluster CA, or uploaded."""
