@@ -13,7 +13,6 @@ import msgspec
 from nomadpy.config.autoscaler import AutoscalerBlock
 from nomadpy.config.devices import Device, DevicePlugin
 from nomadpy.config.health_webhook import HealthWebhookBlock
-from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 

@@ -6,7 +6,6 @@ import msgspec
 
 from nomadpy import __version__
 from nomadpy.config.blocks import AwsStorage
-from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.identities import IdentitySettings
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.validation.limits import MAX_COUNT

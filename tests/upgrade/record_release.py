@@ -114,6 +114,7 @@ def write(api: ApiClient) -> None:
     let_join(api)
     attend(api)
     extend(api)
+    store_keys(api)
     by_clock = _job("yearly", "true", "batch")
     by_clock["Periodic"] = {"Enabled": True, "SpecType": "cron", "Spec": "0 0 1 1 *"}
     register(by_clock)
@@ -204,6 +205,17 @@ def extend(api: ApiClient) -> None:
         (task,) = _job("one", "true", "batch")["TaskGroups"][0]["Tasks"]
         tasks = [{"ID": "one", "Task": task}]
         api.put("/v1/framework/own/accept", {"OfferIDs": [offer["ID"]], "Tasks": tasks})
+
+
+def store_keys(api: ApiClient) -> None:
+    """KV entries, one of them locked, and a shared namespace."""
+    session = api.put("/v1/kv/sessions", {"Name": "holder", "Checks": []})["ID"]
+    operations = [
+        {"Verb": "set", "Key": "app/color", "Value": "Ymx1ZQ==", "Flags": 7},
+        {"Verb": "lock", "Key": "app/leader", "Value": "MQ==", "Session": session},
+    ]
+    api.put("/v1/kv/txn", [{"KV": one} for one in operations])
+    api.put("/v1/namespace/platform", {"Name": "platform", "SharedWith": ["team"]})
 
 
 def let_join(api: ApiClient) -> None:

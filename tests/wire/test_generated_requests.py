@@ -204,6 +204,10 @@ def test_what_exists_is_shown_as_documented(
         query = {"version": 0} if "version:int!" in facts.query else {}
         if facts.path == "/v1/jobs/logs":
             query["job"] = names["job"]
+        if facts.path == "/v1/kv/entry":
+            query["key"] = "shown"
+            write = [{"KV": {"Verb": "set", "Key": "shown", "Value": "MQ=="}}]
+            agent.session.put(f"{agent.address}/v1/kv/txn", json=write).raise_for_status()
         case = schema[facts.path][method].Case(path_parameters=path, query=query)
         answer = case.call(agent.address, agent.session, timeout=ANSWER_S)
         assert answer.status_code in (200, 204), f"{facts.path}: {answer.content!r}"

@@ -132,6 +132,9 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         ask("/v1/cluster/authority")
         ask("/v1/cluster/join-tokens")
         ask("/v1/cluster/revocations")
+    with contextlib.suppress(ApiError):
+        ask("/v1/kv/entries")
+        ask("/v1/kv/sessions")
     for policy in ask("/v1/sentinel/policies"):
         ask(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in ask("/v1/frameworks"):
