@@ -120,6 +120,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         "ports": {"http": http, "rpc": rpc, "serf": serf},
         "client": {"options": {"driver.allowlist": "mock_driver"}},
         "acl": {"enabled": True},
+        "server": {"oidc_issuer": "https://nomad.example.org"},
     }
     folder = tmp_path_factory.mktemp("agent")
     with running(folder, config, is_well) as address, requests.Session() as session:
