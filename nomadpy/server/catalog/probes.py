@@ -19,6 +19,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.catalog.external import find_check
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
+from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import SERVICE_DETAILS
 
 
@@ -52,7 +53,7 @@ class CatalogProbes:
             index = request.options.min_index + (mark != request.mark)
             return Found(index=index, value=NodeProbes(mark=mark, probes=probes))
 
-        keys = [("by", SERVICE_DETAILS.name, "node", name)]
+        keys: list[Key] = [("by", SERVICE_DETAILS.name, "node", name)]
         found: NodeProbes = (await self._queries.find(request.options, keys, read)).value
         return found
 
