@@ -199,6 +199,7 @@ class Agent:
         local_addresses: Callable[[], list[str]] = list,
         observers: Sequence[TaskObserver] = (),
         before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
+        on_reply: Callable[[NodeReply], None] = lambda _: None,
     ) -> None:
         """state, directories, credentials, renderer, connect_vault: None uses the real ones; the simulator passes its own.
 
@@ -208,6 +209,8 @@ class Agent:
         """
         self.config = config
         self._drivers = drivers
+        self._on_reply = on_reply
+        self.loaded = asyncio.Event()
         self._attributes_by_source: dict[str, dict[str, str]] = {}
         # A development agent's state is thrown away with it.
         self._state = state or SQLiteState(
@@ -427,6 +430,7 @@ class Agent:
         """Restore earlier allocations, join the cluster, and serve until canceled."""
         try:
             await self._load()
+            self.loaded.set()
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.volumes.run(), name="host-volumes")
                 group.create_task(self.devices.run(self._changed), name="devices")
@@ -526,6 +530,7 @@ class Agent:
 
     async def _on_server_reply(self, reply: NodeReply) -> None:
         self._reports.hear(reply.services)
+        self._on_reply(reply)
         try:
             await self.tokens.hear(reply.access_control)
             await self.home.hear(reply.cluster_id)

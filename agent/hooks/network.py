@@ -4,7 +4,7 @@
 |---|---|
 | `host`, none given | the host's network; only the `dns` block has an effect, on containers |
 | `none` | a namespace with nothing but a loopback interface |
-| `bridge` | a namespace on the node's bridge, with the group's ports mapped |
+| `bridge` | a namespace on the node's bridge, in the cluster network if there is one, with the group's ports mapped |
 | `cni/NAME` | a namespace connected by the operator's CNI network NAME |
 """
 
@@ -40,6 +40,7 @@ from nomadpy.agent.network.alloc_networks import (
 from nomadpy.agent.network.firewall import Diversion
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.overlay.membership import Member, Membership
 from nomadpy.agent.proxy import transparent
 from nomadpy.agent.proxy.controller.local_allocations import (
     Residents,
@@ -60,6 +61,8 @@ log = logs.get(__name__)
 
 LOOK_S = 30.0
 STOP_LIMIT_S = 60.0
+JOIN_WAIT_S = 30.0
+"""How long an allocation waits for a new node to join the cluster network."""
 HOST_MODES = ("", "host")
 HOSTNAME_LENGTH = 64
 """The Linux limit."""
@@ -81,6 +84,7 @@ class NetworkHook(AllocHook):
         residents: Residents | None = None,
         resolves_consul: bool = False,
         consul_port: int = 0,
+        membership: Membership | None = None,
     ) -> None:
         """residents: told of each network, for the node's proxy.
 
@@ -88,6 +92,7 @@ class NetworkHook(AllocHook):
         """
         self._resolves_consul = resolves_consul
         self._consul_port = consul_port
+        self._membership = membership
         self._settings = settings
         self._networks = networks
         self._node = node
@@ -100,7 +105,7 @@ class NetworkHook(AllocHook):
         if wanted is None or (wanted.mode in HOST_MODES and wanted.dns is None):
             return Prepared()
         try:
-            record = await self._present(state) or await self._make(subject.alloc, wanted, state)
+            record = await self._present(state) or await self._make(subject, wanted, state)
             if record.isolated:
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
                 await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
@@ -204,9 +209,13 @@ class NetworkHook(AllocHook):
         await self._keep(mended, state)
         return mended
 
-    async def _make(self, alloc: Allocation, wanted: NetworkResource, state: HookState) -> Record:
+    async def _make(
+        self, subject: HookedAlloc, wanted: NetworkResource, state: HookState
+    ) -> Record:
         """Each step is saved before the next one, so that an agent that dies leaves nothing that it cannot undo."""
-        record = self._record(alloc, wanted)
+        alloc = subject.alloc
+        member = await self._cluster_network(subject) if wanted.mode == "bridge" else None
+        record = self._record(alloc, wanted, member)
         if "portMappings" in record.runtime:
             await asyncio.to_thread(check_free, task_env.ports_of(alloc, ""))
         await self._keep(record, state)
@@ -216,6 +225,21 @@ class NetworkHook(AllocHook):
             await self._keep(record, state)
         await asyncio.to_thread(self._networks.expect, record)
         return record
+
+    async def _cluster_network(self, subject: HookedAlloc) -> Member | None:
+        """Return the cluster network that a new allocation joins, or None for the local bridge."""
+        membership = self._membership
+        if membership is None:
+            return None
+        try:
+            async with asyncio.timeout(JOIN_WAIT_S):
+                await membership.decided.wait()
+            problem = membership.problem
+        except TimeoutError:
+            problem = "the servers have not assigned the node a subnet yet"
+        if problem:
+            subject.say(f"Using the node's local bridge instead of the cluster network: {problem}")
+        return membership.for_new_allocations
 
     async def _with_name_server(self, record: Record, state: HookState) -> Record:
         found = self._residents.name_server(gateways(record))
@@ -259,7 +283,7 @@ class NetworkHook(AllocHook):
         await state.save(msgspec.json.encode(record))
         await asyncio.to_thread(self._networks.note, record)
 
-    def _record(self, alloc: Allocation, wanted: NetworkResource) -> Record:
+    def _record(self, alloc: Allocation, wanted: NetworkResource, member: Member | None) -> Record:
         settings = self._settings
         record = Record(container=alloc.id, isolated=wanted.mode not in HOST_MODES)
         if wanted.mode in (*HOST_MODES, "none"):
@@ -272,6 +296,15 @@ class NetworkHook(AllocHook):
             kept=[*([PORT] if self._residents.names else []), *self._agent_ports()],
         )
         runtime = {"portMappings": mappings}
+        if member is not None:
+            return msgspec.structs.replace(
+                record,
+                chain=chains.cluster_bridge(settings, member),
+                runtime=runtime,
+                bridge=member.bridge,
+                subnets=[member.subnet],
+                routed=member.config.cidr,
+            )
         if wanted.mode == "bridge":
             return msgspec.structs.replace(
                 record,

@@ -49,7 +49,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     container: the allocation ID. isolated: False if there are only files, for tasks on the host network. chain:
     None for a namespace without a network. runtime: CNI capability arguments. result: from the last plugin that
     succeeded. bridge: the managed bridge interface, or "" for the operator's networks. name_server: the node's DNS
-    server in the tasks' resolv.conf, or "" for the host's.
+    server in the tasks' resolv.conf, or "" for the host's. routed: the cluster network's range, or "" on a local bridge.
     """
 
     container: str
@@ -62,6 +62,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     subnets: list[str] = []
     name_server: str = ""
     diverts_dns: bool = False
+    routed: str = ""
 
 
 class AllocNetworks:
@@ -132,7 +133,7 @@ class AllocNetworks:
     def add(self, record: Record, step: int) -> Record:
         """Run one plugin; returns the record with its result. Raises PluginError."""
         if step == 0 and record.bridge:
-            self._firewall.open_bridge(record.bridge, record.subnets)
+            self._firewall.open_bridge(record.bridge, record.subnets, routed=record.routed)
         result = self._call("ADD", record, step)
         return msgspec.structs.replace(record, result=result or record.result)
 
@@ -180,7 +181,7 @@ class AllocNetworks:
         if record.chain and not chains.can_check(record.chain):
             return record
         if record.bridge:
-            self._firewall.open_bridge(record.bridge, record.subnets)
+            self._firewall.open_bridge(record.bridge, record.subnets, routed=record.routed)
         record = _with_current_macs(record)
         for step in range(self.steps(record)):
             try:

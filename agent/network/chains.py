@@ -12,8 +12,11 @@ import os
 from collections.abc import Collection
 from typing import Any
 
+from msgspec.structs import replace
+
 from nomadpy.agent.network.plugins import SPEC_VERSION
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.overlay.membership import Member, cni_network
 from nomadpy.hcl.text_files import read_text
 from nomadpy.models.allocations.allocation import AllocNetworkStatus
 from nomadpy.models.jobs.resources import DNSConfig, PortMapping
@@ -50,6 +53,14 @@ def bridge(settings: NetworkSettings) -> Chain:
             {"type": "portmap", "capabilities": {"portMappings": True}, "snat": True},
         ],
     }
+
+
+def cluster_bridge(settings: NetworkSettings, member: Member) -> Chain:
+    """The chain of the mode "bridge" on a node in the cluster network."""
+    chain = bridge(replace(settings, bridge=member.bridge, subnet=member.subnet, subnet_ipv6=""))
+    chain["name"] = cni_network(member.subnet)
+    chain["plugins"][0]["mtu"] = member.mtu
+    return chain
 
 
 def load(folder: str) -> dict[str, Chain]:

@@ -73,8 +73,14 @@ class Firewall:
             self._programs = folder
         return self._programs
 
-    def open_bridge(self, name: str, subnets: list[str], *, inside: str = "") -> None:
-        """Ensure that each of a bridge's rules exists once. inside: a namespace to use as the host's. Raises PluginError."""
+    def open_bridge(
+        self, name: str, subnets: list[str], *, inside: str = "", routed: str = ""
+    ) -> None:
+        """Ensure that each of a bridge's rules exists once. Raises PluginError.
+
+        inside: a namespace to use as the host's. routed: a range that sees the tasks' own addresses.
+        """
+        outside = ["!", "-d", routed] if routed else ["!", "-o", name]
         with self._locked():
             for subnet in subnets:
                 program = "ip6tables" if ":" in subnet else "iptables"
@@ -85,7 +91,7 @@ class Firewall:
                     (
                         "nat",
                         "POSTROUTING",
-                        ["-s", subnet, "!", "-o", name, *comment, "-j", "MASQUERADE"],
+                        ["-s", subnet, *outside, *comment, "-j", "MASQUERADE"],
                     ),
                 ):
                     known = [program, "-w", "-t", table, "-C", chain, *rule]

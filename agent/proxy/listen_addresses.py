@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 import psutil
 
+from nomadpy.agent.overlay.membership import BRIDGE
 from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table
 from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE, ProxiedService
 
@@ -78,7 +79,7 @@ def local_addresses(bridge: str) -> tuple[str, ...]:
     """Loopback, and this host's addresses on the bridges of tasks. bridge: name of the agent's own."""
     found = dict.fromkeys(LOOPBACK)
     for name, entries in sorted(psutil.net_if_addrs().items()):
-        if name == bridge or _DOCKER.fullmatch(name):
+        if name in (bridge, BRIDGE) or _DOCKER.fullmatch(name):
             for entry in entries:
                 if entry.family in (socket.AF_INET, socket.AF_INET6) and "%" not in entry.address:
                     found[entry.address] = None

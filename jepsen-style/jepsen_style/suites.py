@@ -159,6 +159,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
             120.0,
         ),
         Plan("deployments", "kill-leader,kill-agent,restart-all", 120.0),
+        Plan("subnets", "kill-leader,partition-leader,partition-agents,kill-agent", 120.0),
         Plan("leaks", "kill-agent,docker-kill-container", 120.0),
         Plan("soak", _SOAK, 300.0, liveness_s=25.0),
     ),

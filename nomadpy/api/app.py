@@ -19,6 +19,7 @@ from nomadpy.api.routes import (
     agent_control,
     allocations,
     client,
+    cluster_network,
     csi,
     deployments,
     evaluations,
@@ -49,6 +50,7 @@ from nomadpy.api.routes import (
     usage,
     variables,
     volumes,
+    web_certificates,
 )
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.rpc.acl_guard import Guard
@@ -71,6 +73,7 @@ _MODULES = (
     events,
     deployments,
     client,
+    cluster_network,
     agent,
     agent_control,
     operator,
@@ -83,6 +86,7 @@ _MODULES = (
     status,
     usage,
     kv,
+    web_certificates,
     variables,
     volumes,
     acl,

@@ -134,6 +134,14 @@ COMMANDS: dict[str, Entry] = {
     "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
     "job usage": Entry("usage", "job_usage", "Show a job's usage history"),
     "job validate": Entry("job.plan", "validate", "Validate a job file"),
+    "ingress certificate delete": Entry(
+        "ingress.certificates", "delete", "Delete an uploaded certificate"
+    ),
+    "ingress certificate list": Entry("ingress.certificates", "list_", "List ingress certificates"),
+    "ingress certificate retry": Entry(
+        "ingress.certificates", "retry", "Retry a failed ACME order"
+    ),
+    "ingress certificate upload": Entry("ingress.certificates", "upload", "Upload a certificate"),
     "kv delete": Entry("kv", "delete", "Delete a key or a tree of keys"),
     "kv export": Entry("kv", "export", "Export keys in Consul's format"),
     "kv get": Entry("kv", "get", "Print a key's value"),
@@ -152,6 +160,10 @@ COMMANDS: dict[str, Entry] = {
     "namespace inspect": Entry("namespace", "inspect", "Print a namespace as JSON"),
     "namespace list": Entry("namespace", "list_", "List namespaces"),
     "namespace status": Entry("namespace", "status", "Show a namespace"),
+    "network disable": Entry("network.cluster", "disable", "Disable the cluster network"),
+    "network enable": Entry("network.cluster", "enable", "Enable or configure the cluster network"),
+    "network release": Entry("network.cluster", "release", "Free the subnets of removed nodes"),
+    "network status": Entry("network.cluster", "status", "Show each node's subnet and tunnel"),
     "node cleanup": Entry(
         "node.cleanup", "cleanup", "Clean up after a stopped client on this host"
     ),

@@ -11,8 +11,10 @@ from typing import Any
 import msgspec
 
 from nomadpy.config.autoscaler import AutoscalerBlock
+from nomadpy.config.cluster_network import ClientNetworkBlock, ServerNetworkBlock
 from nomadpy.config.devices import Device, DevicePlugin
 from nomadpy.config.health_webhook import HealthWebhookBlock
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 
@@ -194,10 +196,12 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     encrypt: str = ""
     server_join: Join = Join()
     default_scheduler_config: DefaultScheduler = DefaultScheduler()
+    cluster_network: ServerNetworkBlock = ServerNetworkBlock()
     plan_rejection_tracker: PlanRejectionTracker = PlanRejectionTracker()
     eviction_pace: EvictionPaceBlock = EvictionPaceBlock()
     fair_share: FairShare = FairShare()
     autoscaler: AutoscalerBlock = AutoscalerBlock()
+    acme: AcmeBlock = AcmeBlock()
     health_webhook: HealthWebhookBlock = HealthWebhookBlock()
     plan_apply_pipeline: int = 1
     enable_event_broker: bool = True
@@ -366,6 +370,7 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
     bridge_network_subnet: str = "172.26.64.0/20"
     bridge_network_subnet_ipv6: str = ""
     bridge_network_hairpin_mode: bool = False
+    cluster_network: ClientNetworkBlock = ClientNetworkBlock()
     host_network: dict[str, HostNetwork] = {}
     bind_wildcard_default_host_network: bool = True
     cgroup_parent: str = ""

@@ -10,8 +10,10 @@ import shlex
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
+from nomadpy.config.cluster_network import client_network_errors
 from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.health_webhook import health_webhook_errors
+from nomadpy.config.integrations.acme import acme_errors
 from nomadpy.config.integrations.consul import consul_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
@@ -20,6 +22,7 @@ from nomadpy.config.snapshot_agent import snapshot_agent_errors
 from nomadpy.config.task_logs import task_logs_errors
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.cluster.operator import SCHEDULER_ALGORITHMS
+from nomadpy.models.network.overlay import settings_problem
 from nomadpy.runtime.errors import ConfigError
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "OFF")
@@ -264,6 +267,11 @@ def _server(config: Config) -> list[str]:
             refuse(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
     for name, problem in autoscaler_errors(server.autoscaler):
         refuse(f"autoscaler.{name}", problem)
+    if "server.acme" in config.origins:
+        for name, error in acme_errors(server.acme):
+            refuse(f"acme.{name}", error)
+    if network_problem := settings_problem(server.cluster_network.initial):
+        refuse("cluster_network", f"is invalid: {network_problem}")
     if "server.health_webhook" in config.origins:
         for name, error in health_webhook_errors(server.health_webhook):
             refuse(f"health_webhook.{name}", error)
@@ -325,6 +333,8 @@ def _client(config: Config) -> list[str]:
     for label, volume in client.host_volume.items():
         if not volume.path.startswith("/"):
             refuse(f"host_volume.{label}", f"requires an absolute path, not {volume.path!r}")
+    for name, error in client_network_errors(client.cluster_network):
+        refuse(f"cluster_network.{name}", error)
     for name, version in (("bridge_network_subnet", 4), ("bridge_network_subnet_ipv6", 6)):
         subnet = getattr(client, name)
         if (subnet or version == 4) and (problem := _network_error(subnet, version)):

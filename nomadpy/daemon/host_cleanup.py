@@ -24,6 +24,8 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
 from nomadpy.agent.network.plugins import Plugins, search_path
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.overlay import kernel
+from nomadpy.agent.overlay.membership import STATE_DIR_NAME
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.state.orphaned_tasks import stop_orphan
@@ -46,6 +48,7 @@ Report = Callable[[str], None]
 def clean_up(config: Config, report: Report, *, force: bool) -> None:
     """Raises NomadError if the agent is running, if tasks are running without `force`, or if a step fails."""
     alloc_dir = config.client.alloc_dir
+    client_state = Path(config.client.state_dir)
     with contextlib.closing(lock_data_dir(Path(config.data_dir))):
         if running := shutdown.running_tasks(alloc_dir):
             if not force:
@@ -56,7 +59,7 @@ def clean_up(config: Config, report: Report, *, force: bool) -> None:
             report(f"Stopped tasks: {shutdown.stop_tasks(alloc_dir)}")
         allocs = asyncio.run(_remove_workloads(config, report))
         if os.geteuid() == 0:
-            _remove_networks(network_settings(config), allocs, report)
+            _remove_networks(network_settings(config), client_state, allocs, report)
             _unmount_below(os.path.realpath(alloc_dir), report)
             systemd.stop_tasks_units(alloc_dir)
             _remove_cgroups(allocs)
@@ -96,7 +99,9 @@ async def _remove_workloads(config: Config, report: Report) -> list[str]:
     return allocs
 
 
-def _remove_networks(settings: NetworkSettings, allocs: list[str], report: Report) -> None:
+def _remove_networks(
+    settings: NetworkSettings, state_dir: Path, allocs: list[str], report: Report
+) -> None:
     plugins, firewall = Plugins(settings.plugin_dirs), Firewall(settings.run_dir)
     variants = [one for one in VARIANTS if shutil.which(one, path=search_path(""))]
     # The agent leaves a directory for each variant that it fell back to; see Firewall.choose.
@@ -107,6 +112,8 @@ def _remove_networks(settings: NetworkSettings, allocs: list[str], report: Repor
         if (record := networks.noted(alloc_id)) is not None:
             networks.remove(record)
             report(f"Removed the network of allocation {alloc_id[:8]}")
+    if kernel.remove(settings.run_dir, firewall, state_dir / STATE_DIR_NAME):
+        report("Removed the cluster network's interfaces, routes and rules")
     bridge = settings.bridge
     if bridge in [name for _, name in socket.if_nameindex()]:
         if _run("ip", "-oneline", "link", "show", "master", bridge):

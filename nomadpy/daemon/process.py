@@ -134,6 +134,7 @@ class Node:
         self.agent = client.agent if client else None
         self.drivers: Mapping[str, Driver] = client.drivers if client else {}
         self.proxy = client.proxy if client else None
+        self._overlay = client.overlay if client else None
         self._task_logs = client.task_logs if client else None
         self.servers = client.servers if client else None
         self._pool = client.pool if client else None
@@ -355,6 +356,8 @@ class Node:
                 if self.agent is not None and self._task_logs is not None:
                     restored = self.agent.sync.restored
                     tasks.create_task(self._task_logs.run(restored), name="task-logs")
+                if self.agent is not None and self._overlay is not None:
+                    tasks.create_task(self._overlay.run(self.agent.loaded), name="cluster-network")
                 if self.proxy is not None:
                     tasks.create_task(self.proxy.run(), name="service-proxy")
                 if self.agent is not None and self.server is not None:

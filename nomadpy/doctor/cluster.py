@@ -42,6 +42,7 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
     checks: tuple[tuple[str, str, str, Callable[[Any], list[Finding]]], ...] = (
         ("quorum", "/v1/operator/autopilot/health", "operator", check_quorum),
         ("nodes", "/v1/nodes", "node", check_nodes),
+        ("network", "/v1/network/status", "node", check_network),
         ("backups", "/v1/agent/self", "agent", lambda agent: check_backups(agent, now_s())),
     )
     for name, path, rule, check in checks:
@@ -49,6 +50,8 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
         # Autopilot reports an unhealthy cluster with status 429.
         if response.status in (200, 429) and (body := _json(response)) is not None:
             yield from check(body)
+        elif response.status == 404 and name == "network":
+            continue  # The agent is older than the cluster network.
         elif response.status == 403:
             fix = f'Set NOMAD_TOKEN to a token with `{rule} {{ policy = "read" }}`.'
             yield Finding(name, "skip", f"Permission denied for {path}", fix)
@@ -69,6 +72,29 @@ def check_quorum(health: Mapping[str, Any]) -> list[Finding]:
         fix = "Run three or five servers. To add one: `nomadpy cluster token create -server`."
         return [Finding("quorum", "warn", message, fix)]
     return [Finding("quorum", "ok", f"{len(servers)} healthy servers; {tolerance} can fail")]
+
+
+def check_network(status: Mapping[str, Any]) -> list[Finding]:
+    """Report which tunnels the cluster network uses, and the nodes that do not take part."""
+    if not status["Config"]["Enabled"]:
+        return [Finding("network", "ok", "The cluster network is disabled")]
+    nodes = [one for one in status["Nodes"] if one["Status"] == "ready"]
+    encrypted = sum("wireguard" in one["Backend"] for one in nodes)
+    plain = [one["Name"] for one in nodes if one["Backend"] == "vxlan"]
+    tunnels = [f"WireGuard on {encrypted} node{'s' * (encrypted != 1)}"] if encrypted else []
+    tunnels += [f"unencrypted VXLAN on {_names(plain)}"] if plain else []
+    findings = []
+    if tunnels:
+        findings.append(
+            Finding("network", "ok", f"The cluster network uses {' and '.join(tunnels)}")
+        )
+    if outside := [one for one in nodes if one["Problem"]]:
+        message = (
+            f"Nodes are outside the cluster network: {_names([one['Name'] for one in outside])}"
+        )
+        fix = f"On {outside[0]['Name']}, {outside[0]['Problem']}. See `nomadpy network status`."
+        findings.append(Finding("network", "warn", message, fix))
+    return findings
 
 
 def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:

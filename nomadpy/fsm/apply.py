@@ -25,6 +25,7 @@ from nomadpy.fsm.handlers import (
     jobs,
     kv,
     nodes,
+    overlay,
     scheduling,
     storage,
 )
@@ -52,7 +53,7 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.tables import trust
+from nomadpy.state.tables import node_subnets, trust
 
 log = logs.get(__name__)
 
@@ -248,6 +249,7 @@ def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
         spec.name: before.tables[spec.name]
         for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
     }
+    kept |= node_subnets.restored_tables(before, found)
     return {**_not_below(before, found), **kept, **trust.restored_tables(before, found)}
 
 
@@ -262,7 +264,9 @@ def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     return {**found.tables, CLUSTER.name: writer.commit()}
 
 
-_HANDLERS = handlers_of(access, catalog, cluster, frameworks, jobs, kv, nodes, scheduling, storage)
+_HANDLERS = handlers_of(
+    access, catalog, cluster, frameworks, jobs, kv, nodes, overlay, scheduling, storage
+)
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {
     commands.RestorePart: StateMachine._set_aside,

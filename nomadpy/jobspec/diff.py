@@ -62,6 +62,9 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
         ),
         _object(_of(old, "multiregion"), _of(new, "multiregion"), "Multiregion", contextual),
         _object(_of(old, "ui"), _of(new, "ui"), "UI", contextual),
+        _object(
+            _of(old, "network_policy"), _of(new, "network_policy"), "NetworkPolicy", contextual
+        ),
         _set(_of(old, "depends_on"), _of(new, "depends_on"), "DependsOn", contextual),
     )
     groups = [

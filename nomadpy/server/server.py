@@ -103,6 +103,7 @@ from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
 from nomadpy.server.metric_sources.registry import all_sources
+from nomadpy.server.network.subnets import NodeSubnets
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.state_check import StateCheck
@@ -114,6 +115,7 @@ from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.server.trust.distribution import TrustDistribution
 from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
+from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.store import StateStore
 
@@ -156,6 +158,7 @@ _ENDPOINTS = (
     CatalogWrites,
     CatalogProbes,
     Proxies,
+    NodeSubnets,
     Absent,
     FuzzySearch,
     Variables,
@@ -163,6 +166,7 @@ _ENDPOINTS = (
     KVWrites,
     KVSessions,
     RootKeys,
+    WebCertificates,
     Joining,
     Revocations,
     HostVolumes,

@@ -6,10 +6,12 @@ import msgspec
 
 from nomadpy import __version__
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.identities import IdentitySettings
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.validation.limits import MAX_COUNT
 from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
 
@@ -165,6 +167,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl_token_ttl_s: float = 30.0
     restrict_service_lookups: bool = False
     """Whether tasks find only the services of their own namespace and of those that their policies let them read."""
+    cluster_network: ClusterNetwork = ClusterNetwork()
+    """Stored by a leader that finds no settings in the state, unless they are the defaults."""
     restrict_privileged_ports: bool = False
     """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
     token_min_ttl_s: float = 60.0
@@ -172,6 +176,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl_token_gc_s: float = 3600.0
     event_buffer_size: int = 10_000
     data_dir: str = ""
+    acme: AcmeBlock | None = None
     identities: IdentitySettings = IdentitySettings()
     external_consul: bool = False
     """Whether a service without a `provider` is registered in an external Consul, as on Nomad."""

@@ -40,6 +40,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--claims", action="store_true", help="add tenants that compete for ports and host names"
     )
+    parser.add_argument(
+        "--subnets", action="store_true", help="add hosts that join and leave the cluster network"
+    )
     parser.add_argument("--kv", action="store_true", help="add KV transactions, sessions and locks")
     parser.add_argument(
         "--graphs",
@@ -118,6 +121,7 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
             options.planners,
             options.claims,
             options.kv,
+            options.subnets,
         )
         for seed in seeds
     ]
@@ -161,7 +165,16 @@ def _world(options: argparse.Namespace) -> str:
     found += "" if options.clients is None else f" --clients {options.clients}"
     found += "" if options.seconds is None else f" --seconds {options.seconds:g}"
     found += " --agents real" if options.agents == "real" else ""
-    for name in ("claims", "crowded", "frameworks", "graphs", "kv", "planners", "updates"):
+    for name in (
+        "claims",
+        "crowded",
+        "frameworks",
+        "graphs",
+        "kv",
+        "planners",
+        "subnets",
+        "updates",
+    ):
         found += f" --{name}" if getattr(options, name) else ""
     return found
 
@@ -187,11 +200,11 @@ def _seeds(text: str) -> range:
 
 def _one(
     arguments: tuple[
-        int, int, int | None, float | None, bool, bool, bool, bool, bool, bool, bool, bool
+        int, int, int | None, float | None, bool, bool, bool, bool, bool, bool, bool, bool, bool
     ],
 ) -> Verdict:
     seed, servers, clients, seconds, *switches = arguments
-    crowded, updates, real, graphs, frameworks, planners, claims, kv = switches
+    crowded, updates, real, graphs, frameworks, planners, claims, kv, subnets = switches
     return run_seed(
         seed,
         servers=servers,
@@ -205,6 +218,7 @@ def _one(
         planners=planners,
         claims=claims,
         kv=kv,
+        subnets=subnets,
     )
 
 

@@ -39,6 +39,7 @@ from nomadpy.simulator.workloads.preemption import (
     waits_for_nothing,
 )
 from nomadpy.simulator.workloads.quotas import QuotaUser
+from nomadpy.simulator.workloads.subnets import SubnetUsers
 from nomadpy.simulator.workloads.updates import UpdateUser
 from nomadpy.simulator.workloads.volumes import VolumeUser, check_volumes
 
@@ -81,6 +82,7 @@ def run_seed(
     planners: bool = False,
     claims: bool = False,
     kv: bool = False,
+    subnets: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed to its verdict. The same arguments give the same verdict, always.
@@ -92,6 +94,7 @@ def run_seed(
     graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
     passes are slow and batches small, so that evaluations queue up and faults strike during passes. claims: also tenants
     that compete for ports and host names, see claims.py. kv: also KV transactions and locks, see kv.py.
+    subnets: also hosts that join and leave the cluster network, see subnets.py.
     """
 
     async def main() -> Verdict:
@@ -109,6 +112,7 @@ def run_seed(
             planners=planners,
             claims=claims,
             kv=kv,
+            subnets=subnets,
             wire=wire,
         )
 
@@ -130,6 +134,7 @@ async def _run(
     planners: bool,
     claims: bool,
     kv: bool,
+    subnets: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -170,6 +175,7 @@ async def _run(
     offered = watch.frameworks = FrameworkWorkload(cluster, seed) if frameworks else None
     tenants = ClaimUsers(cluster, SeededEntropy(f"{seed}-claims")) if claims else None
     watch.claims = claims
+    hosts = SubnetUsers(cluster, SeededEntropy(f"{seed}-subnets")) if subnets else None
     promises = [user.promise for user in users]
     verdict = Verdict(seed=seed)
     loop = asyncio.get_running_loop()
@@ -195,6 +201,8 @@ async def _run(
                 group.create_task(dependents.run(stop), name="graphs")
             if tenants is not None:
                 group.create_task(tenants.run(stop), name="claims")
+            if hosts is not None:
+                group.create_task(hosts.run(stop), name="subnets")
             if keys is not None:
                 group.create_task(keys.run(stop), name="kv")
             await asyncio.sleep(trouble_s)
@@ -219,6 +227,10 @@ async def _run(
             await volumes.settle()
         if tenants is not None:
             await tenants.stop_jobs()
+        if hosts is not None:
+            watch.violations += filter(None, [hosts.violation])
+            watch.raise_any()
+            await hosts.remove_nodes()
         if keys is not None:
             await until(keys.unsettled, SETTLE_S, "abandoned sessions to expire")
         if operator is not None:

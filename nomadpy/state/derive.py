@@ -24,7 +24,7 @@ from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import sessions
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables import child_queue, framework_tasks, services
+from nomadpy.state.tables import alloc_endpoints, child_queue, framework_tasks, services
 
 _BINS = {
     "pending": "starting",
@@ -44,6 +44,7 @@ def settle(tx: Transaction) -> None:
         return
     allocs = [c for c in changes if c.table == "allocs"]
     catalog_upkeep.follow(tx, changes, services.follow(tx, changes))
+    alloc_endpoints.follow(tx)
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)
     _count_deployments(tx, allocs)

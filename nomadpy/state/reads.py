@@ -344,9 +344,11 @@ class Reads:
         return values(rows).where(lambda v: v.path.startswith(prefix)) if prefix else values(rows)
 
     def encrypted_with(self, key_id: str) -> int:
-        """Return the number of variables and KV entries that a root key encrypts."""
-        return self.rows(schema.VARIABLES).count("root_key", key_id) + self.rows(schema.KV).count(
-            "root_key", key_id
+        """Return the number of variables, KV entries and certificate keys that a root key encrypts."""
+        return (
+            self.rows(schema.VARIABLES).count("root_key", key_id)
+            + self.rows(schema.KV).count("root_key", key_id)
+            + self.rows(schema.WEB_CERTIFICATES).count("root_key", key_id)
         )
 
     def locked_variables(self) -> list[StoredVariable]:

@@ -46,6 +46,9 @@ from nomadpy.models.jobs.job import (
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
+from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
+from nomadpy.models.network.policy import AllocEndpoint, VirtualAddress
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
 from nomadpy.models.quotas import usage
@@ -285,6 +288,42 @@ NODES: TableSpec[str, Node] = TableSpec(
         "name": lambda node: node.name.lower(),
     },
 )
+CLUSTER_NETWORK: TableSpec[str, ClusterNetwork] = TableSpec(
+    "cluster_network", key_type=str, row_type=ClusterNetwork
+)
+NODE_SUBNETS: TableSpec[str, NodeSubnet] = TableSpec(
+    "node_subnets",
+    key_type=str,
+    row_type=NodeSubnet,
+    indexes={
+        "node": lambda row: None if row.state == "released" else row.node_id,
+        "state": attrgetter("state"),
+        "key": lambda row: (row.endpoint.public_key or None) if row.state == "active" else None,
+    },
+    orders={"changed": OrderSpec(place=attrgetter("modify_index", "subnet"), key=itemgetter(1))},
+)
+"""By subnet."""
+ALLOC_ENDPOINTS: TableSpec[str, AllocEndpoint] = TableSpec(
+    "alloc_endpoints",
+    key_type=str,
+    row_type=AllocEndpoint,
+    indexes={
+        "alloc": attrgetter("alloc_id"),
+        "node": attrgetter("node_id"),
+        "namespace": attrgetter("profile.namespace"),
+        "job": attrgetter("profile.namespace", "job_id"),
+        "has_allow_from": lambda row: bool(row.profile.allow_from) or None,
+        "serves": lambda row: bool(row.serves) or None,
+    },
+)
+"""By address."""
+VIRTUAL_ADDRESSES: TableSpec[str, VirtualAddress] = TableSpec(
+    "virtual_addresses",
+    key_type=str,
+    row_type=VirtualAddress,
+    indexes={"name": attrgetter("namespace", "name"), "namespace": attrgetter("namespace")},
+)
+"""By address."""
 NODE_POOLS: TableSpec[str, NodePool] = TableSpec(
     "node_pools", key_type=str, row_type=NodePool, first_index=1
 )
@@ -501,6 +540,17 @@ ACL_BINDING_RULES: TableSpec[str, BindingRule] = TableSpec(
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
 )
+WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
+    "web_certificates",
+    key_type=CertificateKey,
+    row_type=StoredCertificate,
+    indexes={
+        "namespace": attrgetter("namespace"),
+        "uploaded": lambda row: row.namespace if row.kind == "uploaded" else None,
+        "failing": lambda row: row.namespace if row.error and row.jobs else None,
+        "root_key": lambda row: row.sealed and row.sealed.key_id,
+    },
+)
 NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
     "node_authority", key_type=str, row_type=RootKey
 )
@@ -567,6 +617,10 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         SCALING_EVENTS,
         NODES,
         NODE_POOLS,
+        CLUSTER_NETWORK,
+        NODE_SUBNETS,
+        ALLOC_ENDPOINTS,
+        VIRTUAL_ADDRESSES,
         ALLOCS,
         EVALS,
         DEPLOYMENTS,
@@ -593,6 +647,7 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         NAME_CLAIMS,
         SHARES,
         NODE_AUTHORITY,
+        WEB_CERTIFICATES,
         JOIN_TOKENS,
         FRAMEWORKS,
         FRAMEWORK_ROLES,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.host import jobs
+from tests.host import jobs, overlay
 from tests.host.guest import Guest
 from tests.host.jobs import DRIVERS
 
@@ -296,6 +296,50 @@ def test_work_and_services_resume_after_a_power_cut(guest):
     until_served(guest)
     release(guest, work)
     until_status(guest, "work", "complete", 3)
+
+
+def test_wireguard_connects_a_node_behind_nat_and_survives_key_rotation(guest):
+    if guest.attempt("test -e /etc/nomadpy/admin.env").returncode:
+        guest.run("nomadpy cluster init -raw-exec")
+    guest.log_in()
+    token = guest.api("cluster/join-token", {"Role": "client"})["Token"]
+    guest.run(overlay.BEHIND_NAT)
+    guest.run(
+        f"{overlay.REMOTE} cluster join -no-service -raw-exec -node remote {overlay.DATA} {token}"
+    )
+
+    def backends():
+        return {one["Name"]: one["Backend"] for one in guest.api("network/status")["Nodes"]}
+
+    guest.until(lambda: backends() == {"guest": "wireguard", "remote": "wireguard"}, "both join")
+    assert "WireGuard on 2 nodes" in guest.attempt(f"{CLI} doctor").stdout
+    submit(guest, overlay.JOB)
+    found = until_status(guest, "echo", "running", 2)
+    addresses = {
+        name: guest.api(f"allocation/{alloc['ID']}")["NetworkStatus"]["Address"]
+        for name, alloc in found.items()
+    }
+
+    def both_directions_keep_their_source():
+        for source, target in (("guest", "remote"), ("remote", "guest")):
+            command = overlay.ask(found[source]["ID"], addresses[target])
+            seen = guest.until(lambda: guest.run(command), f"{source} reaches {target}")  # noqa: B023
+            assert seen == addresses[source]
+
+    both_directions_keep_their_source()
+    key, endpoint = guest.run("wg show nomadpy-wg endpoints").split()
+    assert endpoint.startswith(f"{overlay.NAT_ADDRESS}:")
+    guest.until(
+        lambda: guest.run("wg show nomadpy-wg peers") not in ("", key), "the remote key is rotated"
+    )
+    both_directions_keep_their_source()
+    assert len(guest.run("wg show nomadpy-wg peers").split()) == 1
+
+    stop(guest, "echo")
+    guest.run(overlay.STOP_REMOTE)
+    guest.run(f"{overlay.REMOTE} node cleanup -config /var/lib/remote/config")
+    assert "nomadpy" not in guest.run("ip -n remote link; ip netns exec remote nft list tables")
+    guest.run("ip netns delete remote; ip netns delete router; rm -r /var/lib/remote")
 
 
 def test_uninstalling_leaves_nothing_behind(guest):

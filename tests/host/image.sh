@@ -8,7 +8,7 @@ checkout=$(realpath "$2")
 base=$cache/base
 PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
     docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
-    python3-venv ca-certificates curl openssh-server"
+    python3-venv ca-certificates curl openssh-server wireguard-tools"
 
 # Runs a command in a chroot. The private mount namespace leaves no mounts behind.
 inside() {
@@ -18,6 +18,15 @@ inside() {
 
 base() {
     [ "$(cat "$cache/base.done" 2> /dev/null)" != "$PACKAGES" ] || return 0
+    # Packages that were only appended to the list do not need a new base.
+    if [ -s "$cache/base.done" ] && [[ $PACKAGES == "$(cat "$cache/base.done") "* ]]; then
+        cp /etc/hosts "$base/etc/hosts"
+        # shellcheck disable=SC2086
+        if inside "$base" apt-get install -y --no-install-recommends $PACKAGES; then
+            echo "$PACKAGES" > "$cache/base.done"
+            return 0
+        fi
+    fi
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
     [ -n "$mirror" ] || { echo "apt lists no Debian mirror. Configure one and run apt-get update." >&2; exit 1; }
     rm -rf --one-file-system "$base" "$cache/base.done"

@@ -1,11 +1,11 @@
-"""Concurrent claims on host ports under faults. Replay a seed with `./run sim --claims --seeds SEED --log debug`."""
+"""Concurrent claims on host ports and subnets under faults. Replay a seed with `./run sim --claims --subnets --seeds SEED --log debug`."""
 
 from __future__ import annotations
 
 import pytest
 
 from nomadpy.simulator.scenario import run_seed
-from nomadpy.state.tables import port_claims, proxies
+from nomadpy.state.tables import node_subnets, port_claims, proxies
 from tests.support import selection
 
 
@@ -20,3 +20,23 @@ def test_no_two_jobs_ever_hold_one_port_or_host_name(seed):
 def test_control_a_check_at_admission_alone_is_caught(monkeypatch):
     monkeypatch.setattr(port_claims, "enforced_conflicts", proxies.problems)
     assert "both hold" in run_seed(1, claims=True, trouble_s=12.0).violation
+
+
+@pytest.mark.slow
+@pytest.mark.seeded
+@pytest.mark.parametrize("seed", selection.seeds(60 if selection.LONG else 1, failed=()))
+def test_no_two_hosts_ever_use_one_subnet(seed):
+    verdict = run_seed(seed, subnets=True, trouble_s=20.0)
+    assert not verdict.violation, verdict.faults
+
+
+def test_control_reusing_the_subnet_of_a_purged_node_is_caught(monkeypatch):
+    retire = node_subnets.retire
+
+    def retire_and_release(tx, node_id):
+        row = node_subnets.node_subnet(tx, node_id)
+        retire(tx, node_id)
+        node_subnets.release(tx, [row.subnet] if row else [])
+
+    monkeypatch.setattr(node_subnets, "retire", retire_and_release)
+    assert "10.160." in run_seed(1, subnets=True, trouble_s=8.0).violation

@@ -24,7 +24,7 @@ from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ProxyTable
-from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedService, reachable
 from nomadpy.pki.workload import job_identity
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
@@ -62,6 +62,7 @@ class NodeProxy:
         settings: Table,
         errors_changed: Callable[[list[ListenerError]], None],
         end_with_agent: bool = False,
+        in_cluster_network: Callable[[], bool] = lambda: False,
         on_stats: Callable[[list[ServiceFigures]], None] = lambda _: None,
     ) -> None:
         """registered: set once the node is registered. addresses: where unpublished services listen; may block.
@@ -76,6 +77,7 @@ class NodeProxy:
         self._entropy = entropy
         self._registered = registered
         self._settled = settled
+        self._in_cluster_network = in_cluster_network
         self._addresses = addresses
         self._residents = residents
         self._name_feed = names
@@ -172,6 +174,7 @@ class NodeProxy:
         )
         table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
         table = await self._name_feed.add_to(table)
+        table = reachable_from(table, self._proof().node_id, self._in_cluster_network())
         wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
         if not wanted and not self._runs and not await self._is_there():
             self._residents.served(residents, [])
@@ -272,6 +275,19 @@ def local_table(
         residents=residents,
         identities=identities,
         peers=settings.peers if meshed else None,
+    )
+
+
+def reachable_from(table: Table, node_id: str, in_cluster_network: bool) -> Table:
+    """Return the table without the addresses that lead nowhere from this node, or to another task."""
+    consul = table.consul and msgspec.structs.replace(
+        table.consul, services=reachable(table.consul.services, node_id, in_cluster_network)
+    )
+    return msgspec.structs.replace(
+        table,
+        services=reachable(table.services, node_id, in_cluster_network),
+        names=reachable(table.names, node_id, in_cluster_network),
+        consul=consul,
     )
 
 

@@ -7,11 +7,12 @@ from jepsen_style.workload.deployments import Deploy
 from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.placement import Placement
 from jepsen_style.workload.soak import Soak
+from jepsen_style.workload.subnets import Subnets
 from jepsen_style.workload.survive import Survive
 from nomadpy.faults.workloads.base import Workload
 from nomadpy.faults.workloads.registry import API_WORKLOADS
 
 WORKLOADS: dict[str, type[Workload]] = {
     **API_WORKLOADS,
-    **{w.name: w for w in (Placement, Capacity, Survive, Deploy, Leaks, Soak)},
+    **{w.name: w for w in (Placement, Capacity, Survive, Deploy, Leaks, Subnets, Soak)},
 }

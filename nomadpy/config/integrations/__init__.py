@@ -1,1 +1,1 @@
-"""Settings for outside systems: Consul, Vault, and the identities that tasks present to them."""
+"""Settings for outside systems: ACME, Consul, Vault, and the identities that tasks present to them."""

@@ -11,6 +11,8 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.fingerprint import NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
+from nomadpy.agent.overlay.kernel import Kernel
+from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
@@ -27,6 +29,7 @@ class NodeNetworks:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._settings = network_settings(config)
         self._region = config.region
+        self.membership = Membership()
         self._consul = consul_of(config)
         self._plugins = Plugins(self._settings.plugin_dirs)
         self._firewall = Firewall(self._settings.run_dir)
@@ -49,9 +52,14 @@ class NodeNetworks:
             node,
             region=self._region,
             residents=residents,
+            membership=self.membership,
             resolves_consul=residents.names and bool(self._consul.resolve_dns),
             consul_port=self._consul.dns_port if self._consul.builtin else 0,
         )
+
+    def kernel(self) -> Kernel:
+        """Return the host's side of the cluster network."""
+        return Kernel(self._settings.run_dir, self._firewall)
 
     def consul_hook(
         self, listeners: Callable[[], ConsulListeners | None], node_address: Callable[[], str]

@@ -20,6 +20,7 @@ from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
+from nomadpy.agent.overlay.controller import Overlay
 from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
@@ -200,6 +201,7 @@ class ClientParts:
             local_addresses=host_ip_addresses,
             observers=observers,
             before_removal=self.task_logs.retain,
+            on_reply=lambda reply: self.overlay.hear(exists=reply.cluster_network),
             more_hooks=HookOrder(
                 allocs=(
                     networks.hook(self._known_node, residents),
@@ -210,6 +212,18 @@ class ClientParts:
                     *containers,
                 ),
             ),
+        )
+        self.overlay: Overlay = Overlay(
+            config.client.cluster_network,
+            networks.membership,
+            networks.kernel(),
+            caller,
+            self._clock,
+            self._entropy,
+            state_dir=Path(settings.data_dir),
+            proof=lambda: _proof(agent),
+            node_address=agent.host_ip,
+            publish=lambda attributes: agent.say("cluster-network", attributes),
         )
         agent.say("ports", agent_ports_attribute(own_ports(config, node_settings, dns)))
         agent.say("builtin-consul", consul_attributes(config, serves_dns=dns is not None))
@@ -223,6 +237,7 @@ class ClientParts:
             self._entropy,
             registered=agent.registration.registered,
             settled=agent.settled,
+            in_cluster_network=lambda: networks.membership.member is not None,
             addresses=lambda: chosen or local_addresses(bridge),
             residents=residents,
             names=NameFeed(

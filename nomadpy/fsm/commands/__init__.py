@@ -22,9 +22,11 @@ from nomadpy.fsm.commands.health import *
 from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
+from nomadpy.fsm.commands.overlay import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
+from nomadpy.fsm.commands.web_certificates import *
 
 Command = (
     JobRegister
@@ -124,6 +126,11 @@ Command = (
     | CatalogRegister
     | CatalogDeregister
     | CatalogCheckUpdate
+    | ClusterNetworkSet
+    | SubnetClaim
+    | SubnetRelease
+    | AllocAddressBind
+    | WebCertificatesWrite
 )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.fsm import commands
 from nomadpy.models.access.variable import HeldLock
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import host_volumes, operator, variables
+from nomadpy.state.tables import host_volumes, operator, variables, web_certificates
 
 
 def apply_variable_set(tx: Transaction, c: commands.VariableSet) -> object:
@@ -48,3 +48,7 @@ def apply_host_volume_delete(tx: Transaction, c: commands.HostVolumeDelete) -> N
 
 def apply_volume_claim_delete(tx: Transaction, c: commands.VolumeClaimDelete) -> None:
     host_volumes.delete_claim(tx, c.claim_id)
+
+
+def apply_web_certificates_write(tx: Transaction, c: commands.WebCertificatesWrite) -> None:
+    web_certificates.write(tx, c.rows, c.deleted)

@@ -26,6 +26,7 @@ BLOCKS = {
         reschedule Reschedule ReschedulePolicy
         migrate Migrate MigrateStrategy
         depends_on DependsOn list Dependency omitted
+        network_policy NetworkPolicy NetworkPolicy omitted
         meta Meta map string
         ui UI JobUIConfig
         task +tasks list Task
@@ -108,6 +109,13 @@ BLOCKS = {
     "Availability": """
         min_up MinUp string
         window Window duration omitted
+    """,
+    "NetworkPolicy": """
+        allow_from AllowFrom list string omitted
+        egress Egress Egress omitted
+    """,
+    "Egress": """
+        allow Allow list string omitted
     """,
     "Dependency": """
         job Job string omitted

@@ -14,6 +14,7 @@ from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.group import group_errors, group_warnings
+from nomadpy.jobspec.validation.network_policy import network_policy_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
 from nomadpy.jobspec.validation.proxy import proxied_job_errors
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig, PeriodicConfig
@@ -34,6 +35,7 @@ def validate(job: Job, *, max_priority: int = 100, max_count: int = 0) -> list[s
     problems += _placement(job)
     problems += _groups(job)
     problems += proxied_job_errors(job)
+    problems += network_policy_errors(job)
     problems += dependency_errors(job)
     problems += _queues(job)
     if job.periodic is not None and job.periodic.enabled:

@@ -8,6 +8,7 @@ from nomadpy.models.calls.from_agents import *
 from nomadpy.models.calls.identities import *
 from nomadpy.models.calls.jobs import *
 from nomadpy.models.calls.kv import *
+from nomadpy.models.calls.overlay import *
 from nomadpy.models.calls.servers import *
 from nomadpy.models.calls.services import *
 from nomadpy.models.calls.to_agents import *

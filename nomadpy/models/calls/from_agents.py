@@ -54,6 +54,7 @@ class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     - access_control: whether ACLs are enabled.
     - cluster_id: "" from older servers.
     - services: a checksum of the node's service registrations (state/tables/services.py), or "" if there is nothing to compare.
+    - cluster_network: whether the cluster network was ever configured.
     """
 
     index: int = 0
@@ -63,6 +64,7 @@ class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     access_control: bool = False
     cluster_id: str = ""
     services: str = ""
+    cluster_network: bool = False
 
 
 class ClientAllocsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

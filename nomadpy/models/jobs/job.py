@@ -12,6 +12,7 @@ from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import Consul, RestartPolicy
+from nomadpy.models.network.policy import NetworkPolicy
 
 
 class CSIMountOptions(Wire, frozen=True, kw_only=True):
@@ -236,6 +237,7 @@ class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
     reschedule: ReschedulePolicy | None = None
     migrate: MigrateStrategy | None = None
     depends_on: list[Dependency] | None = None
+    network_policy: NetworkPolicy | None = None
     meta: dict[str, str] | None = always(lambda: None)
     ui: JobUIConfig | None = always(lambda: None)
     stop: bool = always(lambda: False)

@@ -7,6 +7,7 @@ keep its imports small.
 from __future__ import annotations
 
 import zlib
+from typing import Literal
 
 import msgspec
 
@@ -21,6 +22,9 @@ DEFAULT_DATACENTER = "dc1"
 PEER_ATTRIBUTE = "unique.proxy.address"
 """The attribute of a node that says where its proxy lets those of other nodes in."""
 
+Scope = Literal["", "cluster", "node"]
+"""Where an address is valid: everywhere, on the nodes in the cluster network, or only on the instance's own node."""
+
 
 class _Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The base class. Older agents ignore fields that they do not know."""
@@ -31,7 +35,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
 
     `via` is the address of its node's proxy, for services that are reachable only through it. DNS also uses `index` (-1 if
     there is none), `tags` and `failing`, which means that a check is failing or pending. Names in the `consul` domain
-    use `weight` and `datacenter`.
+    use `weight` and `datacenter`. Nodes outside the `scope` of its address use `host_address` and `host_port`, if it has them.
     """
 
     id: str
@@ -46,6 +50,9 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     failing: bool = False
     weight: int = 1
     datacenter: str = ""
+    scope: Scope = ""
+    host_address: str = ""
+    host_port: int = 0
 
 
 class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
@@ -99,6 +106,37 @@ class ConsulNames(_Part, frozen=True, kw_only=True, omit_defaults=True):
     nodes: list[ConsulNode] = []
     shares: dict[str, dict[str, int]] = {}
     restricted: bool = False
+
+
+def reachable_instances(
+    instances: list[ProxiedInstance], node_id: str, in_cluster_network: bool
+) -> list[ProxiedInstance]:
+    """Return the instances that a node can reach, each at an address that is valid there."""
+    found = []
+    for one in instances:
+        if (
+            not one.scope
+            or one.node_id == node_id
+            or (one.scope == "cluster" and in_cluster_network)
+        ):
+            found.append(one)
+        elif one.host_address:
+            found.append(msgspec.structs.replace(one, address=one.host_address, port=one.host_port))
+    return found
+
+
+def reachable(
+    services: list[ProxiedService], node_id: str, in_cluster_network: bool
+) -> list[ProxiedService]:
+    """Apply `reachable_instances` to each service."""
+    return [
+        msgspec.structs.replace(
+            one, instances=reachable_instances(one.instances, node_id, in_cluster_network)
+        )
+        if any(instance.scope for instance in one.instances)
+        else one
+        for one in services
+    ]
 
 
 def shared_since(since: dict[str, int], reader: str) -> int | None:

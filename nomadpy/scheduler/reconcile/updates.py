@@ -50,6 +50,8 @@ def _job_view(job: Job) -> tuple[object, ...]:
         job.payload or None,
         job.consul_namespace,
         job.vault_namespace,
+        # Allocations outside the cluster network cannot enforce a new egress restriction.
+        job.network_policy is not None and job.network_policy.egress is not None,
     )
 
 

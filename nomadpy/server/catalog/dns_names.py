@@ -32,6 +32,7 @@ from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
+from nomadpy.state.tables.instance_addresses import for_dns
 from nomadpy.state.tables.sharing import shared_namespaces
 
 
@@ -79,19 +80,21 @@ def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool)
     """Return what a DNS server needs to answer for any namespace."""
     view = View(snapshot, ALL_TENANTS, servers, with_meta=False)
     claimed = {(one.namespace, one.name): one for one in values(snapshot.rows(schema.NAME_CLAIMS))}
-    found: dict[tuple[str, str], list[wire.ServiceHealth]] = {key: [] for key in claimed}
+    found: dict[tuple[str, str], list[ProxiedInstance]] = {key: [] for key in claimed}
     for one in view.agent_instances():
-        found.setdefault(("", one.service.service), []).append(one)
+        found.setdefault(("", one.service.service), []).extend(_healthy([one]))
     for row in snapshot.services():
         if instance := view.instance(row):
-            found.setdefault((row.namespace, row.service_name.lower()), []).append(instance)
+            found.setdefault((row.namespace, row.service_name.lower()), []).extend(
+                for_dns(snapshot, row, one) for one in _healthy([instance])
+            )
     shares = snapshot.rows(schema.SHARES)
     return ConsulNames(
         services=[
             ProxiedService(
                 namespace=key[0],
                 name=key[1],
-                instances=_healthy(instances),
+                instances=instances,
                 claimed_at=claimed[key].create_index if key in claimed else 0,
             )
             for key, instances in found.items()

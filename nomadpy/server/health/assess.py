@@ -112,6 +112,8 @@ def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     inspector = Inspector(snapshot, job, now_ns)
     groups = _groups(snapshot, job, allocs, open_evals, inspector)
     state, cause = _verdict(snapshot, job, groups, allocs, open_evals)
+    if state == states.HEALTHY and (problem := _certificate_problem(snapshot, job)):
+        state, cause = states.DEGRADED, Cause(problem)
     changed_ns = max((alloc.modify_time for alloc in allocs), default=0)
     health = JobHealth(
         state=state,
@@ -123,6 +125,13 @@ def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
         task=cause.task,
     )
     return Assessment(health, inspector.recheck_ns)
+
+
+def _certificate_problem(snapshot: Snapshot, job: Job) -> str:
+    failing = select(snapshot.rows(schema.WEB_CERTIFICATES), "failing", job.namespace)
+    return next(
+        (f"certificate for {row.name}: {row.error}" for row in failing if job.id in row.jobs), ""
+    )
 
 
 def _groups(

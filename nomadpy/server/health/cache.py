@@ -35,6 +35,9 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
             parents.setdefault((row.namespace, row.job_id), "")
         elif change.table in _KEYED_BY_JOB:
             parents[change.key] = row.parent_id
+        elif change.table == schema.WEB_CERTIFICATES.name:
+            for job_id in (*row.jobs, *(change.before.jobs if change.before else ())):
+                parents.setdefault((row.namespace, job_id), "")
     for key, parent_id in parents.items():
         yield key
         job = snapshot.job(*key)

@@ -1,4 +1,4 @@
-"""Initialize a new cluster's ID, scheduler and autopilot configuration, and first root key."""
+"""Initialize a new cluster's ID, its network, scheduler and autopilot settings, and first root key."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ import asyncio
 from nomadpy.fsm.commands import (
     AutopilotConfigSet,
     ClusterMetadataSet,
+    ClusterNetworkSet,
     RootKeyUpsert,
     SchedulerConfigSet,
 )
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.network.overlay import SINCE_FORMAT, ClusterNetwork
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.leader.key_rotation import KeyRotation
+from nomadpy.state.tables.node_subnets import cluster_network
 
 log = logs.get(__name__)
 
@@ -60,6 +63,14 @@ class NewCluster(Duty):
             await core.propose(
                 ClusterMetadataSet(cluster_id=core.entropy.uuid(), log_format=core.common_format())
             )
+        network = core.settings.cluster_network
+        is_unset = not cluster_network(snapshot).modify_index
+        if (
+            is_unset
+            and network != ClusterNetwork()
+            and core.snapshot().log_format() >= SINCE_FORMAT
+        ):
+            await core.propose(ClusterNetworkSet(config=network, cas=0))
         if snapshot.autopilot_config().create_index == 0:
             await core.propose(AutopilotConfigSet(config=_AUTOPILOT, cas=None))
         if snapshot.scheduler_config().create_index == 0:

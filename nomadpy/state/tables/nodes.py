@@ -30,7 +30,7 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import host_volumes
+from nomadpy.state.tables import host_volumes, node_subnets
 
 EVENTS_KEPT = 10
 SECOND_NS = 1_000_000_000
@@ -219,6 +219,7 @@ def deregister(tx: Transaction, node_ids: Iterable[str]) -> None:
     gone = []
     for node_id in node_ids:
         gone.append(tx.delete(schema.NODES, node_id))
+        node_subnets.retire(tx, node_id)
         host_volumes.follow(tx, node_id)
     if all(node is None for node in gone):
         raise NotFoundError("node not found")

@@ -17,6 +17,7 @@ from nomadpy.models.nodes.proxy import (
     ProxiedService,
 )
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables.instance_addresses import for_proxy
 
 SINCE_FORMAT = 7
 """The log format from which on jobs may have `proxy` blocks; older servers would drop them."""
@@ -131,17 +132,17 @@ def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list
         if row.status or not row.port or (meshed and not row.alloc_id):
             continue
         node = reads.node(row.node_id) if meshed else None
-        found.append(
-            ProxiedInstance(
-                id=row.id,
-                address=row.address,
-                port=row.port,
-                alloc_id=row.alloc_id,
-                node_id=row.node_id,
-                job=row.job_id,
-                via=(node.attributes or {}).get(PEER_ATTRIBUTE, "") if node is not None else "",
-            )
+        instance = ProxiedInstance(
+            id=row.id,
+            address=row.address,
+            port=row.port,
+            alloc_id=row.alloc_id,
+            node_id=row.node_id,
+            job=row.job_id,
+            via=(node.attributes or {}).get(PEER_ATTRIBUTE, "") if node is not None else "",
         )
+        # Only the proxy on its own node connects to a meshed instance.
+        found.append(instance if meshed else for_proxy(reads, row, instance))
     return found
 
 

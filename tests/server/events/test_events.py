@@ -274,9 +274,14 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.HealthNotificationsDelivered), ""),
     (of(c.KVApply), ""),
     (of(c.KVReseal), ""),
+    (of(c.WebCertificatesWrite), ""),
     (of(c.SessionCreate), ""),
     (of(c.SessionInvalidate), ""),
     (of(c.LockDelayEnd), ""),
+    (of(c.ClusterNetworkSet), ""),
+    (of(c.SubnetClaim), ""),
+    (of(c.SubnetRelease), ""),
+    (of(c.AllocAddressBind), ""),
     (of(c.CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
     (of(c.CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
     (of(c.CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
@@ -292,6 +297,7 @@ _TASK = FrameworkTask(
 )
 _LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
 FIRST = {
+    c.SubnetClaim: of(c.ClusterNetworkSet),
     c.FrameworkKill: _LAUNCH,
     c.FrameworkDelete: _LAUNCH,
     c.CatalogDeregister: of(c.CatalogRegister),

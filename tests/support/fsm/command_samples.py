@@ -54,6 +54,8 @@ from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, La
 from nomadpy.models.jobs.job import JobSubmission
 from nomadpy.models.jobs.resources import RequestedDevice
 from nomadpy.models.jobs.service import ReportedService
+from nomadpy.models.network.certificates import StoredCertificate
+from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
@@ -566,6 +568,32 @@ COMMANDS: list[c.Command] = [
     ),
     c.CatalogCheckUpdate(
         namespace="default", node="rds", check_id="service:db1", status="passing", output="ok"
+    ),
+    c.ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
+    c.SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
+    c.SubnetRelease(subnets=[]),
+    c.AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"),
+    c.WebCertificatesWrite(
+        rows=[
+            StoredCertificate(
+                namespace="default",
+                kind="acme",
+                name="www.example.org",
+                jobs=("web",),
+                uploaded="shop",
+                chain_pem="pem",
+                sealed=Sealed("key-1", b"n" * 12, b"ciphertext"),
+                dns_names=("www.example.org",),
+                issuer="https://acme.example/directory",
+                not_before_ns=1,
+                not_after_ns=2,
+                error="validation failed",
+                attempts=3,
+                retry_ns=4,
+                is_rate_limited=True,
+            )
+        ],
+        deleted=[("default", "cluster", "old.example.org")],
     ),
 ]
 

@@ -1,0 +1,114 @@
+"""Find out whether this host can take part in the cluster network. All functions block."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import psutil
+
+from nomadpy.agent.network.plugins import search_path
+from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD
+from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.runtime.errors import DefiniteError
+
+_TIMEOUT_S = 60.0
+_OWN = (BRIDGE, WIREGUARD, VXLAN)
+_PACKAGES = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "wg": "wireguard-tools"}
+_SHORTEST_SPECIFIC_PREFIX = 8
+"""Shorter prefixes are default routes in disguise, such as a VPN's 0.0.0.0/1."""
+
+
+class OverlayError(DefiniteError):
+    """The host cannot be configured for the cluster network."""
+
+    code = "cluster-network"
+
+
+def find(program: str) -> str:
+    """Return a program's path. Raises OverlayError if it is not installed."""
+    if (path := shutil.which(program, path=search_path(""))) is None:
+        raise OverlayError(f"`{program}` is missing: install {_PACKAGES.get(program, program)}")
+    return path
+
+
+def run(program: str, *arguments: str, stdin: str = "") -> str:
+    """Return a program's output. Raises OverlayError."""
+    try:
+        done = subprocess.run(
+            [find(program), *arguments],
+            input=stdin,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=_TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise OverlayError(f"`{program}` failed: {str(error)[-200:]}") from error
+    if done.returncode:
+        reason = " ".join(done.stderr.split())[:200]
+        raise OverlayError(f"`{' '.join((program, *arguments[:4]))}` failed: {reason}")
+    return done.stdout
+
+
+def wireguard_obstacle() -> str:
+    """Return why WireGuard is unavailable, or "". The test runs in a namespace of its own, and needs root."""
+    try:
+        run("unshare", "--net", find("ip"), "link", "add", "probe", "type", "wireguard")
+    except OverlayError as error:
+        if "Unknown device type" in error.message or "not supported" in error.message:
+            return "the kernel has no WireGuard"
+        return error.message
+    try:
+        find("wg")
+    except OverlayError as error:
+        return error.message
+    return ""
+
+
+def routes() -> Iterator[tuple[str, IPv4Network]]:
+    """Yield the interface and destination of each IPv4 route in the main table."""
+    for line in Path("/proc/thread-self/net/route").read_text().splitlines()[1:]:
+        fields = line.split()
+        address, mask = (int(fields[n], 16).to_bytes(4, sys.byteorder) for n in (1, 7))
+        yield fields[0], IPv4Network((address, int.from_bytes(mask).bit_count()), strict=False)
+
+
+def conflict(config: ClusterNetwork) -> str:
+    """Return which address or route of the host overlaps the cluster's ranges, or ""."""
+    taken = [
+        (name, IPv4Network(IPv4Address(entry.address)))
+        for name, entries in psutil.net_if_addrs().items()
+        for entry in entries
+        if entry.family == socket.AF_INET
+    ]
+    taken += [one for one in routes() if one[1].prefixlen >= _SHORTEST_SPECIFIC_PREFIX]
+    for flag, cidr in (("cidr", config.cidr), ("service-cidr", config.service_cidr)):
+        wanted = IPv4Network(cidr)
+        for name, network in taken:
+            if name not in _OWN and network.overlaps(wanted):
+                return (
+                    f"{network} on interface {name} overlaps {cidr}: choose a free range with "
+                    f"`nomadpy network enable -{flag}`"
+                )
+    return ""
+
+
+def uplink_mtu(address: str) -> int:
+    """Return the MTU of the interface with this address, or Ethernet's if none has it."""
+    stats = psutil.net_if_stats()
+    for name, entries in psutil.net_if_addrs().items():
+        if name in stats and any(entry.address == address for entry in entries):
+            return min(stats[name].mtu, 9000)
+    return 1500
+
+
+def is_local(address: str) -> bool:
+    """Whether an interface of this host has the address."""
+    return any(one.address == address for each in psutil.net_if_addrs().values() for one in each)

@@ -1,0 +1,247 @@
+"""Create, update, repair and remove the cluster network's interfaces, routes and rules. All methods block.
+
+Everything here outlives the agent, and nothing is recreated that is already right, so a restart drops no packets.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import shutil
+from collections.abc import Collection
+from pathlib import Path
+from typing import IO, Any
+
+import psutil
+
+from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.overlay import host, plan
+from nomadpy.agent.overlay.host import OverlayError, run
+from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD, Member, cni_network
+from nomadpy.agent.overlay.peers import Change
+from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT, NodeSubnet
+
+_LEASES = "/var/lib/cni/networks"
+_VXLAN_ID = 1
+_PEERS_PER_CALL = 500
+
+
+class Kernel:
+    """The host's side of the cluster network. Methods raise OverlayError, PluginError or OSError."""
+
+    def __init__(self, run_dir: str, firewall: Firewall) -> None:
+        self._run_dir = run_dir
+        self._firewall = firewall
+        self._lock: IO[bytes] | None = None
+        self._expected: object = None
+        self._routed: set[str] = set()
+
+    def acquire(self, node_id: str) -> None:
+        """Make sure that no other agent in this network namespace uses the interfaces."""
+        for program in ("ip", "bridge", "nft"):
+            host.find(program)
+        if self._lock is not None:
+            return
+        os.makedirs(self._run_dir, exist_ok=True)
+        lock = _lock_path(self._run_dir).open("ab")
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_taken = _label()[0] not in ("", node_id) and has_allocations()
+        except BlockingIOError:
+            is_taken = True
+        if is_taken:
+            lock.close()
+            raise OverlayError(
+                f"another agent on this host uses {BRIDGE}: run one client per host, or remove a "
+                "former one with `nomadpy node cleanup`"
+            )
+        self._lock = lock
+
+    def close(self) -> None:
+        """Release the lock. The interfaces stay."""
+        if self._lock is not None:
+            self._lock.close()
+            self._lock = None
+
+    def configure(
+        self,
+        node_id: str,
+        member: Member,
+        peers: Collection[NodeSubnet],
+        *,
+        address: str,
+        private_key: str,
+        keepalive: bool,
+        moved: Collection[Change] = (),
+    ) -> None:
+        """Bring everything in line with the table. moved: changes since the kernel was last updated."""
+        self._expected = None
+        self._ensure_bridge(node_id, member)
+        batch = plan.batch_for(member, [(None, peer) for peer in peers], keepalive=keepalive)
+        # The rules come first, so that a tunnel never accepts packets unchecked.
+        run("nft", "-f", "-", stdin="\n".join([*plan.ruleset(member), *batch.nft, ""]))
+        _ensure_tunnels(member, address)
+        self._routed = {peer.subnet for peer in peers if plan.tunnel_to(member, peer)}
+        stale = [
+            f"route del {network} dev {name}"
+            for name, network in host.routes()
+            if name in member.tunnels and str(network) not in self._routed
+        ]
+        wg = []
+        if WIREGUARD in member.tunnels:
+            port = str(WIREGUARD_PORT)
+            run("wg", "set", WIREGUARD, "listen-port", port, "private-key", "/dev/stdin", stdin=private_key)  # fmt: skip
+            wg = _wireguard_lines(member, peers, moved, keepalive=keepalive)
+        _execute(plan.Batch(ip=[*stale, *batch.ip], bridge=batch.bridge, wg=wg))
+        self._expected = _observe(member)
+
+    def update(self, member: Member, changes: list[Change], *, keepalive: bool) -> None:
+        """Apply changes to peers, in time proportional to their number."""
+        for old, _ in changes:
+            if old is not None:
+                self._routed.discard(old.subnet)
+        self._routed.update(new.subnet for _, new in changes if new and plan.tunnel_to(member, new))
+        _execute(plan.batch_for(member, changes, keepalive=keepalive))
+
+    def is_intact(self, member: Member) -> bool:
+        """Whether nothing was removed since `configure`, as by a firewall reload or a network manager."""
+        routed = {str(network) for name, network in host.routes() if name in member.tunnels}
+        try:
+            return routed == self._routed and self._expected == _observe(member)
+        except OverlayError:
+            return False
+
+    def disconnect(self) -> None:
+        """Remove the tunnels, if this agent owns them. Allocations keep their bridge."""
+        if self._lock is not None:
+            _delete_links(WIREGUARD, VXLAN)
+
+    def _ensure_bridge(self, node_id: str, member: Member) -> None:
+        label = (node_id, member.subnet, member.config.cidr)
+        if BRIDGE in _links() and _label() != label:
+            if has_allocations() and _label()[0]:
+                self.disconnect()
+                raise OverlayError(
+                    f"allocations still use the former subnet {_label()[1]}: drain the node"
+                )
+            if not has_allocations():
+                _delete_links(WIREGUARD, VXLAN, BRIDGE)
+                self._firewall.close_bridge(BRIDGE)
+        lines = [] if BRIDGE in _links() else [f"link add {BRIDGE} type bridge"]
+        lines += [
+            f"link set {BRIDGE} alias {','.join(label)} up",
+            f"address replace {member.gateway}/{member.config.node_prefix} brd + dev {BRIDGE}",
+        ]
+        _execute(plan.Batch(ip=lines))
+
+
+def has_allocations() -> bool:
+    """Whether any allocation is attached to the bridge."""
+    return any(link.get("master") == BRIDGE for link in _links().values())
+
+
+def remove(run_dir: str, firewall: Firewall, directory: Path) -> bool:
+    """Remove what the stopped agent with this state directory left on the host. Returns whether there was anything."""
+    lock = _lock_path(run_dir)
+    if not directory.is_dir() or not lock.exists():
+        return False
+    with lock.open("ab") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False  # They belong to another agent on this host.
+    if has_allocations():
+        return False
+    subnet = _label()[1]
+    _delete_links(WIREGUARD, VXLAN, BRIDGE)
+    run("nft", "-f", "-", stdin=f"table ip {plan.TABLE}\ndelete table ip {plan.TABLE}\n")
+    firewall.close_bridge(BRIDGE)
+    shutil.rmtree(os.path.join(_LEASES, cni_network(subnet)), ignore_errors=True)
+    lock.unlink()
+    return True
+
+
+def _lock_path(run_dir: str) -> Path:
+    return Path(run_dir, f"overlay-{os.stat('/proc/thread-self/ns/net').st_ino}.lock")
+
+
+def _links() -> dict[str, dict[str, Any]]:
+    return {one["ifname"]: one for one in json.loads(run("ip", "-json", "-details", "link"))}
+
+
+def _label() -> tuple[str, ...]:
+    """Return the node, subnet and cluster range that the bridge was created for, which its alias records."""
+    parts = tuple(_links().get(BRIDGE, {}).get("ifalias", "").split(","))
+    return parts if len(parts) == 3 else ("", "", "")
+
+
+def _delete_links(*names: str) -> None:
+    present = psutil.net_if_stats()
+    _execute(plan.Batch(ip=[f"link delete {name}" for name in names if name in present]))
+
+
+def _ensure_tunnels(member: Member, address: str) -> None:
+    links, lines = _links(), []
+    local = address if host.is_local(address) else None
+    for name in (WIREGUARD, VXLAN):
+        link = links.get(name)
+        moved = link and name == VXLAN and link["linkinfo"]["info_data"].get("local") != local
+        if link and (moved or name not in member.tunnels):
+            lines.append(f"link delete {name}")
+        if name not in member.tunnels:
+            continue
+        if name == WIREGUARD and not link:
+            lines.append(f"link add {name} type wireguard")
+        elif not link or moved:
+            lines.append(
+                f"link add {name} address {plan.mac_of(member.subnet)} type vxlan id {_VXLAN_ID} "
+                f"dstport {VXLAN_PORT} nolearning" + (f" local {local}" if local else "")
+            )
+        lines.append(f"link set {name} mtu {member.mtu} up")
+        lines.append(f"address replace {member.gateway}/32 dev {name}")
+    _execute(plan.Batch(ip=lines))
+    if VXLAN in member.tunnels:
+        # The rules that check a packet's sender cover only IPv4.
+        switch = Path(f"/proc/sys/net/ipv6/conf/{VXLAN}/disable_ipv6")
+        if switch.exists():
+            switch.write_text("1")
+
+
+def _wireguard_lines(
+    member: Member, peers: Collection[NodeSubnet], moved: Collection[Change], *, keepalive: bool
+) -> list[str]:
+    """Return the lines that make the kernel's peers match, keeping the sessions and endpoints of those that do."""
+    present = set(run("wg", "show", WIREGUARD, "peers").split())
+    former = {new.subnet: old for old, new in moved if new is not None}
+    wanted = [peer for peer in peers if plan.tunnel_to(member, peer) == WIREGUARD]
+    changes: list[Change] = [
+        (former.get(peer.subnet, peer) if peer.endpoint.public_key in present else None, peer)
+        for peer in wanted
+    ]
+    unwanted = sorted(present - {peer.endpoint.public_key for peer in wanted})
+    lines = plan.batch_for(member, changes, keepalive=keepalive).wg
+    return [*(f"peer {key} remove" for key in unwanted), *lines]
+
+
+def _observe(member: Member) -> object:
+    stats, addresses = psutil.net_if_stats(), psutil.net_if_addrs()
+    return (
+        [name in stats and "up" in stats[name].flags for name in (BRIDGE, *member.tunnels)],
+        [
+            any(one.address == member.gateway for one in addresses.get(name, ()))
+            for name in (BRIDGE, *member.tunnels)
+        ],
+        run("nft", "--terse", "list", "table", "ip", plan.TABLE),
+    )
+
+
+def _execute(batch: plan.Batch) -> None:
+    if batch.nft:
+        run("nft", "-f", "-", stdin="\n".join([*batch.nft, ""]))
+    for start in range(0, len(batch.wg), _PEERS_PER_CALL):
+        chunk = batch.wg[start : start + _PEERS_PER_CALL]
+        run("wg", "set", WIREGUARD, *" ".join(chunk).split())
+    for program, lines in (("bridge", batch.bridge), ("ip", batch.ip)):
+        if lines:
+            run(program, "-batch", "-", stdin="\n".join([*lines, ""]))

@@ -1,0 +1,63 @@
+"""Tell the client's other components whether the node takes part in the cluster network."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from nomadpy.models.network.overlay import ClusterNetwork, gateway_of
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+
+BRIDGE = "nomadpy0"
+WIREGUARD = "nomadpy-wg"
+VXLAN = "nomadpy-vx"
+STATE_DIR_NAME = "overlay"
+"""The directory in the client's state directory with its keys and its copy of the subnet table."""
+
+
+class Member(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's place in the cluster network. `tunnels` has WIREGUARD, VXLAN or both."""
+
+    config: ClusterNetwork
+    subnet: str
+    tunnels: tuple[str, ...]
+    mtu: int
+    bridge: str = BRIDGE
+
+    @property
+    def gateway(self) -> str:
+        """The host's address on the bridge and on the tunnels."""
+        return gateway_of(self.subnet)
+
+
+class Membership:
+    """`member` is None while the node does not take part, and `problem` says why if it should.
+
+    With both set, running allocations are connected but new ones use the local bridge. `decided` is clear
+    until the first attempt to join has ended, if the cluster has a network.
+    """
+
+    def __init__(self) -> None:
+        self.member: Member | None = None
+        self.problem = ""
+        self.decided = asyncio.Event()
+        self.changes = ChangeNotifier()
+
+    @property
+    def for_new_allocations(self) -> Member | None:
+        """The network that a new `bridge` allocation joins, or None for the local bridge."""
+        member = self.member
+        return member if member and member.config.enabled and not self.problem else None
+
+    def update(self, member: Member | None, problem: str = "") -> None:
+        """Publish the result of an attempt to join."""
+        self.decided.set()
+        if (member, problem) != (self.member, self.problem):
+            self.member, self.problem = member, problem
+            self.changes.beat()
+
+
+def cni_network(subnet: str) -> str:
+    """Return the name of a subnet's CNI network, which keeps its address leases apart from those of a former subnet."""
+    return f"{BRIDGE}-{subnet.replace('/', '-')}"

@@ -1,0 +1,133 @@
+"""Translate the subnet table into input for `ip`, `bridge`, `nft` and `wg`. Pure.
+
+Each peer has one route. Two nodes use WireGuard if both have it, and otherwise VXLAN if both allow it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network
+
+from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD, Member
+from nomadpy.agent.overlay.peers import Change
+from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT, NodeSubnet, gateway_of
+
+TABLE = "nomadpy_overlay"
+KEEPALIVE_S = 25
+"""Short enough for common NAT timeouts, as WireGuard's documentation recommends."""
+OVERHEAD = {WIREGUARD: 80, VXLAN: 50}
+"""Bytes that a tunnel adds to each packet. WireGuard's figure allows for an IPv6 endpoint."""
+_TUNNELS = f'{{ "{WIREGUARD}", "{VXLAN}" }}'
+# The source address of the inner packet follows the UDP (8), VXLAN (8) and Ethernet (14) headers and 12 bytes of IPv4.
+_INNER_SOURCE = f"@th,{(8 + 8 + 14 + 12) * 8},32"
+
+
+@dataclass
+class Batch:
+    """The lines for each program."""
+
+    ip: list[str] = field(default_factory=list)
+    bridge: list[str] = field(default_factory=list)
+    nft: list[str] = field(default_factory=list)
+    wg: list[str] = field(default_factory=list)
+
+
+def tunnel_to(member: Member, peer: NodeSubnet | None) -> str:
+    """Return the interface that reaches a peer, or "" if there is none or it is this node."""
+    if peer is None or peer.subnet == member.subnet:
+        return ""
+    if WIREGUARD in member.tunnels and peer.endpoint.public_key:
+        return WIREGUARD
+    return VXLAN if VXLAN in member.tunnels and peer.endpoint.vxlan else ""
+
+
+def mac_of(subnet: str) -> str:
+    """Return the MAC address of a node's VXLAN interface, which every node can derive."""
+    return f"02:6e:{IPv4Address(gateway_of(subnet)).packed.hex(':')}"
+
+
+def batch_for(member: Member, changes: Iterable[Change], *, keepalive: bool) -> Batch:
+    """Return the lines that apply changes. Removals come first, because a key can move to another subnet."""
+    batch, changes = Batch(), list(changes)
+    for old, new in changes:
+        if old is not None and (tunnel := tunnel_to(member, old)):
+            successor = new if tunnel_to(member, new) == tunnel else None
+            _remove(batch, tunnel, old, successor)
+    for old, new in changes:
+        if new is not None and (tunnel := tunnel_to(member, new)):
+            route = f"route replace {new.subnet} dev {tunnel} src {member.gateway}"
+            if tunnel == WIREGUARD:
+                batch.ip.append(route)
+                known = old if tunnel_to(member, old) == WIREGUARD else None
+                batch.wg.append(_wireguard_peer(known, new, keepalive=keepalive))
+            else:
+                hop, mac = gateway_of(new.subnet), mac_of(new.subnet)
+                batch.ip.append(f"neigh replace {hop} lladdr {mac} dev {VXLAN} nud permanent")
+                batch.ip.append(f"{route} via {hop} onlink")
+                batch.bridge.append(f"fdb replace {mac} dev {VXLAN} dst {new.endpoint.address}")
+                batch.nft.append(f"add element ip {TABLE} senders {{ {_sender(new)} }}")
+    return batch
+
+
+def _remove(batch: Batch, tunnel: str, old: NodeSubnet, successor: NodeSubnet | None) -> None:
+    if successor is None:
+        batch.ip.append(f"route del {old.subnet} dev {tunnel}")
+    if tunnel == WIREGUARD:
+        if successor is None or successor.endpoint.public_key != old.endpoint.public_key:
+            batch.wg.append(f"peer {old.endpoint.public_key} remove")
+        return
+    batch.nft.append(f"delete element ip {TABLE} senders {{ {_sender(old)} }}")
+    if successor is None:
+        batch.ip.append(f"neigh del {gateway_of(old.subnet)} dev {VXLAN}")
+        batch.bridge.append(f"fdb del {mac_of(old.subnet)} dev {VXLAN} dst {old.endpoint.address}")
+
+
+def _wireguard_peer(old: NodeSubnet | None, new: NodeSubnet, *, keepalive: bool) -> str:
+    line = f"peer {new.endpoint.public_key} allowed-ips {new.subnet}"
+    address = new.endpoint.address
+    # The kernel may have learned a better endpoint from the peer's packets, such as the address of its NAT.
+    if old is None or (old.endpoint.public_key, old.endpoint.address) != (
+        new.endpoint.public_key,
+        address,
+    ):
+        line += f" endpoint {f'[{address}]' if ':' in address else address}:{WIREGUARD_PORT}"
+    return f"{line} persistent-keepalive {KEEPALIVE_S if keepalive else 'off'}"
+
+
+def _sender(peer: NodeSubnet) -> str:
+    return f"{peer.endpoint.address} . {int(IPv4Network(peer.subnet).network_address):#x}"
+
+
+def ruleset(member: Member) -> list[str]:
+    """Return the nftables commands that replace the table, without the elements for VXLAN peers.
+
+    WireGuard itself checks that a peer sends only from its own subnet. For VXLAN, the set `senders` pairs each node's
+    address with its subnet. Tasks must not reach the VXLAN port, because masquerading would give their packets the node's
+    address. The host's ports stay closed to other nodes' allocations, because those rely on knowing who is calling.
+    """
+    cidr, mask = member.config.cidr, int(IPv4Network(member.subnet).netmask)
+    text = f"""
+        table ip {TABLE}
+        delete table ip {TABLE}
+        table ip {TABLE} {{
+            set senders {{
+                typeof ip saddr . {_INNER_SOURCE}
+            }}
+            chain input {{
+                type filter hook input priority filter - 10
+                udp dport {VXLAN_PORT} ip saddr . {_INNER_SOURCE} & {mask:#x} @senders accept
+                udp dport {VXLAN_PORT} drop
+                iifname {_TUNNELS} ip protocol != icmp ct state != {{ established, related }} drop
+            }}
+            chain forward {{
+                type filter hook forward priority filter - 10
+                iifname "{BRIDGE}" ip saddr != {member.subnet} drop
+                iifname {_TUNNELS} oifname != "{BRIDGE}" ct state != {{ established, related }} drop
+                iifname != {{ "{BRIDGE}", "{WIREGUARD}", "{VXLAN}" }} oifname "{BRIDGE}" ip saddr {cidr} drop
+                iifname "{BRIDGE}" oifname != {{ "{BRIDGE}", "{WIREGUARD}", "{VXLAN}" }} ip daddr {cidr} reject
+                udp dport {VXLAN_PORT} ip daddr != {cidr} ct direction original drop
+                oifname {_TUNNELS} tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+            }}
+        }}"""
+    return [line.strip() for line in text.strip().splitlines()]

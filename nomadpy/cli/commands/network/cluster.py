@@ -1,0 +1,104 @@
+"""The commands that show and configure the cluster network."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy.cli.core.command import JSON, TEMPLATE, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, number, text
+from nomadpy.cli.core.output import each_line, pairs, say, section, short, table
+
+_CONFIGURATION = "/v1/network/configuration"
+
+
+@command(
+    "network status [options]",
+    "Show the cluster network's settings, each node's subnet and tunnel, and why a node does not take part.",
+    flags=(JSON, TEMPLATE, VERBOSE),
+    operands=(0, 0),
+)
+def status(call: Call) -> int:
+    """Show the cluster network."""
+    found = call.client.get("/v1/network/status", doing="querying the cluster network")
+    if call.formatted(found):
+        return 0
+    config, nodes = found["Config"], found["Nodes"]
+    settings = [
+        ("Enabled", config["Enabled"]),
+        ("Allocation range", f"{config['CIDR']} (/{config['NodePrefix']} per node)"),
+        ("Service range", config["ServiceCIDR"]),
+        ("Allow unencrypted", config["AllowUnencrypted"]),
+    ]
+    say(pairs(settings))
+    columns = ("Name", "Status", "Subnet", "Address", "Backend")
+    rows = [[short(one["ID"], call.id_length), *(one[name] for name in columns)] for one in nodes]
+    if rows:
+        section("Nodes", table("ID|Name|Status|Subnet|Address|Tunnel", rows))
+    if problems := [f"{one['Name']}: {one['Problem']}" for one in nodes if one["Problem"]]:
+        section("Using the local bridge", each_line(problems))
+    return 0
+
+
+@command(
+    "network enable [options]",
+    "Enable the cluster network, or change its settings. Running allocations keep their addresses, and new "
+    "allocations in bridge mode join it. Settings that you leave out stay as they are.",
+    flags=(
+        text("cidr", "The private IPv4 range for allocations.", "cidr"),
+        number("node-prefix", "The prefix length of each node's subnet.", "length"),
+        text("service-cidr", "The private IPv4 range for virtual service addresses.", "cidr"),
+        Flag(
+            "allow-unencrypted",
+            "Let nodes without WireGuard use VXLAN, which is neither encrypted nor authenticated. "
+            "Use -allow-unencrypted=false to withdraw that.",
+        ),
+    ),
+    operands=(0, 0),
+    examples=("nomadpy network enable", "nomadpy network enable -cidr 172.20.0.0/14"),
+)
+def enable(call: Call) -> int:
+    """Enable the cluster network."""
+    options = call.options
+    values: dict[str, tuple[str, Callable[[str], object]]] = {
+        "cidr": ("CIDR", options.text),
+        "node-prefix": ("NodePrefix", options.number),
+        "service-cidr": ("ServiceCIDR", options.text),
+        "allow-unencrypted": ("AllowUnencrypted", options.on),
+    }
+    changes = {name: read(flag) for flag, (name, read) in values.items() if flag in options.given}
+    _update(call, {**changes, "Enabled": True})
+    say("The cluster network is enabled. Run `nomadpy network status` to see the nodes join.")
+    return 0
+
+
+@command(
+    "network disable [options]",
+    "Put new allocations on each node's local bridge. Running allocations stay connected.",
+    operands=(0, 0),
+)
+def disable(call: Call) -> int:
+    """Disable the cluster network."""
+    _update(call, {"Enabled": False})
+    say("The cluster network is disabled for new allocations.")
+    return 0
+
+
+@command(
+    "network release [options] <subnet>...",
+    "Allow the subnets of removed nodes to be assigned again. `nomadpy network status` shows them as retired.\n\n"
+    "Release a subnet only if its former host is shut down or was cleaned up. Otherwise, two allocations can "
+    "have the same address.",
+    operands=(1, None),
+    examples=("nomadpy network release 10.160.7.0/24",),
+)
+def release(call: Call) -> int:
+    """Release retired subnets."""
+    call.client.put("/v1/network/release", {"Subnets": call.operands}, doing="releasing subnets")
+    say(f"Released {', '.join(call.operands)}")
+    return 0
+
+
+def _update(call: Call, changes: dict[str, Any]) -> None:
+    config = call.client.get(_CONFIGURATION, doing="querying the cluster network")
+    call.client.put(_CONFIGURATION, config | changes, doing="updating the cluster network")

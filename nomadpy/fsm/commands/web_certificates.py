@@ -1,0 +1,14 @@
+"""Commands for ingress certificates."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
+
+
+class WebCertificatesWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=101):
+    """Delete and store certificates. Nothing is written if a row has changed since its `modify_index`."""
+
+    rows: list[StoredCertificate] = []
+    deleted: list[CertificateKey] = []

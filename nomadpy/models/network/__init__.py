@@ -1,0 +1,1 @@
+"""The cluster network, network policy, ingress and its certificates."""

@@ -1,0 +1,113 @@
+"""The cluster network: its settings, and the subnet and tunnel endpoint of each node."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network
+from typing import Literal
+
+from nomadpy.models.base import Wire
+
+SINCE_FORMAT = 10
+WIREGUARD_PORT = 4650
+VXLAN_PORT = 4651
+
+BACKEND_ATTRIBUTE = "unique.network.cluster.backend"
+"""The node attribute with its tunnels: "wireguard", "vxlan", or both with a comma between them."""
+PROBLEM_ATTRIBUTE = "unique.network.cluster.unavailable"
+"""The node attribute that explains why new allocations do not join the cluster network."""
+
+SubnetState = Literal["active", "retired", "released"]
+
+
+class ClusterNetwork(Wire, frozen=True, kw_only=True):
+    """The cluster's settings. `modify_index` is 0 until they are first written.
+
+    enabled: whether new allocations join. cidr: divided into node subnets of length `node_prefix`. service_cidr: reserved
+    for virtual service addresses. allow_unencrypted: whether nodes without WireGuard may use VXLAN.
+    isolate_namespaces: whether connections between namespaces need an `allow_from` entry.
+    """
+
+    enabled: bool = False
+    cidr: str = "10.160.0.0/11"
+    node_prefix: int = 24
+    service_cidr: str = "10.159.0.0/16"
+    allow_unencrypted: bool = False
+    isolate_namespaces: bool = False
+    modify_index: int = 0
+
+
+class Endpoint(Wire, frozen=True, kw_only=True):
+    """How other nodes reach a node's tunnels. `public_key` is "" without WireGuard."""
+
+    address: str = ""
+    public_key: str = ""
+    vxlan: bool = False
+
+
+class NodeSubnet(Wire, frozen=True, kw_only=True):
+    """A subnet and its owner.
+
+    active: other nodes route to it. retired: they do not, but it stays reserved, because a node that was removed from the
+    cluster may still run allocations. released: an operator confirmed that the node is gone, so it can be reassigned.
+    """
+
+    subnet: str
+    node_id: str
+    node_name: str = ""
+    state: SubnetState = "active"
+    endpoint: Endpoint = Endpoint()
+    modify_index: int = 0
+
+
+class NetworkNode(Wire, frozen=True, kw_only=True):
+    """A row of `network status`. `status` is the node's status, or "retired" for a subnet that is only reserved."""
+
+    id: str
+    name: str
+    status: str
+    subnet: str = ""
+    address: str = ""
+    backend: str = ""
+    problem: str = ""
+
+
+class NetworkStatus(Wire, frozen=True, kw_only=True):
+    """The response of GET /v1/network/status."""
+
+    config: ClusterNetwork
+    nodes: list[NetworkNode]
+
+
+class SubnetReleaseRequest(Wire, frozen=True, kw_only=True):
+    subnets: list[str] | None = None
+
+
+def gateway_of(subnet: str) -> str:
+    """Return the node's own address in its subnet, which is also the source of what the host sends to other nodes."""
+    return str(IPv4Network(subnet).network_address + 1)
+
+
+def settings_problem(config: ClusterNetwork) -> str:
+    """Return what is wrong with the settings, or ""."""
+    networks = []
+    for name, text in (("cidr", config.cidr), ("service_cidr", config.service_cidr)):
+        try:
+            network = IPv4Network(text)
+        except ValueError:
+            network = None
+        if network is None or str(network) != text or not 8 <= network.prefixlen <= 24:
+            return f"{name} must be an IPv4 CIDR block from /8 to /24, such as 10.160.0.0/16, not {text!r}"
+        if (
+            network.is_global
+            or network.is_loopback
+            or network.is_link_local
+            or network.is_multicast
+        ):
+            return f"{name} must be a private address range, not {text}"
+        networks.append(network)
+    if networks[0].overlaps(networks[1]):
+        return f"cidr {config.cidr} overlaps service_cidr {config.service_cidr}"
+    shortest, longest = networks[0].prefixlen + 1, min(networks[0].prefixlen + 16, 28)
+    if not shortest <= config.node_prefix <= longest:
+        return f"node_prefix must be between {shortest} and {longest} for {config.cidr}, not {config.node_prefix}"
+    return ""

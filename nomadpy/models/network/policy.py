@@ -1,0 +1,104 @@
+"""Network policy: a job's block, the endpoints that it applies to, and the rule that decides a connection. Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.base import Wire
+
+EVERYONE = "*"
+VIRTUAL_ZONE = "virtual"
+"""The zone under `nomad` whose names resolve to virtual addresses."""
+
+
+class Egress(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """The IPv4 CIDR blocks outside the cluster network that a job may connect to."""
+
+    allow: list[str] | None = None
+
+
+class NetworkPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A job's `network_policy` block. This is an extension to Nomad.
+
+    allow_from: who may connect besides the job's own namespace, as "NAMESPACE/JOB", "NAMESPACE/*" or "*".
+    egress: None leaves it unrestricted.
+    """
+
+    allow_from: list[str] | None = None
+    egress: Egress | None = None
+
+
+class Profile(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Everything that policy knows about a job. A child job has its parent's ID. egress: None if unrestricted."""
+
+    namespace: str
+    job: str
+    allow_from: tuple[str, ...] = ()
+    egress: tuple[str, ...] | None = None
+
+    @property
+    def names(self) -> tuple[str, str, str]:
+        """The `allow_from` entries that match this job, most specific first."""
+        return f"{self.namespace}/{self.job}", f"{self.namespace}/*", EVERYONE
+
+
+class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The allocation that has an address. serves: the virtual addresses of which it is a healthy instance."""
+
+    address: str
+    alloc_id: str
+    node_id: str
+    job_id: str
+    profile: Profile
+    serves: tuple[str, ...] = ()
+
+
+class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
+    """A service's virtual address. `name` is in lowercase."""
+
+    address: str
+    namespace: str
+    name: str
+
+
+class CheckStep(Wire, frozen=True, kw_only=True):
+    """One hop or rule on a connection's path."""
+
+    name: str
+    passed: bool
+    detail: str
+
+
+class CheckedPath(Wire, frozen=True, kw_only=True):
+    """The path between two ends. `steps` stops at the first one that blocks it."""
+
+    source: str
+    destination: str
+    allowed: bool
+    steps: list[CheckStep]
+
+
+class NetworkCheck(Wire, frozen=True, kw_only=True):
+    """The response of GET /v1/network/check. `allowed` means that every path is."""
+
+    allowed: bool
+    paths: list[CheckedPath]
+
+
+def is_isolated(profile: Profile, *, by_default: bool) -> bool:
+    """Whether other namespaces need an `allow_from` entry to connect to a job."""
+    return by_default or bool(profile.allow_from)
+
+
+def matching_entry(source: Profile, destination: Profile) -> str:
+    """Return the destination's `allow_from` entry that matches the source, or ""."""
+    return next((name for name in source.names if name in destination.allow_from), "")
+
+
+def may_connect(source: Profile, destination: Profile, *, isolated: bool) -> bool:
+    """Whether policy allows a connection. isolated: whether the cluster isolates namespaces by default."""
+    return (
+        source.namespace == destination.namespace
+        or not is_isolated(destination, by_default=isolated)
+        or bool(matching_entry(source, destination))
+    )

@@ -1,0 +1,16 @@
+"""Ingress.*: the certificates of ingress host names."""
+
+from __future__ import annotations
+
+from nomadpy.models import calls
+from nomadpy.models.network.certificates import Bundles, BundlesRequest, CertificateWrite
+from nomadpy.rpc.method import AGENTS, Method, read, write
+
+LIST = read("Ingress.ListCertificates", "namespace:read-job")
+UPLOAD = write("Ingress.UploadCertificate", CertificateWrite, "namespace:submit-job")
+DELETE = write("Ingress.DeleteCertificate", calls.Write, "namespace:submit-job")
+RETRY = write("Ingress.RetryCertificate", calls.Write, "namespace:submit-job")
+
+BUNDLES = Method(
+    name="Ingress.Bundles", request=BundlesRequest, reply=Bundles, where="read", roles=AGENTS
+)

@@ -1,0 +1,1 @@
+"""The servers' part of the cluster network."""

@@ -1,0 +1,229 @@
+"""The leader duty that issues and renews ingress certificates, once for the whole cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from nomadpy.fsm.commands import WebCertificatesWrite
+from nomadpy.models.network.certificates import (
+    CERTIFICATES_FORMAT,
+    CertificateKey,
+    StoredCertificate,
+    WantedCertificate,
+)
+from nomadpy.pki.keyring import Keyring
+from nomadpy.pki.web import KeyPair, issue_from_ca, new_key
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError, CorruptionError, InvalidRequestError, NomadError
+from nomadpy.server.core import Core
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.web_certificates import orders
+from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.plan import SECOND, Issuers, attempting, plan
+from nomadpy.server.web_certificates.private_keys import PrivateKeys
+from nomadpy.state import schema
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+
+log = logs.get(__name__)
+
+PAUSE_S = 0.5
+"""The minimum time between two rounds."""
+RETRY_S = 5.0
+BATCH = 50
+MAX_ORDERS = 4
+"""Concurrent orders."""
+MAX_RATE_LIMIT_S = 7 * 86_400.0
+_INPUTS = frozenset(
+    spec.name
+    for spec in (schema.JOBS, schema.WEB_CERTIFICATES, schema.ROOT_KEYS, schema.NODE_AUTHORITY)
+)
+
+
+class CertificateManager(Duty):
+    """All progress is in the replicated state, so a new leader continues with the same account and backoff."""
+
+    name = "ingress-certificates"
+
+    def __init__(
+        self,
+        core: Core,
+        keyring: Keyring,
+        wanted: Callable[[Snapshot], Iterable[WantedCertificate]],
+    ) -> None:
+        self._core = core
+        self._keyring = keyring
+        self._keys = PrivateKeys(core, keyring)
+        self._wanted = wanted
+        self._queue = orders.OrderQueue()
+        self._ordering: set[CertificateKey] = set()
+        self._changed = asyncio.Event()
+
+    def changed(self, changes: ChangeSet) -> None:
+        """See Duty."""
+        if not self._changed.is_set() and (
+            changes.restored or any(change.table in _INPUTS for change in changes.changes)
+        ):
+            self._changed.set()
+
+    def stop(self) -> None:
+        """See Duty."""
+        self._ordering.clear()
+
+    async def run(self) -> None:
+        """See Duty."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self._changed.clear()
+                try:
+                    wait_s = await self._round(tasks)
+                except NomadError as error:
+                    log.warning("failed to update ingress certificates", error=error.message)
+                    wait_s = RETRY_S
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        await self._changed.wait()
+                await asyncio.sleep(PAUSE_S)
+
+    @counted
+    async def _round(self, tasks: asyncio.TaskGroup) -> float | None:
+        """Take the next step, and return how long to wait for a change. A write triggers the next round."""
+        snapshot, now_ns = self._core.snapshot(), self._core.clock.now_ns()
+        if snapshot.log_format() < CERTIFICATES_FORMAT:
+            return None
+        stored = dict(snapshot.rows(schema.WEB_CERTIFICATES).items())
+        issuers = self._issuers(snapshot)
+        found = plan(stored, self._wanted(snapshot), issuers, now_ns)
+        rows = found.rows or self._reencrypted(snapshot, stored.values())
+        if not rows:
+            from_ca = [row for row in found.due if row.kind == "cluster"][:BATCH]
+            rows = [self._from_cluster_ca(snapshot, row, issuers.cluster) for row in from_ca]
+        account = stored.get(("", "account", issuers.acme))
+        if (
+            issuers.acme
+            and any(row.kind == "acme" for row in rows + found.due)
+            and not (account and account.sealed)
+        ):
+            rows = [self._new_account(issuers.acme, account), *rows]
+        if rows or found.deleted:
+            await self._write(rows[:BATCH], found.deleted)
+            return None
+        wait_s = (found.next_ns - now_ns) / SECOND
+        due = [row for row in found.due if row.kind == "acme" and row.key not in self._ordering]
+        if not due or account is None or len(self._ordering) >= MAX_ORDERS:
+            return wait_s
+        if paced_s := self._queue.wait_s(now_ns / SECOND):
+            return min(wait_s, paced_s)
+        row, account_key = self._queue.take(due, now_ns / SECOND), self._keys.read(account)
+        await self._write([attempting(row, now_ns)])
+        self._ordering.add(row.key)
+        tasks.create_task(self._order(row, account_key), name=f"order {row.name}")
+        return None
+
+    def _issuers(self, snapshot: Snapshot) -> Issuers:
+        acme, authority = self._core.settings.acme, snapshot.node_authority()
+        return Issuers(
+            acme=acme.directory if acme else "",
+            cluster=hashlib.sha256(authority.ca_certificate_pem).hexdigest() if authority else "",
+            has_dns_hook=bool(acme and acme.dns_hook),
+        )
+
+    def _new_account(self, directory: str, before: StoredCertificate | None) -> StoredCertificate:
+        key_pem = new_key()
+        row = before or StoredCertificate(namespace="", kind="account", name=directory)
+        return msgspec.structs.replace(
+            self._keys.with_key(row, key_pem), issuer=orders.thumbprint(key_pem)
+        )
+
+    def _from_cluster_ca(
+        self, snapshot: Snapshot, row: StoredCertificate, issuer: str
+    ) -> StoredCertificate:
+        now_ns, authority = self._core.clock.now_ns(), snapshot.node_authority()
+        assert authority is not None
+        # The backoff also keeps a certificate that an expiring CA cut short from being renewed in a loop.
+        row = attempting(row, now_ns)
+        try:
+            ca = self._keyring.open(authority)
+            pair = issue_from_ca(ca.ca_certificate_pem, ca.ca_key_pem, row.name, now_ns=now_ns)
+        except (ConfigError, CorruptionError, InvalidRequestError, ValueError) as cause:
+            return msgspec.structs.replace(row, error=str(cause))
+        return self._keys.with_pair(row, pair, issuer)
+
+    def _reencrypted(
+        self, snapshot: Snapshot, rows: Iterable[StoredCertificate]
+    ) -> list[StoredCertificate]:
+        """Move private keys to the active root key, so that a retired one can be deleted. Drop those that are lost."""
+        active, changed = snapshot.active_root_key(), []
+        for row in rows:
+            if active is None or row.sealed is None or row.sealed.key_id == active.key_id:
+                continue
+            try:
+                changed.append(self._keys.with_key(row, self._keys.read(row)))
+            except (ConfigError, CorruptionError) as error:
+                log.error(
+                    "cannot decrypt an ingress certificate's key",
+                    name=row.name,
+                    error=error.message,
+                )
+                if snapshot.root_key(row.sealed.key_id) is None:
+                    changed.append(
+                        msgspec.structs.replace(row, sealed=None, chain_pem="", dns_names=())
+                    )
+            if len(changed) == BATCH:
+                break
+        return changed
+
+    async def _order(self, row: StoredCertificate, account_key: bytes) -> None:
+        settings = self._core.settings.acme
+        assert settings is not None
+        result: KeyPair | OrderError
+        try:
+            result = await orders.order(settings, account_key, row.name)
+            log.info("ingress certificate issued", namespace=row.namespace, host_name=row.name)
+        except OrderError as error:
+            log.warning("failed to order ingress certificate", host_name=row.name, error=str(error))
+            result = error
+        except Exception:
+            log.exception("unexpected error in ACME order", host_name=row.name)
+            result = OrderError("internal error; see the leader's log")
+        # An issued certificate counts against the CA's rate limits, so it must not be lost to a conflicting write.
+        while current := self._core.snapshot().rows(schema.WEB_CERTIFICATES).get(row.key):
+            try:
+                await self._write([self._with_result(current, result, settings.directory)])
+                break
+            except NomadError as error:
+                log.warning("failed to store ACME result", host_name=row.name, error=error.message)
+                await asyncio.sleep(RETRY_S)
+        self._ordering.discard(row.key)
+        self._changed.set()
+
+    def _with_result(
+        self, row: StoredCertificate, result: KeyPair | OrderError, directory: str
+    ) -> StoredCertificate:
+        now_ns = self._core.clock.now_ns()
+        if isinstance(result, KeyPair):
+            # A certificate that is already due, perhaps because of clock skew, must not be reordered in a loop.
+            earliest_ns = now_ns + min(
+                3600 * SECOND, (result.not_after_ns - result.not_before_ns) // 3
+            )
+            return msgspec.structs.replace(
+                self._keys.with_pair(row, result, directory), retry_ns=earliest_ns
+            )
+        allowed_ns = now_ns + int(min(result.wait_s, MAX_RATE_LIMIT_S) * SECOND)
+        return msgspec.structs.replace(
+            row,
+            error=str(result),
+            retry_ns=max(row.retry_ns, allowed_ns),
+            is_rate_limited=result.wait_s > 0,
+        )
+
+    async def _write(
+        self, rows: list[StoredCertificate], deleted: Iterable[CertificateKey] = ()
+    ) -> None:
+        await self._core.propose(WebCertificatesWrite(rows=rows, deleted=list(deleted)))

@@ -1,0 +1,88 @@
+"""Decide from where a registered address reaches its instance.
+
+Every node's local bridge has the same subnet, so on another node such an address leads to a different task.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.resources import PortMapping
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.proxy import ProxiedInstance, Scope
+from nomadpy.state.reads import Reads
+from nomadpy.state.tables.node_subnets import contains, node_subnet
+
+_LOOPBACK = "127.0.0.0/8"
+
+
+def for_dns(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance) -> ProxiedInstance:
+    """Return the instance with its scope. An address record has no port, so a mapped port cannot stand in for it."""
+    scope = scope_of(reads, row)
+    return replace(instance, scope=scope, node_id=row.node_id) if scope else instance
+
+
+def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance) -> ProxiedInstance:
+    """Return the instance with its scope, or at its mapped host port if the address is valid only on its own node."""
+    scope, alloc = scope_of(reads, row), reads.alloc(row.alloc_id)
+    if not scope or alloc is None:
+        return instance
+    mapping = next(
+        (
+            one
+            for one in _ports(alloc)
+            if (one.to if one.to > 0 else one.value) == row.port
+            and one.host_ip
+            and not contains(_LOOPBACK, one.host_ip)
+        ),
+        None,
+    )
+    if mapping is None:
+        return replace(instance, scope=scope)
+    if scope == "node":
+        return replace(instance, address=mapping.host_ip, port=mapping.value)
+    return replace(instance, scope=scope, host_address=mapping.host_ip, host_port=mapping.value)
+
+
+def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:
+    """Return where a registration's address is valid."""
+    alloc = reads.alloc(row.alloc_id) if row.alloc_id else None
+    if alloc is None or any(one.host_ip == row.address for one in _ports(alloc)):
+        return ""
+    subnet = node_subnet(reads, row.node_id)
+    if subnet is not None and contains(subnet.subnet, row.address):
+        return "cluster"
+    node = reads.node(row.node_id)
+    if node is not None and (node.attributes or {}).get("unique.network.ip-address") == row.address:
+        return ""
+    groups = (alloc.job.task_groups if alloc.job else None) or ()
+    group = next((one for one in groups if one.name == alloc.task_group), None)
+    return "node" if group is not None and _is_on_local_bridge(alloc, group, row.address) else ""
+
+
+def _is_on_local_bridge(alloc: Allocation, group: TaskGroup, address: str) -> bool:
+    tasks = group.tasks or ()
+    services = [*(group.services or ()), *(one for task in tasks for one in task.services or ())]
+    mode = next((one.mode for one in group.networks or ()), "")
+    status = alloc.network_status
+    if mode == "bridge" and status is not None and status.address:
+        return address in (status.address, status.address_ipv6)
+    if any(one.address == address for one in services):
+        return False
+    if mode == "bridge":
+        # The client may report a service before its allocation's address.
+        return any(one.address_mode in ("alloc", "driver") for one in services)
+    # An operator's CNI or Docker network may be routed between hosts, but Docker's default bridge is not.
+    return mode in ("", "host") and any(
+        task.driver in ("docker", "podman")
+        and (task.config or {}).get("network_mode", "") in ("", "default", "bridge")
+        and any(one.address_mode == "driver" for one in task.services or ())
+        for task in tasks
+    )
+
+
+def _ports(alloc: Allocation) -> list[PortMapping]:
+    resources = alloc.allocated_resources
+    return (resources.shared.ports if resources else None) or []

@@ -1,0 +1,56 @@
+"""The node's copy of the subnet table, and the tunnel that it chooses for each peer."""
+
+from msgspec.structs import replace
+
+from nomadpy.agent.overlay import plan
+from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD, Member
+from nomadpy.agent.overlay.peers import Journal, PeerTable
+from nomadpy.models.calls import NetworkChanges
+from nomadpy.models.network.overlay import ClusterNetwork, Endpoint, NodeSubnet
+
+BOTH = Member(config=ClusterNetwork(), subnet="10.160.0.0/24", tunnels=(WIREGUARD, VXLAN), mtu=1420)
+
+
+def row(number, key="", **fields):
+    endpoint = Endpoint(address="192.0.2.1", public_key=key, vxlan=True)
+    return NodeSubnet(
+        subnet=f"10.160.{number}.0/24", node_id=f"n{number}", endpoint=endpoint, **fields
+    )
+
+
+def test_the_journal_is_rewritten_rarely_and_survives_a_torn_write(tmp_path):
+    path, table, rewrites = tmp_path / "subnets.jsonl", PeerTable(), 0
+    journal = Journal(path)
+    for index in range(1, 501):
+        state = "retired" if index % 7 == 0 else "active"
+        update = NetworkChanges(index=index, subnets=[row(index % 200, state=state)])
+        table.apply(update)
+        journal.record(update, table)
+        rewrites += path.read_bytes().count(b"\n") == 1
+    assert 1 < rewrites < 6
+    path.write_bytes(path.read_bytes() + b'{"index": 501, "sub')
+    assert Journal(path).load().whole() == table.whole()
+
+
+def test_a_complete_update_removes_the_peers_that_it_does_not_list():
+    table = PeerTable()
+    table.apply(NetworkChanges(index=1, subnets=[row(1), row(2)]))
+    assert table.apply(NetworkChanges(index=2, subnets=[row(2)], complete=True)) == [(row(1), None)]
+    assert table.of_node("n1") is None
+
+
+def test_vxlan_is_used_only_with_consent_and_only_to_peers_without_wireguard():
+    assert plan.tunnel_to(BOTH, row(1, "key")) == WIREGUARD
+    assert plan.tunnel_to(BOTH, row(1)) == VXLAN
+    assert plan.tunnel_to(replace(BOTH, tunnels=(WIREGUARD,)), row(1)) == ""
+    assert plan.batch_for(BOTH, [(None, row(1, "key"))], keepalive=True).nft == []
+
+
+def test_a_rotated_key_replaces_the_old_one_and_an_unchanged_peer_keeps_its_learned_endpoint():
+    rotated = plan.batch_for(BOTH, [(row(1, "old"), row(1, "new"))], keepalive=True).wg
+    assert rotated == [
+        "peer old remove",
+        "peer new allowed-ips 10.160.1.0/24 endpoint 192.0.2.1:4650 persistent-keepalive 25",
+    ]
+    [renamed] = plan.batch_for(BOTH, [(row(1, "k"), row(1, "k", node_name="x"))], keepalive=True).wg
+    assert "endpoint" not in renamed

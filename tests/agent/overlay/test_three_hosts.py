@@ -1,0 +1,137 @@
+"""Three hosts join a VXLAN cluster network, and their allocations stay connected whatever happens to the hosts.
+
+The tests share the cluster and run in order. `./run test-host` covers WireGuard.
+"""
+
+import signal
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from nomadpy.agent.overlay.host import wireguard_obstacle
+from tests.support.lan_hosts import lan, wait
+from tests.support.real_cluster import group, job, on_node, shell
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+ECHO = (
+    "import socket; s = socket.create_server(('', 7000)); "
+    "[(c.sendall(a[0].encode().ljust(200000)), c.close()) for c, a in iter(s.accept, None)]"
+)
+ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 2).makefile().read().strip())"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    if not wireguard_obstacle():
+        pytest.skip("these hosts would use WireGuard")
+    with lan() as add_host:
+        hosts = [add_host(f"h{number}", 10 + number) for number in (1, 2, 3)]
+        hosts[0].init("-raw-exec")
+        for host in hosts[1:]:
+            host.join(hosts[0], "-node", host.name, "-raw-exec")
+        yield SimpleNamespace(hosts=hosts, server=hosts[0], tasks={})
+
+
+def nodes(cluster):
+    return {one["Name"]: one for one in cluster.server.api().get("/v1/network/status")["Nodes"]}
+
+
+def start(cluster, name, host):
+    task = shell(f'exec {sys.executable} -S -c "{ECHO}"')
+    spec = job(name, group(task, Networks=[{"Mode": "bridge"}]), Constraints=[on_node(host.name)])
+    api = cluster.server.api()
+    api.put("/v1/jobs", {"Job": spec})
+    [stub] = wait(lambda: cluster.server.running(name), f"{name} to run")
+    alloc = api.get(f"/v1/allocation/{stub['ID']}")
+    return SimpleNamespace(id=alloc["ID"], address=alloc["NetworkStatus"]["Address"])
+
+
+def inside(namespace, *command):
+    words = ["nsenter", f"--net={namespace}", *command]
+    return subprocess.run(words, capture_output=True, text=True, timeout=60).stdout.strip()
+
+
+def source_seen(source, target):
+    """The address from which the target sees a connection, after a response of many packets."""
+    namespace = f"/run/nomadpy/network/{source.id}/netns"
+    return inside(namespace, sys.executable, "-S", "-c", ASK, target.address)
+
+
+def all_connected(cluster):
+    tasks = list(cluster.tasks.values())
+    return all(source_seen(a, b) == a.address for a in tasks for b in tasks if a is not b)
+
+
+def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_say_why(cluster):
+    wait(
+        lambda: (
+            [("-allow-unencrypted" in n["Problem"]) for n in nodes(cluster).values()] == [True] * 3
+        ),
+        "all nodes to report the problem",
+    )
+    cluster.early = start(cluster, "early", cluster.hosts[1])
+    assert cluster.early.address.startswith("172.26.")
+    assert "instead of the cluster network" in cluster.server.cli(
+        "alloc", "status", cluster.early.id
+    )
+    assert "nomadpy" not in inside(cluster.server.namespace, "ip", "link")
+
+
+def test_a_node_with_a_conflicting_route_joins_once_the_route_is_gone(cluster):
+    cluster.hosts[2].ip("route add 10.170.0.0/16 via 10.88.0.1")
+    cluster.server.cli("network", "enable", "-allow-unencrypted")
+    wait(lambda: "10.170.0.0/16 on interface eth0" in nodes(cluster)["h3"]["Problem"], "a conflict")
+    assert not nodes(cluster)["h3"]["Subnet"]
+    cluster.hosts[2].ip("route del 10.170.0.0/16")
+    wait(lambda: all(n["Backend"] == "vxlan" for n in nodes(cluster).values()), "all nodes to join")
+
+
+def test_new_allocations_reach_each_other_with_their_own_address_and_old_ones_keep_theirs(cluster):
+    for host in cluster.hosts:
+        # As Docker leaves it.
+        inside(host.namespace, "iptables", "-P", "FORWARD", "DROP")
+        cluster.tasks[host.name] = task = start(cluster, f"on-{host.name}", host)
+        assert nodes(cluster)[host.name]["Subnet"].startswith(task.address.rpartition(".")[0] + ".")
+    wait(lambda: all_connected(cluster), "the allocations to connect")
+    assert [one["ID"] for one in cluster.server.running("early")] == [cluster.early.id]
+    assert inside(cluster.hosts[1].namespace, sys.executable, "-c", ASK, cluster.early.address)
+
+
+def test_a_firewall_reload_and_deleted_interfaces_and_routes_are_repaired(cluster):
+    first, second, third = cluster.hosts
+    inside(first.namespace, "nft", "flush", "ruleset")
+    second.ip("link delete nomadpy-vx")
+    third.ip("route flush dev nomadpy-vx")
+    assert not all_connected(cluster)
+    wait(lambda: all_connected(cluster), "the repair")
+    wait(lambda: "senders" in inside(first.namespace, "nft", "list", "ruleset"), "the rules")
+
+
+def test_peers_follow_a_nodes_new_address(cluster):
+    cluster.hosts[2].change_address(23)
+    wait(lambda: nodes(cluster)["h3"]["Address"] == "10.88.0.23", "the new address")
+    wait(lambda: all_connected(cluster), "the allocations to reconnect")
+
+
+def test_traffic_flows_without_agents_and_a_client_restores_its_tunnel_without_servers(cluster):
+    for host in cluster.hosts:
+        host.stop(signal.SIGKILL)
+    assert all_connected(cluster)
+    client = cluster.hosts[1]
+    client.ip("link delete nomadpy-vx")
+    client.start()
+    wait(lambda: all_connected(cluster), "the tunnel to come back from the disk")
+    client.stop()
+
+
+def test_cleanup_removes_the_interfaces_routes_and_rules(cluster):
+    for host in cluster.hosts:
+        host.nomadpy("node", "cleanup", "-force", "-config", host.config_dir)
+        left = inside(
+            host.namespace, "sh", "-c", "ip link; ip route; nft list ruleset; iptables-save"
+        )
+        assert "nomadpy" not in left
+        assert "10.160." not in left

@@ -1,0 +1,68 @@
+"""No proxy table or DNS answer gives a node an address that leads to another task there."""
+
+import pytest
+
+from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.resources import (
+    AllocatedResources,
+    AllocatedSharedResources,
+    NetworkResource,
+    PortMapping,
+)
+from nomadpy.models.jobs.service import Service, ServiceRegistration
+from nomadpy.models.network.overlay import NodeSubnet
+from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
+from nomadpy.state import schema
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.tables.instance_addresses import for_dns, for_proxy
+
+LOCAL, CLUSTER, HOST = "172.26.64.2", "10.160.0.2", "192.0.2.1"
+
+
+def addresses(view, address, *, port=8000, reported=True, mode="bridge"):
+    """What the instance's own node, another member and a node outside the cluster network connect to."""
+    group = TaskGroup(
+        name="g", networks=[NetworkResource(mode=mode)], services=[Service(address_mode="alloc")]
+    )
+    ports = [PortMapping(label="http", value=20000, to=8000, host_ip=HOST)]
+    alloc = Allocation(
+        id="a",
+        node_id="own",
+        task_group="g",
+        job=Job(task_groups=[group]),
+        allocated_resources=AllocatedResources(shared=AllocatedSharedResources(ports=ports)),
+        network_status=AllocNetworkStatus(address=address) if reported else None,
+    )
+    store = StateStore()
+    with store.transaction(2, 0, "test") as tx:
+        tx.put(schema.ALLOCS, "a", alloc)
+        tx.put(
+            schema.NODE_SUBNETS, "10.160.0.0/24", NodeSubnet(subnet="10.160.0.0/24", node_id="own")
+        )
+    row = ServiceRegistration(alloc_id="a", node_id="own", address=address, port=port)
+    instance = view(
+        store.snapshot(), row, ProxiedInstance(id="", address=address, port=port, node_id="own")
+    )
+    return [
+        next((f"{one.address}:{one.port}" for one in reachable_instances([instance], *node)), None)
+        for node in (("own", True), ("member", True), ("outside", False))
+    ]
+
+
+@pytest.mark.parametrize("reported", [True, False])
+def test_a_local_bridge_address_never_leaves_its_node(reported):
+    assert addresses(for_proxy, LOCAL, reported=reported) == [f"{HOST}:20000"] * 3
+    assert addresses(for_proxy, LOCAL, port=9, reported=reported) == [f"{LOCAL}:9", None, None]
+    assert addresses(for_dns, LOCAL, reported=reported) == [f"{LOCAL}:8000", None, None]
+
+
+def test_a_cluster_address_is_used_only_by_members():
+    direct = f"{CLUSTER}:8000"
+    assert addresses(for_proxy, CLUSTER) == [direct, direct, f"{HOST}:20000"]
+    assert addresses(for_dns, CLUSTER) == [direct, direct, None]
+
+
+def test_host_addresses_and_the_operators_networks_are_left_alone():
+    assert addresses(for_dns, HOST, port=20000) == [f"{HOST}:20000"] * 3
+    assert addresses(for_dns, "10.244.1.5", mode="cni/calico") == ["10.244.1.5:8000"] * 3

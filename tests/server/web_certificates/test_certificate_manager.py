@@ -1,0 +1,253 @@
+"""Ingress certificates in a simulated cluster, with a CA that issues instantly."""
+
+import asyncio
+import itertools
+import ssl
+
+import msgspec
+import pytest
+from cryptography import x509
+
+from nomadpy.config.integrations.acme import AcmeBlock
+from nomadpy.fsm.commands import NodeAuthoritySet
+from nomadpy.models import calls
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.envelope import QueryOptions, WriteOptions
+from nomadpy.models.network.certificates import (
+    BundlesRequest,
+    CertificateUpload,
+    CertificateWrite,
+    StoredCertificate,
+    WantedCertificate,
+)
+from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.web import issue_from_ca, key_pair
+from nomadpy.rpc.methods import jobs, keyring, namespaces, web_certificates
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from nomadpy.server.health.assess import assess
+from nomadpy.server.leader.duties import LeaderDuties
+from nomadpy.server.web_certificates import orders
+from nomadpy.server.web_certificates.manager import CertificateManager
+from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.state import schema
+from tests.support.server.server_world import body, job, running
+
+ACME = AcmeBlock(directory="https://ca.example/directory", accept_terms=True)
+HOST = "www.example.org"
+SECOND, HOUR_S = 10**9, 3600
+
+
+def now_ns(world):
+    return world.leader.server.core.clock.now_ns()
+
+
+class FakeCA:
+    """Issues certificates that last 90 seconds, or raises `error`."""
+
+    def __init__(self):
+        self.orders, self.error, self.world = [], None, None
+
+    def issue(self, host_name):
+        at_ns = now_ns(self.world)
+        return issue_from_ca(*create_ca("test", 365, now_ns=at_ns), host_name, now_ns=at_ns)
+
+    async def order(self, _settings, account_key, host_name):
+        self.orders.append((asyncio.get_running_loop().time(), account_key, host_name))
+        await asyncio.sleep(2)
+        if self.error:
+            raise self.error
+        at_ns = now_ns(self.world)
+        return self.issue(host_name)._replace(not_before_ns=at_ns, not_after_ns=at_ns + 90 * SECOND)
+
+
+@pytest.fixture
+def ca(monkeypatch):
+    fake, init = FakeCA(), LeaderDuties.__init__
+
+    def wanted(snapshot):
+        return [
+            WantedCertificate(one.namespace, one.id, one.meta["host"], one.meta["source"])
+            for one in snapshot.jobs()
+            if not one.stop
+        ]
+
+    def with_manager(self, core, **parts):
+        init(self, core, **parts)
+        self.add(CertificateManager(core, parts["keyring"], wanted))
+
+    monkeypatch.setattr(LeaderDuties, "__init__", with_manager)
+    monkeypatch.setattr(orders, "order", fake.order)
+    return fake
+
+
+def site(source="", host=HOST, name="web", **fields):
+    return job(name, Meta={"host": host, "source": source}, **fields)
+
+
+def row(world, kind="acme", name=HOST, namespace="default"):
+    found = world.state.rows(schema.WEB_CERTIFICATES).get((namespace, kind, name))
+    return found or StoredCertificate(namespace="", kind=kind, name="")
+
+
+async def bundles(world, node):
+    request = BundlesRequest(node_id=node.id, secret_id=node.node.secret_id)
+    return await world.call(web_certificates.BUNDLES, request)
+
+
+async def upload(world, pair, name="shop", namespace="default"):
+    sent = CertificateUpload(
+        name=name, certificate=pair.chain_pem, private_key=pair.key_pem.decode()
+    )
+    request = CertificateWrite(upload=sent, options=WriteOptions(namespace=namespace))
+    return await world.call(web_certificates.UPLOAD, request)
+
+
+def health(world):
+    return assess(world.state, world.state.job("default", "web"), now_ns(world)).health
+
+
+async def test_a_certificate_is_ordered_once_and_renewed_by_the_next_leader(ca):
+    async with running(3, acme=ACME) as world:
+        ca.world, node = world, await world.node()
+        await world.register(site())
+        await world.register(site(name="second"))
+        first = await world.until(lambda: row(world).chain_pem)
+        delivered = await bundles(world, node)
+        (bundle,) = delivered.bundles
+        assert bundle.host_names == delivered.challenge_hosts == [HOST]
+        assert key_pair(bundle.pem.encode(), bundle.pem.encode()).chain_pem == first
+        assert delivered.thumbprint == orders.thumbprint(ca.orders[0][1])
+
+        secret = bundle.pem.split("PRIVATE KEY-----\n")[1][:60].encode()
+        assert secret not in msgspec.msgpack.encode(row(world))
+        assert b"PRIVATE" not in (await world.call(web_certificates.LIST, calls.Read())).body
+
+        old = world.leader
+        await world.leading.crash(power=True)
+        await world.has_leader(not_=old)
+        await world.until(lambda: row(world).chain_pem != first, seconds=80)
+        (began_s, account, _), (renewed_s, same_account, _) = ca.orders
+        assert account == same_account
+        assert 60 <= renewed_s - began_s < 70
+
+
+async def test_failures_back_off_and_show_in_the_jobs_health(ca):
+    async with running(acme=ACME) as world:
+        ca.world, ca.error, node = world, OrderError("no A record"), await world.node()
+        await world.register(site())
+        await world.settled()
+        await node.obey()
+        await world.until(lambda: row(world).error)
+        assert (health(world).state, health(world).reason) == (
+            "degraded",
+            f"certificate for {HOST}: no A record",
+        )
+
+        # Resubmitting the job does not reset the backoff.
+        await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web"))
+        await world.until(lambda: not row(world).jobs)
+        await world.register(site())
+        await asyncio.sleep(730)
+        assert [round(b[0] - a[0], -1) for a, b in itertools.pairwise(ca.orders)] == [120, 600]
+
+        ca.error = None
+        await world.call(web_certificates.RETRY, calls.Write(id=HOST))
+        await world.until(lambda: row(world).chain_pem)
+        await world.obeyed([node], lambda: health(world).state == "healthy")
+
+
+async def test_a_rate_limit_cannot_be_skipped(ca):
+    async with running(acme=ACME) as world:
+        ca.world, ca.error = world, OrderError("too many", wait_s=5 * HOUR_S)
+        await world.register(site())
+        await world.until(lambda: row(world).error)
+        assert row(world).retry_ns - now_ns(world) > 4.9 * HOUR_S * SECOND
+        with pytest.raises(ConflictError, match="rate limited"):
+            await world.call(web_certificates.RETRY, calls.Write(id=HOST))
+
+
+def test_one_namespace_cannot_use_up_the_accounts_orders():
+    due = [
+        StoredCertificate(namespace="noisy", kind="acme", name=f"{n}.example") for n in range(999)
+    ]
+    queue, now_s, served = orders.OrderQueue(), 0.0, []
+    while (now_s := now_s + queue.wait_s(now_s)) < 3 * HOUR_S:
+        if len(served) == 100:
+            due.append(StoredCertificate(namespace="quiet", kind="acme", name=HOST))
+        served.append(queue.take(due, now_s))
+        due.remove(served[-1])
+    assert served[100].namespace == "quiet"
+    assert 250 < len(served) <= 300
+
+
+async def test_without_acme_the_cluster_ca_signs_and_keys_follow_a_rotation(ca, tmp_path):
+    async with running() as world:
+        node, core = await world.node(), world.leader.server.core
+        await world.register(site())
+        await world.until(lambda: "do not hold the cluster's CA key" in row(world, "cluster").error)
+        certificate, key = create_ca("cluster", 365, now_ns=now_ns(world))
+        authority = RootKey(
+            key_id="ca", signing_key_pem=b"", ca_certificate_pem=certificate, ca_key_pem=key
+        )
+        await core.propose(NodeAuthoritySet(authority=authority))
+        await world.register(site(name="impostor", host="server.global.nomad"))
+        chain = await world.until(lambda: row(world, "cluster").chain_pem)
+        x509.load_pem_x509_certificate(chain.encode()).verify_directly_issued_by(
+            x509.load_pem_x509_certificate(certificate)
+        )
+        await world.until(
+            lambda: "reserved for agents" in row(world, "cluster", "server.global.nomad").error
+        )
+
+        before, old = await bundles(world, node), world.state.active_root_key().key_id
+        await world.call(keyring.ROTATE, calls.Write(flags={"full": "true"}))
+        await world.until(lambda: world.state.root_key(old).state == "inactive")
+        assert not world.state.encrypted_with(old)
+        assert await bundles(world, node) == before
+        (tmp_path / "pem").write_text(before.bundles[0].pem)
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(tmp_path / "pem")
+
+
+async def test_an_uploaded_certificate_serves_only_its_namespace_and_its_names(ca):
+    async with running() as world:
+        ca.world, node = world, await world.node()
+        await world.call(namespaces.UPSERT, calls.NamespaceWrite(namespace=Namespace(name="other")))
+        await upload(world, ca.issue("*.example.org"), namespace="other")
+        await world.register(site("shop"))
+        await world.register(site("shop", "a.b.example.org", "deep"))
+        await world.until(lambda: "does not exist" in row(world, "reference").error)
+        assert (await bundles(world, node)).bundles == []
+
+        await upload(world, ca.issue("*.example.org"))
+        await world.until(lambda: not row(world, "reference").error)
+        assert "not valid for this host name" in row(world, "reference", "a.b.example.org").error
+        assert [one.host_names for one in (await bundles(world, node)).bundles] == [[HOST]]
+        listed = body(
+            await world.call(
+                web_certificates.LIST, calls.Read(options=QueryOptions(namespace="other"))
+            )
+        )
+        assert [(one["Namespace"], one["Name"], one["Status"]) for one in listed] == [
+            ("other", "shop", "valid")
+        ]
+        with pytest.raises(ConflictError, match="is used by job"):
+            await world.call(web_certificates.DELETE, calls.Write(id="shop"))
+        await world.call(namespaces.DELETE, calls.Write(id="other"))
+        assert not row(world, "uploaded", "shop", "other").name
+
+
+def test_uploads_are_checked_and_accept_files_as_people_save_them():
+    at_ns = 1_800_000_000 * SECOND
+    authority = create_ca("test", 365, now_ns=at_ns)
+    one, other = (issue_from_ca(*authority, HOST, now_ns=at_ns) for _ in range(2))
+    saved = b"\xef\xbb\xbfBag Attributes\n" + one.key_pem + one.chain_pem.encode()
+    assert key_pair(*[saved.replace(b"\n", b"\r\n")] * 2) == one
+    for chain, key, reason in (
+        (one.chain_pem.encode(), other.key_pem, "does not match"),
+        (authority[0] + one.chain_pem.encode(), one.key_pem, "before its issuers"),
+        (one.key_pem, one.key_pem, "certificate is not valid PEM"),
+        (one.chain_pem.encode(), b"hunter2", "key is not valid"),
+    ):
+        with pytest.raises(InvalidRequestError, match=reason):
+            key_pair(chain, key)

@@ -1,0 +1,89 @@
+"""Run pebble, Let's Encrypt's test CA, on loopback. Its DNS server resolves every name to `address`."""
+
+import contextlib
+import json
+import os
+import shutil
+import ssl
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+import requests
+
+from nomadpy.demo.client import until
+from nomadpy.demo.cluster import free_ports
+from nomadpy.pki.issuing import create_ca, issue_certificate
+from nomadpy.runtime.clock import SystemClock
+
+
+class Pebble(NamedTuple):
+    """ca_file: verifies the ACME server. roots_pem: verifies the certificates that it issues. dns_api: pebble-challtestsrv's."""
+
+    directory: str
+    ca_file: str
+    roots_pem: str
+    dns_api: str
+
+    def trusting_context(self):
+        return ssl.create_default_context(cadata=self.roots_pem)
+
+
+@contextlib.contextmanager
+def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1"):
+    """http_port: where pebble sends HTTP-01 requests. It rejects some nonces, as a real CA may."""
+    assert shutil.which("pebble"), "install the Debian package pebble"
+    acme, management, dns, dns_api = (f"127.0.0.1:{port}" for port in free_ports(4))
+    with (
+        tempfile.TemporaryDirectory(prefix="nomadpy-pebble-") as name,
+        contextlib.ExitStack() as stack,
+    ):
+        folder, now_ns = Path(name), SystemClock().now_ns()
+        ca, ca_key = create_ca("pebble test", 1, now_ns=now_ns)
+        certificate, key = issue_certificate(ca, ca_key, "server", "global", now_ns=now_ns)
+        config = {
+            "listenAddress": acme,
+            "managementListenAddress": management,
+            "certificate": f"{folder}/cert.pem",
+            "privateKey": f"{folder}/key.pem",
+            "httpPort": http_port,
+            "tlsPort": 1,
+            "certificateValidityPeriod": lifetime_s,
+        }
+        for file, data in (("ca.pem", ca), ("cert.pem", certificate), ("key.pem", key)):
+            (folder / file).write_bytes(data)
+        (folder / "pebble.json").write_text(json.dumps({"pebble": config}))
+        only_dns = ["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]
+        for command in (
+            [
+                "pebble-challtestsrv",
+                *only_dns,
+                "-defaultIPv4",
+                address,
+                "-dns01",
+                dns,
+                "-management",
+                dns_api,
+            ],
+            ["pebble", "-config", f"{folder}/pebble.json", "-dnsserver", dns],
+        ):
+            environment = {**os.environ, "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "5"}
+            process = stack.enter_context(
+                subprocess.Popen(command, stdout=subprocess.DEVNULL, env=environment)
+            )
+            stack.callback(process.kill)
+
+        def roots():
+            with contextlib.suppress(requests.ConnectionError):
+                requests.get(f"https://{acme}/dir", verify=f"{folder}/ca.pem", timeout=10)
+                return requests.get(
+                    f"https://{management}/roots/0", verify=f"{folder}/ca.pem", timeout=10
+                ).text
+
+        yield Pebble(
+            f"https://{acme}/dir",
+            f"{folder}/ca.pem",
+            until(roots, seconds=60, what="pebble"),
+            f"http://{dns_api}",
+        )
