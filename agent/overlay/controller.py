@@ -116,7 +116,7 @@ class Overlay:
 
     async def _follow(self) -> NoReturn:
         await self._exists.wait()
-        backoff, index = Backoff(self._entropy), 0
+        backoff, index, restored = Backoff(self._entropy), 0, 0
         while True:
             node = self._proof()
             # The first read is consistent, so that a lagging server cannot undo what is on disk.
@@ -124,7 +124,7 @@ class Overlay:
                 min_index=index, wait_ns=int(WAIT_S * 1e9), allow_stale=bool(index)
             )
             request = NetworkChangesRequest(
-                node_id=node.node_id, secret_id=node.secret_id, options=options
+                node_id=node.node_id, secret_id=node.secret_id, restored=restored, options=options
             )
             try:
                 update = await self._caller.call(
@@ -134,9 +134,13 @@ class Overlay:
                 log.warning("failed to fetch cluster network changes", error=error.message)
                 await asyncio.sleep(backoff.next_s())
                 continue
-            if update.index > index:
+            if index and update.restored != restored:
+                # After a restore from a backup, indexes can be lower than those that the node has seen.
+                index = 0
+                await asyncio.sleep(backoff.next_s())
+            elif update.index > index:
                 backoff.reset()
-                index = update.index
+                index, restored = update.index, update.restored
                 self._updates.append(update)
                 self._wake.set()
             else:
@@ -182,6 +186,7 @@ class Overlay:
         return (
             own is not None
             and len(self._keys) > 1
+            and own.endpoint.public_key == self._keys[0].public
             and self._wanted is not None
             and self._wanted.public_key == self._keys[-1].public
             and (own.endpoint.address, own.endpoint.vxlan)

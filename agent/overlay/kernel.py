@@ -34,7 +34,7 @@ class Kernel:
         self._run_dir = run_dir
         self._firewall = firewall
         self._lock: IO[bytes] | None = None
-        self._expected: object = None
+        self._rules = ""
         self._routed: set[str] = set()
 
     def acquire(self, node_id: str) -> None:
@@ -76,7 +76,7 @@ class Kernel:
         moved: Collection[Change] = (),
     ) -> None:
         """Bring everything in line with the table. moved: changes since the kernel was last updated."""
-        self._expected = None
+        self._rules = ""
         self._ensure_bridge(node_id, member)
         batch = plan.batch_for(member, [(None, peer) for peer in peers], keepalive=keepalive)
         # The rules come first, so that a tunnel never accepts packets unchecked.
@@ -94,7 +94,7 @@ class Kernel:
             run("wg", "set", WIREGUARD, "listen-port", port, "private-key", "/dev/stdin", stdin=private_key)  # fmt: skip
             wg = _wireguard_lines(member, peers, moved, keepalive=keepalive)
         _execute(plan.Batch(ip=[*stale, *batch.ip], bridge=batch.bridge, wg=wg))
-        self._expected = _observe(member)
+        self._rules = _rules()
 
     def update(self, member: Member, changes: list[Change], *, keepalive: bool) -> None:
         """Apply changes to peers, in time proportional to their number."""
@@ -108,7 +108,7 @@ class Kernel:
         """Whether nothing was removed since `configure`, as by a firewall reload or a network manager."""
         routed = {str(network) for name, network in host.routes() if name in member.tunnels}
         try:
-            return routed == self._routed and self._expected == _observe(member)
+            return routed == self._routed and _has_interfaces(member) and self._rules == _rules()
         except OverlayError:
             return False
 
@@ -198,6 +198,9 @@ def _ensure_tunnels(member: Member, address: str) -> None:
                 f"link add {name} address {plan.mac_of(member.subnet)} type vxlan id {_VXLAN_ID} "
                 f"dstport {VXLAN_PORT} nolearning" + (f" local {local}" if local else "")
             )
+        if name == VXLAN and link and link["address"] != plan.mac_of(member.subnet):
+            # Peers derive this address, and udev's MACAddressPolicy may have replaced it.
+            lines.append(f"link set {name} address {plan.mac_of(member.subnet)}")
         lines.append(f"link set {name} mtu {member.mtu} up")
         lines.append(f"address replace {member.gateway}/32 dev {name}")
     _execute(plan.Batch(ip=lines))
@@ -224,16 +227,19 @@ def _wireguard_lines(
     return [*(f"peer {key} remove" for key in unwanted), *lines]
 
 
-def _observe(member: Member) -> object:
+def _has_interfaces(member: Member) -> bool:
     stats, addresses = psutil.net_if_stats(), psutil.net_if_addrs()
-    return (
-        [name in stats and "up" in stats[name].flags for name in (BRIDGE, *member.tunnels)],
-        [
-            any(one.address == member.gateway for one in addresses.get(name, ()))
-            for name in (BRIDGE, *member.tunnels)
-        ],
-        run("nft", "--terse", "list", "table", "ip", plan.TABLE),
-    )
+    for name in (BRIDGE, *member.tunnels):
+        wanted = {member.gateway, *([plan.mac_of(member.subnet)] if name == VXLAN else [])}
+        if name not in stats or "up" not in stats[name].flags.split(","):
+            return False
+        if not wanted <= {one.address for one in addresses.get(name, ())}:
+            return False
+    return True
+
+
+def _rules() -> str:
+    return run("nft", "--terse", "list", "table", "ip", plan.TABLE)
 
 
 def _execute(batch: plan.Batch) -> None:

@@ -9,25 +9,29 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import socket
 import subprocess
 
 from nomadpy.agent.network.plugins import search_path
+from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD
 from nomadpy.config.addresses import is_loopback, split_host_port
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.doctor.findings import Finding
 from nomadpy.doctor.network import listening_services
+from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT
 from nomadpy.runtime.errors import ConfigError
 
 COMMAND_TIMEOUT_S = 20.0
+_TUNNEL_PORTS = {WIREGUARD: WIREGUARD_PORT, VXLAN: VXLAN_PORT}
 
 _IPTABLES_DROPS = re.compile(r"^(:INPUT DROP|-A INPUT -j (DROP|REJECT))\b", re.MULTILINE)
-_IPTABLES_PORTS = re.compile(r"-p tcp .*--dports? ([\d,:]+) .*-j ACCEPT")
+_IPTABLES_PORTS = r" .*--dports? ([\d,:]+) .*-j ACCEPT"
 _IPTABLES_TRUSTED = re.compile(
     r"^-A \S+ (-s (?!127\.)\S+ |-i (?!lo )\S+ )+-j ACCEPT$", re.MULTILINE
 )
 _NFT_INPUT_CHAIN = re.compile(r"hook input [^}]*?policy (\w+);(.*?)^\t}", re.MULTILINE | re.DOTALL)
 _NFT_CATCH_ALL = re.compile(r"^\s*(counter packets \d+ bytes \d+ )?(drop|reject)\b", re.MULTILINE)
-_NFT_PORTS = re.compile(r"(?:tcp|th) dport ([\d-]+|\{[^}]*\}).*\baccept\b")
+_NFT_PORTS = r" dport ([\d-]+|\{[^}]*\}).*\baccept\b"
 _NFT_TRUSTED = re.compile(
     r'^\s*(ip6? saddr (?!127\.|::1)(\{[^}]*\}|\S+) |iif(name)? (?!"lo")\S+ )+(counter packets \d+ bytes \d+ )?accept$',
     re.MULTILINE,
@@ -60,31 +64,46 @@ def check_firewall(host: HostNetwork) -> Finding:
         return Finding("firewall", "skip", f"Cannot read the firewall rules: {error}", fix)
     if nftables is None and iptables is None:
         return Finding("firewall", "ok", "Neither nftables nor iptables is installed")
-    by_iptables = blocked_by_iptables(iptables or "", ports)
-    blocked = by_iptables | blocked_by_nftables(nftables or "", ports)
+    finding = _check_ports(nftables or "", iptables or "", ports, "tcp")
+    tunnels = {_TUNNEL_PORTS[name] for _, name in socket.if_nameindex() if name in _TUNNEL_PORTS}
+    if finding.is_problem or not tunnels:
+        return finding
+    for_tunnels = _check_ports(nftables or "", iptables or "", tunnels, "udp")
+    return for_tunnels if for_tunnels.is_problem else finding
+
+
+def _check_ports(nftables: str, iptables: str, ports: set[int], protocol: str) -> Finding:
+    by_iptables = blocked_by_iptables(iptables, ports, protocol)
+    blocked = by_iptables | blocked_by_nftables(nftables, ports, protocol)
     if not blocked:
-        return Finding("firewall", "ok", f"No rule found that blocks TCP {_listed(ports)}")
+        return Finding(
+            "firewall", "ok", f"No rule found that blocks {protocol.upper()} {_listed(ports)}"
+        )
     rules = f"{iptables}{nftables}"
     if "ufw-" in rules:
-        commands = [f"ufw allow {port}/tcp" for port in sorted(blocked)]
+        commands = [f"ufw allow {port}/{protocol}" for port in sorted(blocked)]
     elif "firewalld" in rules:
-        commands = [f"firewall-cmd --permanent --add-port={port}/tcp" for port in sorted(blocked)]
+        commands = [
+            f"firewall-cmd --permanent --add-port={port}/{protocol}" for port in sorted(blocked)
+        ]
         commands.append("firewall-cmd --reload")
     elif by_iptables:
         commands = [
-            f"iptables -I INPUT -p tcp --dport {port} -j ACCEPT" for port in sorted(blocked)
+            f"iptables -I INPUT -p {protocol} --dport {port} -j ACCEPT" for port in sorted(blocked)
         ]
     else:
-        commands = [f"nft insert rule inet filter input tcp dport {{ {_listed(blocked)} }} accept"]
+        commands = [
+            f"nft insert rule inet filter input {protocol} dport {{ {_listed(blocked)} }} accept"
+        ]
     return Finding(
         "firewall",
         "warn",
-        f"The firewall drops incoming connections, and no rule allows TCP {_listed(blocked)}",
+        f"The firewall drops incoming connections, and no rule allows {protocol.upper()} {_listed(blocked)}",
         f"Allow the other hosts of the cluster, for example with `{'; '.join(commands)}`.",
     )
 
 
-def blocked_by_iptables(rules: str, ports: set[int]) -> set[int]:
+def blocked_by_iptables(rules: str, ports: set[int], protocol: str = "tcp") -> set[int]:
     """Return the ports that the output of `iptables-save -t filter` leaves closed."""
     rules = re.sub(
         r"^-A (OUTPUT|\S*(FORWARD|forward|output|DOCKER|CNI|NOMAD)\S*) .*$",
@@ -94,10 +113,10 @@ def blocked_by_iptables(rules: str, ports: set[int]) -> set[int]:
     )
     if not _IPTABLES_DROPS.search(rules) or _IPTABLES_TRUSTED.search(rules):
         return set()
-    return _not_listed(ports, _IPTABLES_PORTS.findall(rules))
+    return _not_listed(ports, re.findall(f"-p {protocol}{_IPTABLES_PORTS}", rules))
 
 
-def blocked_by_nftables(rules: str, ports: set[int]) -> set[int]:
+def blocked_by_nftables(rules: str, ports: set[int], protocol: str = "tcp") -> set[int]:
     """Return the ports that the output of `nft list ruleset` leaves closed."""
     blocked: set[int] = set()
     # A packet must pass every table, so an accept rule counts only in its own.
@@ -106,7 +125,7 @@ def blocked_by_nftables(rules: str, ports: set[int]) -> set[int]:
             continue  # These are the rules of iptables-nft.
         for policy, body in _NFT_INPUT_CHAIN.findall(table):
             if (policy == "drop" or _NFT_CATCH_ALL.search(body)) and not _NFT_TRUSTED.search(body):
-                blocked |= _not_listed(ports, _NFT_PORTS.findall(table))
+                blocked |= _not_listed(ports, re.findall(f"(?:{protocol}|th){_NFT_PORTS}", table))
     return blocked
 
 

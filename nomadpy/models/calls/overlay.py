@@ -33,10 +33,14 @@ class SubnetClaimRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NetworkChangesRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A blocking query for what changed after `options.min_index`; 0 requests everything."""
+    """A blocking query for what changed after `options.min_index`; 0 requests everything.
+
+    It returns at once if `restored` is not the index of the last snapshot restore.
+    """
 
     node_id: str
     secret_id: str
+    restored: int = 0
     options: QueryOptions = QueryOptions()
 
 
@@ -47,3 +51,4 @@ class NetworkChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
     config: ClusterNetwork = ClusterNetwork()
     subnets: list[NodeSubnet] = []
     complete: bool = False
+    restored: int = 0

@@ -106,6 +106,8 @@ class NodeSubnets:
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:
+            if snapshot.table_index(schema.RESTORED) != request.restored:
+                return Found(index=request.options.min_index + 1, value=snapshot)
             return Found(index=snapshot.table_index(*_TABLES), value=snapshot)
 
         found = await self._queries.find(request.options, _WATCHED, read)
@@ -132,6 +134,7 @@ def changes_since(snapshot: Snapshot, known: int) -> calls.NetworkChanges:
             else list(node_subnets.changed_since(snapshot, known))
         ),
         complete=complete,
+        restored=snapshot.table_index(schema.RESTORED),
     )
 
 

@@ -51,12 +51,14 @@ def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:
     alloc = reads.alloc(row.alloc_id) if row.alloc_id else None
     if alloc is None or any(one.host_ip == row.address for one in _ports(alloc)):
         return ""
+    node = reads.node(row.node_id)
+    host = (node.attributes or {}).get("unique.network.ip-address", "") if node else ""
+    # Agents on loopback addresses share one host, and so its bridges.
+    if host == row.address or contains(_LOOPBACK, host):
+        return ""
     subnet = node_subnet(reads, row.node_id)
     if subnet is not None and contains(subnet.subnet, row.address):
         return "cluster"
-    node = reads.node(row.node_id)
-    if node is not None and (node.attributes or {}).get("unique.network.ip-address") == row.address:
-        return ""
     groups = (alloc.job.task_groups if alloc.job else None) or ()
     group = next((one for one in groups if one.name == alloc.task_group), None)
     return "node" if group is not None and _is_on_local_bridge(alloc, group, row.address) else ""

@@ -104,6 +104,7 @@ def test_a_node_can_send_only_from_its_own_subnet(tmp_path):
     "damage",
     [
         "nft flush ruleset",
+        f"ip link set {VXLAN} address 02:00:00:00:00:09",
         f"ip link delete {VXLAN}",
         f"ip link set {BRIDGE} down",
         "ip route del 10.160.1.0/24",

@@ -55,7 +55,7 @@ def status(call: Call) -> int:
         ),
     ),
     operands=(0, 0),
-    examples=("nomadpy network enable", "nomadpy network enable -cidr 172.20.0.0/14"),
+    examples=("nomadpy network enable", "nomadpy network enable -cidr 10.64.0.0/12"),
 )
 def enable(call: Call) -> int:
     """Enable the cluster network."""
