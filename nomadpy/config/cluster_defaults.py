@@ -158,6 +158,7 @@ DEFAULTS = (
     ClusterDefault((*_OPTIONS, "ephemeral_disk.enforce"), "pressure", "client"),
     ClusterDefault(("consul", "resolve_dns"), True, "client"),
     ClusterDefault(("server", "cluster_network", "enabled"), True, "server"),
+    ClusterDefault(("server", "cluster_network", "isolate_namespaces"), True, "server"),
 )
 
 

@@ -9,7 +9,7 @@ import pytest
 from nomadpy.agent.drivers.isolation.cgroups import Hierarchies
 from nomadpy.config.interfaces import HostNetwork, host_network
 from nomadpy.config.load import load, load_text
-from nomadpy.doctor import cluster, host, network, runtimes, settings
+from nomadpy.doctor import cluster, firewall, host, network, runtimes, settings
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
 from nomadpy.runtime.data_dir_lock import lock_data_dir
@@ -121,6 +121,16 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
             {"FailureTolerance": 0, "Servers": [{"Name": "s2", "Healthy": False}]},
         ),
         "/v1/nodes": (200, [{"Name": "n1", "Status": "down"}]),
+        "/v1/network/status": (
+            200,
+            {
+                "Config": {"Enabled": True},
+                "Nodes": [
+                    {"Name": "n2", "Status": "ready", "Backend": "wireguard,vxlan", "Problem": ""},
+                    {"Name": "n3", "Status": "ready", "Backend": "vxlan", "Problem": ""},
+                ],
+            },
+        ),
         "/v1/agent/self": (403, "Permission denied"),
     }
 
@@ -133,6 +143,7 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
     assert "300 seconds" in found["clock"].message
     assert "s2" in found["quorum"].message
     assert "n1 (down)" in found["nodes"].message
+    assert "WireGuard on 1 node and unencrypted VXLAN on n3" in found["network"].message
     assert found["backups"].status == "skip"
     answers["/v1/status/leader"] = (200, "")
     assert list(cluster.check_cluster(get, lambda: NOW_S))[-1][:2] == ("leader", "fail")
@@ -164,3 +175,9 @@ def test_a_broken_configuration_fails_with_its_file_and_line(capsys, tmp_path):
     config, api = json.loads(out)
     assert (status, config["Status"], api["Status"]) == (1, "fail", "fail")
     assert "a.hcl:1" in config["Message"]
+
+
+def test_an_open_tcp_port_does_not_count_for_the_tunnels_udp_port():
+    rules = ":INPUT DROP [0:0]\n-A INPUT -p tcp -m tcp --dport 4650 -j ACCEPT\n"
+    assert firewall.blocked_by_iptables(rules, {4650}, "udp") == {4650}
+    assert firewall.blocked_by_iptables(rules.replace("tcp", "udp"), {4650}, "udp") == set()

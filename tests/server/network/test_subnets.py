@@ -1,5 +1,7 @@
 """Servers assign subnets, never reuse one too early, and send nodes only what changed."""
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
@@ -105,6 +107,19 @@ async def test_a_key_rotation_waits_for_a_peer_that_is_down():
         )
         update = await world.call(overlay.CHANGES, request)
         assert [row.endpoint for row in update.subnets] == [with_key(3)]
+
+
+async def test_a_node_that_saw_another_history_is_answered_at_once():
+    async with running(cluster_network=TWO_SUBNETS) as world:
+        node = await world.node()
+        request = calls.NetworkChangesRequest(
+            node_id=node.id,
+            secret_id=node.node.secret_id,
+            restored=7,
+            options=QueryOptions(min_index=10**6),
+        )
+        async with asyncio.timeout(1):
+            assert (await world.call(overlay.CHANGES, request)).restored == 0
 
 
 def cluster_of(count, store=None, start=0):

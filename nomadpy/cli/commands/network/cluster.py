@@ -29,6 +29,7 @@ def status(call: Call) -> int:
         ("Allocation range", f"{config['CIDR']} (/{config['NodePrefix']} per node)"),
         ("Service range", config["ServiceCIDR"]),
         ("Allow unencrypted", config["AllowUnencrypted"]),
+        ("Isolate namespaces", config["IsolateNamespaces"]),
     ]
     say(pairs(settings))
     columns = ("Name", "Status", "Subnet", "Address", "Backend")
@@ -53,6 +54,11 @@ def status(call: Call) -> int:
             "Let nodes without WireGuard use VXLAN, which is neither encrypted nor authenticated. "
             "Use -allow-unencrypted=false to withdraw that.",
         ),
+        Flag(
+            "isolate-namespaces",
+            "Block connections between namespaces unless a job allows them. Use "
+            "-isolate-namespaces=false to allow them all.",
+        ),
     ),
     operands=(0, 0),
     examples=("nomadpy network enable", "nomadpy network enable -cidr 10.64.0.0/12"),
@@ -65,6 +71,7 @@ def enable(call: Call) -> int:
         "node-prefix": ("NodePrefix", options.number),
         "service-cidr": ("ServiceCIDR", options.text),
         "allow-unencrypted": ("AllowUnencrypted", options.on),
+        "isolate-namespaces": ("IsolateNamespaces", options.on),
     }
     changes = {name: read(flag) for flag, (name, read) in values.items() if flag in options.given}
     _update(call, {**changes, "Enabled": True})
