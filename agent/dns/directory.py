@@ -7,6 +7,8 @@
 | `TAG.NAME[.NAMESPACE].service.nomad` | healthy ones with the tag |
 | `INDEX.NAME[.NAMESPACE].service.nomad` | those of the allocation with the index; failing ones where no other has it |
 | `NAME[.NAMESPACE].proxy.nomad` | the node's proxy, for services that have a port there |
+| `NAME[.NAMESPACE].virtual.nomad` | the service's virtual address |
+| `[PREFIX.]NAME[.NAMESPACE].alloc.nomad` | as for `service`, but the allocations' addresses in the cluster network |
 | `HEX.addr.nomad` | the address itself; targets of SRV |
 """
 
@@ -17,11 +19,14 @@ import ipaddress
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from nomadpy.agent.proxy.table import ServiceKey
+from nomadpy.models.network.policy import VIRTUAL_ZONE
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
-SERVICE, PROXY, ADDRESS = "service", "proxy", "addr"
-ZONES = (SERVICE, PROXY, ADDRESS)
+SERVICE, PROXY, ADDRESS, ALLOC = "service", "proxy", "addr", "alloc"
+ZONES = (SERVICE, PROXY, ADDRESS, ALLOC, VIRTUAL_ZONE)
 """The zones under `nomad`. All other names are forwarded."""
 DEFAULT = "default"
 _PROTOCOLS = ("_tcp", "_udp")
@@ -64,9 +69,16 @@ class Directory:
         near: the proxy's addresses for unpublished services.
         """
         self._services: dict[ServiceKey, list[ProxiedInstance]] = {}
-        for service in services:
+        self._virtual: dict[ServiceKey, list[Place]] = {}
+        self._listed = list(services)
+        for service in self._listed:
             key = service.namespace.lower(), service.name.lower()
-            self._services.setdefault(key, []).extend(service.instances)
+            if service.virtual_address:
+                self._virtual.setdefault(key, []).append(Place(service.virtual_address, 0))
+            if service.instances or not service.virtual_address:
+                # An instance without a port can have an address only in the `alloc` zone.
+                addressed = (one for one in service.instances if one.address)
+                self._services.setdefault(key, []).extend(addressed)
         self._namespaces = {namespace for namespace, _ in self._services}
         self._proxied = {
             (one.namespace.lower(), one.name.lower()): one for one in proxied if one.port
@@ -79,10 +91,35 @@ class Directory:
         known = {one.address for instances in self._services.values() for one in instances}
         return frozenset(map(hexadecimal, known))
 
+    @functools.cached_property
+    def _allocations(self) -> Directory:
+        """The same services, at their allocations' own addresses."""
+        return Directory(
+            ProxiedService(
+                namespace=service.namespace,
+                name=service.name,
+                instances=[
+                    replace(one, address=one.alloc_address, port=0)
+                    for one in service.instances
+                    if one.alloc_address
+                ],
+            )
+            for service in self._listed
+            if service.instances
+        )
+
+    @functools.cached_property
+    def _virtual_namespaces(self) -> frozenset[str]:
+        return frozenset(namespace for namespace, _ in self._virtual)
+
     def find(self, zone: str, labels: tuple[str, ...], came_to: str) -> Entry | None:
         """What there is at `LABELS.ZONE.nomad`; None when the name does not exist. came_to: the address that was asked."""
         if not labels:
             return _NOTHING
+        if zone == ALLOC:
+            return self._allocations.find(SERVICE, labels, came_to)
+        if zone == VIRTUAL_ZONE:
+            return self._find_virtual(labels)
         if zone == ADDRESS:
             known = len(labels) == 1 and (
                 labels[0] in self._addresses or labels[0] == hexadecimal(came_to)
@@ -100,6 +137,13 @@ class Directory:
         if found is None and len(labels) == 1 and labels[0] in self._namespaces:
             return _NOTHING
         return None if found is None else Entry(found)
+
+    def _find_virtual(self, labels: tuple[str, ...]) -> Entry | None:
+        if len(labels) > 2:
+            return None
+        if places := self._virtual.get((labels[1] if len(labels) == 2 else DEFAULT, labels[0])):
+            return Entry(places)
+        return _NOTHING if len(labels) == 1 and labels[0] in self._virtual_namespaces else None
 
     def _named(self, zone: str, labels: tuple[str, ...], came_to: str) -> list[Place] | None:
         """Of NAME or NAME.NAMESPACE."""

@@ -40,7 +40,10 @@ from nomadpy.agent.network.alloc_networks import (
 from nomadpy.agent.network.firewall import Diversion
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.agent.overlay.membership import Member, Membership
+from nomadpy.agent.overlay.host import OverlayError
+from nomadpy.agent.overlay.membership import BRIDGE, Member, Membership
+from nomadpy.agent.policy.enforcer import PolicyEnforcer
+from nomadpy.agent.policy.view import port_of
 from nomadpy.agent.proxy import transparent
 from nomadpy.agent.proxy.controller.local_allocations import (
     Residents,
@@ -85,6 +88,7 @@ class NetworkHook(AllocHook):
         resolves_consul: bool = False,
         consul_port: int = 0,
         membership: Membership | None = None,
+        policy: PolicyEnforcer | None = None,
     ) -> None:
         """residents: told of each network, for the node's proxy.
 
@@ -93,6 +97,7 @@ class NetworkHook(AllocHook):
         self._resolves_consul = resolves_consul
         self._consul_port = consul_port
         self._membership = membership
+        self._policy = policy
         self._settings = settings
         self._networks = networks
         self._node = node
@@ -106,6 +111,7 @@ class NetworkHook(AllocHook):
             return Prepared()
         try:
             record = await self._present(state) or await self._make(subject, wanted, state)
+            await self._enforce_policy(record)
             if record.isolated:
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
                 await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
@@ -121,7 +127,7 @@ class NetworkHook(AllocHook):
                 if record.bridge:
                     record = await self._divert_dns(subject.alloc, record, state)
             prepared = await asyncio.to_thread(self._describe, subject, wanted, record)
-        except (PluginError, NamespaceError) as cause:
+        except (PluginError, NamespaceError, OverlayError) as cause:
             raise SetupError(
                 f"failed to create network {wanted.mode!r}: {cause.message}", recoverable=True
             ) from cause
@@ -142,16 +148,18 @@ class NetworkHook(AllocHook):
                     # It was not there when the tasks started.
                     record = await self._with_name_server(record, state)
                     if record.name_server:
-                        await asyncio.to_thread(self._write_resolv_conf, wanted, record)
+                        await asyncio.to_thread(
+                            self._write_resolv_conf, subject.alloc, wanted, record
+                        )
                 if not record.diverts_dns:
                     record = await self._divert_dns(subject.alloc, record, state)
                 rules = await asyncio.to_thread(self._networks.rules)
                 if not await asyncio.to_thread(self._networks.is_whole, record, rules):
-                    await self._mend(record, state)
+                    await self._enforce_policy(await self._mend(record, state))
                     subject.say(
                         "The allocation's network was damaged on the host and has been repaired"
                     )
-            except (PluginError, SetupError, OSError) as cause:
+            except (PluginError, SetupError, OverlayError, OSError) as cause:
                 log.warning(
                     "failed to repair allocation network",
                     alloc_id=subject.alloc.id,
@@ -163,14 +171,14 @@ class NetworkHook(AllocHook):
         record = decode(state.saved)
         self._residents.leave(subject.alloc.id)
         if record is not None:
-            await asyncio.to_thread(self._networks.remove, record)
+            await self._remove(record)
 
     async def end_strays(self, alloc_id: str, root: str) -> int:  # noqa: ARG002
         """See EndsStrays: the network of an allocation that the agent has forgotten."""
         record = await asyncio.to_thread(self._networks.noted, alloc_id)
         if record is not None:
             try:
-                await asyncio.to_thread(self._networks.remove, record)
+                await self._remove(record)
             except (PluginError, NamespaceError) as cause:
                 raise DriverError(
                     f"failed to remove the allocation's network: {cause.message}"
@@ -201,8 +209,17 @@ class NetworkHook(AllocHook):
         there = await asyncio.to_thread(self._networks.exists, record)
         if finished and there:
             return await self._mend(record, state)
-        await asyncio.to_thread(self._networks.remove, record)
+        await self._remove(record)
         return None
+
+    async def _remove(self, record: Record) -> None:
+        await asyncio.to_thread(self._networks.remove, record)
+        if self._policy is not None:
+            await self._policy.detach(record.container)
+
+    async def _enforce_policy(self, record: Record) -> None:
+        if self._policy is not None and record.bridge == BRIDGE:
+            await self._policy.attach(port_of(record), self._networks.namespace(record.container))
 
     async def _mend(self, record: Record, state: HookState) -> Record:
         mended = await asyncio.to_thread(self._networks.mend, record)
@@ -215,6 +232,11 @@ class NetworkHook(AllocHook):
         """Each step is saved before the next one, so that an agent that dies leaves nothing that it cannot undo."""
         alloc = subject.alloc
         member = await self._cluster_network(subject) if wanted.mode == "bridge" else None
+        if wanted.mode == "bridge" and member is None and alloc.job and alloc.job.network_policy:
+            raise SetupError(
+                "the job has a network_policy, but this node is not in the cluster network: see "
+                "`nomadpy network status`"
+            )
         record = self._record(alloc, wanted, member)
         if "portMappings" in record.runtime:
             await asyncio.to_thread(check_free, task_env.ports_of(alloc, ""))
@@ -335,7 +357,7 @@ class NetworkHook(AllocHook):
     def _describe(self, subject: HookedAlloc, wanted: NetworkResource, record: Record) -> Prepared:
         """Write the files of the tasks; returns what they get. Raises OSError."""
         alloc = subject.alloc
-        path, resolv_conf = self._write_resolv_conf(wanted, record)
+        path, resolv_conf = self._write_resolv_conf(alloc, wanted, record)
         mounts = [TaskMount(host_path=path, task_path=names.RESOLV_CONF)]
         if wanted.mode in HOST_MODES:
             return Prepared(mounts=mounts)
@@ -358,12 +380,15 @@ class NetworkHook(AllocHook):
         env = {**variables(alloc, status), **upstream_variables(alloc)}
         return Prepared(env=env, mounts=mounts, network=network)
 
-    def _write_resolv_conf(self, wanted: NetworkResource, record: Record) -> tuple[str, str]:
+    def _write_resolv_conf(
+        self, alloc: Allocation, wanted: NetworkResource, record: Record
+    ) -> tuple[str, str]:
         """Returns its path and its contents. Raises OSError."""
         own = record.name_server if self._residents.names else ""
         # Without a dns block in the job, the CNI plugins' result applies.
         dns = chains.status(record.result, wanted.dns).dns
-        text = names.resolv_conf(dns, names.host_resolv_conf(), own)
+        search = names.virtual_domain(alloc.namespace) if record.bridge == BRIDGE else ""
+        text = names.resolv_conf(dns, names.host_resolv_conf(), own, search)
         return self._networks.write(record.container, "resolv.conf", text), text
 
     def _hostname(self, alloc: Allocation, wanted: NetworkResource) -> str:

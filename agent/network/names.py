@@ -6,6 +6,7 @@ import ipaddress
 import re
 
 from nomadpy.models.jobs.resources import DNSConfig
+from nomadpy.models.network.policy import VIRTUAL_ZONE
 
 RESOLV_CONF = "/etc/resolv.conf"
 HOSTS = "/etc/hosts"
@@ -38,10 +39,11 @@ def host_resolv_conf() -> str:
     return ""
 
 
-def resolv_conf(dns: DNSConfig | None, host: str, own: str = "") -> str:
+def resolv_conf(dns: DNSConfig | None, host: str, own: str = "", search: str = "") -> str:
     """Generate an allocation's /etc/resolv.conf from the job's settings, with the host's as defaults.
 
     own: the node's DNS server, which replaces the host's; "" if there is none.
+    search: a domain that it serves. It is searched last, so that it shadows no other name.
     """
     # `domain` is the older spelling of a `search` with one entry.
     lines = [re.sub(r"^domain\b", "search", line) for line in reachable(host).splitlines()]
@@ -52,8 +54,13 @@ def resolv_conf(dns: DNSConfig | None, host: str, own: str = "") -> str:
             return [line for line in lines if line.split()[0] == key]
         return [f"{key} {' '.join(values)}"] if one_line else [f"{key} {one}" for one in values]
 
+    searches = choose("search", asked.searches, one_line=True)
+    if search and own and not asked.servers:
+        # Resolvers use only the last `search` line.
+        words = searches[-1].split() if searches else ["search"]
+        searches = [" ".join(dict.fromkeys((*words, search)))]
     chosen = [
-        *choose("search", asked.searches, one_line=True),
+        *searches,
         *choose("nameserver", asked.servers or ([own] if own else None), one_line=False),
         *choose("options", asked.options, one_line=True),
     ]
@@ -87,3 +94,8 @@ def _is_loopback(address: str) -> bool:
         return ipaddress.ip_address(address.partition("%")[0]).is_loopback
     except ValueError:
         return False
+
+
+def virtual_domain(namespace: str) -> str:
+    """Return the search domain for a namespace's short service names, or "" if it is too long for a DNS label."""
+    return f"{namespace.lower()}.{VIRTUAL_ZONE}.nomad" if len(namespace) <= 63 else ""

@@ -160,6 +160,7 @@ COMMANDS: dict[str, Entry] = {
     "namespace inspect": Entry("namespace", "inspect", "Print a namespace as JSON"),
     "namespace list": Entry("namespace", "list_", "List namespaces"),
     "namespace status": Entry("namespace", "status", "Show a namespace"),
+    "network check": Entry("network.check", "check", "Check whether one task can reach another"),
     "network disable": Entry("network.cluster", "disable", "Disable the cluster network"),
     "network enable": Entry("network.cluster", "enable", "Enable or configure the cluster network"),
     "network release": Entry("network.cluster", "release", "Free the subnets of removed nodes"),

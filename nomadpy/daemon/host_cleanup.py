@@ -26,6 +26,8 @@ from nomadpy.agent.network.plugins import Plugins, search_path
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.overlay import kernel
 from nomadpy.agent.overlay.membership import STATE_DIR_NAME
+from nomadpy.agent.policy.enforcer import STATE_FILE as POLICY_FILE
+from nomadpy.agent.policy.kernel import PolicyKernel
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.state.orphaned_tasks import stop_orphan
@@ -113,6 +115,8 @@ def _remove_networks(
             networks.remove(record)
             report(f"Removed the network of allocation {alloc_id[:8]}")
     if kernel.remove(settings.run_dir, firewall, state_dir / STATE_DIR_NAME):
+        PolicyKernel().remove()
+        (state_dir / POLICY_FILE).unlink(missing_ok=True)
         report("Removed the cluster network's interfaces, routes and rules")
     bridge = settings.bridge
     if bridge in [name for _, name in socket.if_nameindex()]:

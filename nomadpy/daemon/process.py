@@ -135,6 +135,7 @@ class Node:
         self.drivers: Mapping[str, Driver] = client.drivers if client else {}
         self.proxy = client.proxy if client else None
         self._overlay = client.overlay if client else None
+        self._policy = client.policy if client else None
         self._task_logs = client.task_logs if client else None
         self.servers = client.servers if client else None
         self._pool = client.pool if client else None
@@ -358,6 +359,8 @@ class Node:
                     tasks.create_task(self._task_logs.run(restored), name="task-logs")
                 if self.agent is not None and self._overlay is not None:
                     tasks.create_task(self._overlay.run(self.agent.loaded), name="cluster-network")
+                if self._policy is not None:
+                    tasks.create_task(self._policy.run(), name="network-policy")
                 if self.proxy is not None:
                     tasks.create_task(self.proxy.run(), name="service-proxy")
                 if self.agent is not None and self.server is not None:

@@ -103,6 +103,7 @@ from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
 from nomadpy.server.metric_sources.registry import all_sources
+from nomadpy.server.network.policy import NetworkPolicies
 from nomadpy.server.network.subnets import NodeSubnets
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Members
@@ -159,6 +160,7 @@ _ENDPOINTS = (
     CatalogProbes,
     Proxies,
     NodeSubnets,
+    NetworkPolicies,
     Absent,
     FuzzySearch,
     Variables,

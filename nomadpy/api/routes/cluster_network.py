@@ -9,7 +9,7 @@ from nomadpy.api.response import write_response
 from nomadpy.api.rpc_handlers import reader
 from nomadpy.models import calls
 from nomadpy.models.network.overlay import ClusterNetwork, SubnetReleaseRequest
-from nomadpy.rpc.methods import overlay
+from nomadpy.rpc.methods import network_policy, overlay
 
 
 async def configure(api: Api, request: Request) -> Reply:
@@ -29,6 +29,7 @@ async def release(api: Api, request: Request) -> Reply:
 
 ROUTES = [
     Route("GET", "/v1/network/status", reader(overlay.STATUS)),
+    Route("GET", "/v1/network/check", reader(network_policy.CHECK, words=("from", "to"))),
     Route("GET", "/v1/network/configuration", reader(overlay.SETTINGS)),
     Route("PUT POST", "/v1/network/configuration", configure),
     Route("PUT POST", "/v1/network/release", release),

@@ -13,6 +13,7 @@ from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import Membership
+from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
@@ -42,7 +43,9 @@ class NodeNetworks:
         look = NetworkFingerprint(self._settings, self._plugins, self._firewall)
         return {"alloc-networks": look, **FINGERPRINTERS}
 
-    def hook(self, node: Callable[[], Node], residents: Residents) -> NetworkHook:
+    def hook(
+        self, node: Callable[[], Node], residents: Residents, policy: PolicyEnforcer | None = None
+    ) -> NetworkHook:
         """Return the hook that creates allocation networks. `node` is as the servers know it; see
         NetworkHook for `residents`.
         """
@@ -53,6 +56,7 @@ class NodeNetworks:
             region=self._region,
             residents=residents,
             membership=self.membership,
+            policy=policy,
             resolves_consul=residents.names and bool(self._consul.resolve_dns),
             consul_port=self._consul.dns_port if self._consul.builtin else 0,
         )

@@ -21,6 +21,8 @@ from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
 from nomadpy.agent.overlay.controller import Overlay
+from nomadpy.agent.policy.enforcer import PolicyEnforcer
+from nomadpy.agent.policy.kernel import PolicyKernel
 from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
@@ -181,6 +183,14 @@ class ClientParts:
         observers: list[TaskObserver] = [] if usage is None else [usage]
         if self._spans is not None:
             observers.append(TaskSpans(self._spans.emit, self._clock))
+        self.policy: PolicyEnforcer = PolicyEnforcer(
+            networks.membership,
+            PolicyKernel(),
+            caller,
+            self._entropy,
+            proof=lambda: _proof(agent),
+            state_dir=Path(settings.data_dir),
+        )
         agent = Agent(
             settings,
             caller=caller,
@@ -204,7 +214,7 @@ class ClientParts:
             on_reply=lambda reply: self.overlay.hear(exists=reply.cluster_network),
             more_hooks=HookOrder(
                 allocs=(
-                    networks.hook(self._known_node, residents),
+                    networks.hook(self._known_node, residents, self.policy),
                     networks.consul_hook(self._consul_listeners, self._node_address),
                 ),
                 tasks=(

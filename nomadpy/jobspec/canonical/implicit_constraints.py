@@ -12,6 +12,7 @@ from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE
 from nomadpy.models.nodes.node import CONNECT_LISTENERS, FEATURES_ATTRIBUTE
 
 SERVICE_DISCOVERY = Constraint(
@@ -22,6 +23,7 @@ LISTENERS = Constraint(
     l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=CONNECT_LISTENERS, operand="set_contains"
 )
 VIRTUAL_NAMES = Constraint(l_target="${attr.consul.resolve_dns}", r_target="true", operand="=")
+CLUSTER_NETWORK = Constraint(l_target=f"${{attr.{BACKEND_ATTRIBUTE}}}", operand="is_set")
 CNI_PLUGINS = ("bridge", "firewall", "host-local", "loopback", "portmap")
 
 
@@ -30,7 +32,7 @@ def implied_constraints(job: Job) -> Job:
     groups = job.task_groups
     if not groups:
         return job
-    return msgspec.structs.replace(job, task_groups=[_group(group) for group in groups])
+    return msgspec.structs.replace(job, task_groups=[_group(job, group) for group in groups])
 
 
 def required_signals(group: TaskGroup) -> list[str]:
@@ -53,7 +55,7 @@ def _task_signals(task: Task) -> list[str]:
     return signals
 
 
-def _group(group: TaskGroup) -> TaskGroup:
+def _group(job: Job, group: TaskGroup) -> TaskGroup:
     held = list(group.constraints or [])
     before = len(held)
 
@@ -88,6 +90,8 @@ def _group(group: TaskGroup) -> TaskGroup:
     if any(service.transparent_proxy for service in _services(group)):
         require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):
+        if job.network_policy is not None:
+            require(CLUSTER_NETWORK)
         for plugin in CNI_PLUGINS:
             require(
                 Constraint(

@@ -36,6 +36,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     `via` is the address of its node's proxy, for services that are reachable only through it. DNS also uses `index` (-1 if
     there is none), `tags` and `failing`, which means that a check is failing or pending. Names in the `consul` domain
     use `weight` and `datacenter`. Nodes outside the `scope` of its address use `host_address` and `host_port`, if it has them.
+    `alloc_address` is the allocation's address in the cluster network, or "".
     """
 
     id: str
@@ -49,6 +50,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     tags: list[str] = []
     failing: bool = False
     weight: int = 1
+    alloc_address: str = ""
     datacenter: str = ""
     scope: Scope = ""
     host_address: str = ""
@@ -74,6 +76,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     meshed: bool = False
     instances: list[ProxiedInstance] = []
     claimed_at: int = 0
+    virtual_address: str = ""
 
 
 class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):

@@ -18,6 +18,8 @@ from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.dns_names import names_of
 
+_TABLES = ("services", "virtual_addresses")
+
 
 class ServiceNames:
     """RPC handlers."""
@@ -36,15 +38,15 @@ class ServiceNames:
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:
-            changed = str(snapshot.table_index("services")) != request.mark
+            changed = str(snapshot.table_index(*_TABLES)) != request.mark
             return Found(index=request.options.min_index + changed, value=changed)
 
-        found = await self._queries.find(request.options, [("table", "services")], read)
+        found = await self._queries.find(request.options, [("table", one) for one in _TABLES], read)
         if not found.value:
             return calls.NameTable(mark=request.mark)
         async with self._making:
             snapshot = self._core.snapshot()
-            index = snapshot.table_index("services")
+            index = snapshot.table_index(*_TABLES)
             if not is_good(_number(self._made.mark), index, _number(request.mark)):
                 packed = await self._run_blocking(lambda: pack(names_of(snapshot)))
                 self._made = calls.NameTable(mark=str(index), packed=packed)

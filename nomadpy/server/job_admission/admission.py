@@ -29,6 +29,7 @@ from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.consul.catalog import CATALOG_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.job_admission.default_provider import with_consul_provider
@@ -38,6 +39,7 @@ from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables import port_claims, proxies
+from nomadpy.state.tables.node_subnets import cluster_network
 
 
 class Admitted(msgspec.Struct, frozen=True):
@@ -106,6 +108,12 @@ def admit(
         )
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     broken += cycle_error(job, snapshot.job)
+    is_new_policy = job.network_policy and not (previous and previous.network_policy)
+    if is_new_policy and not cluster_network(snapshot).enabled:
+        broken.append(
+            "network_policy requires the cluster network, which is disabled: run `nomadpy network "
+            "enable`, or remove the block"
+        )
     if broken:
         raise ValidationError(format_errors(broken))
     clashes = port_claims.conflicts(
@@ -159,6 +167,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "an ingress gateway": (
             CATALOG_FORMAT if any(one.ingress for one in proxied_services_of(job)) else 0
         ),
+        "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [

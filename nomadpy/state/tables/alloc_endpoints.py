@@ -11,6 +11,7 @@ from ipaddress import IPv4Network, collapse_addresses
 from msgspec.structs import replace
 
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.policy import AllocEndpoint, Profile
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, NotFoundError
@@ -27,6 +28,18 @@ from nomadpy.state.tables.node_subnets import cluster_network, contains, node_su
 def endpoint_of(reads: Reads, alloc_id: str) -> AllocEndpoint | None:
     """Return an allocation's endpoint, or None if it is not in the cluster network."""
     return next(iter(select(reads.rows(ALLOC_ENDPOINTS), "alloc", alloc_id)), None)
+
+
+def is_borrowed(reads: Reads, row: ServiceRegistration) -> bool:
+    """Whether a registration names a cluster address that its namespace does not have.
+
+    Policy trusts the nodes' proxies, so they must not connect to such an address on that namespace's behalf.
+    """
+    config = cluster_network(reads)
+    if not config.modify_index or not contains(config.cidr, row.address):
+        return False
+    owner = reads.rows(ALLOC_ENDPOINTS).get(row.address)
+    return owner is None or owner.profile.namespace != row.namespace
 
 
 def profile_of(job: Job) -> Profile:

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from nomadpy.models.allocations.allocation import alloc_index
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
+from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
+from nomadpy.state.schema import VIRTUAL_ADDRESSES
+from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.instance_addresses import for_dns
 
 
 def names_of(reads: Reads) -> list[ProxiedService]:
-    """Every service that has a registration, by namespace and name; those of instances that fail are marked."""
+    """Every service that has a registration or a virtual address, by namespace and name; those of instances that fail are marked."""
     found: dict[tuple[str, str], list[ProxiedInstance]] = {}
     for row in reads.services():
         alloc = reads.alloc(row.alloc_id)
+        endpoint = endpoint_of(reads, row.alloc_id)
         instance = ProxiedInstance(
             # Nobody asks for it, and nothing else in a row is as long.
             id="",
@@ -21,10 +25,20 @@ def names_of(reads: Reads) -> list[ProxiedService]:
             index=alloc_index(alloc) if alloc is not None else -1,
             tags=row.tags or [],
             failing=bool(row.status),
+            alloc_address=endpoint.address if endpoint is not None else "",
         )
         found.setdefault((row.namespace, row.service_name), []).append(
             for_dns(reads, row, instance)
         )
+    virtual = {
+        (one.namespace, one.name): one.address for one in values(reads.rows(VIRTUAL_ADDRESSES))
+    }
     return [
-        ProxiedService(namespace=key[0], name=key[1], instances=found[key]) for key in sorted(found)
+        ProxiedService(
+            namespace=key[0],
+            name=key[1],
+            instances=found.get(key, []),
+            virtual_address=virtual.get(key, ""),
+        )
+        for key in sorted(found.keys() | virtual.keys())
     ]

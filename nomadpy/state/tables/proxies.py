@@ -17,6 +17,7 @@ from nomadpy.models.nodes.proxy import (
     ProxiedService,
 )
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables.alloc_endpoints import is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy
 
 SINCE_FORMAT = 7
@@ -129,7 +130,7 @@ def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list
     for row in reads.services_by_name(namespace, name):
         # A status is of checks that fail or have not run yet.
         # An external service has no proxy in front of it, so it cannot be part of the mesh.
-        if row.status or not row.port or (meshed and not row.alloc_id):
+        if row.status or not row.port or (meshed and not row.alloc_id) or is_borrowed(reads, row):
             continue
         node = reads.node(row.node_id) if meshed else None
         instance = ProxiedInstance(

@@ -1,0 +1,1 @@
+"""Enforce network policy and balance virtual service addresses in the kernel."""

@@ -1,0 +1,128 @@
+"""Load policy rules into the kernel, and detect their removal. All methods block and raise OverlayError."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+import struct
+from collections.abc import Iterable
+from ipaddress import IPv4Network
+
+from nomadpy.agent.overlay.host import OverlayError, run
+from nomadpy.agent.overlay.membership import Member
+from nomadpy.agent.policy import nft_script
+from nomadpy.agent.policy.nft_script import FAMILIES, TABLE, Ruleset
+from nomadpy.agent.policy.rules import FILTER_CHAINS
+from nomadpy.agent.policy.view import Port
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+# From linux/netfilter/nfnetlink.h and nf_tables.h.
+_NETLINK_NETFILTER = 12
+_NFTABLES_GROUP = 1 << 6
+_TABLE_DELETED = 10 << 8 | 2
+_HEADER = struct.Struct("=IH")
+
+
+class PolicyKernel:
+    """The policy tables. Each update is one atomic transaction. Calls must not overlap."""
+
+    def __init__(self) -> None:
+        self._loaded: Ruleset | None = None
+        self._version = ""
+        self._warned = False
+
+    def load(self, rules: Ruleset) -> None:
+        """Apply the difference from the previous ruleset, or replace the tables if their contents are unknown."""
+        loaded, self._loaded = self._loaded, None
+        if loaded is not None:
+            try:
+                self._apply(nft_script.difference(loaded, rules))
+            except OverlayError as error:
+                log.warning("replacing the network policy rules", error=error.message)
+                loaded = None
+        if loaded is None:
+            self._version = ""
+            self._apply(nft_script.replacement(rules))
+        self._loaded = rules
+
+    def _apply(self, lines: list[str]) -> None:
+        """Each transaction replaces an empty marker chain, so it fails if the tables are not as the last one left them."""
+        if not lines:
+            return
+        previous = self._version
+        version = hashlib.blake2b("\n".join([previous, *lines]).encode(), digest_size=8).hexdigest()
+        for family in FAMILIES:
+            lines.append(f"add chain {family} {TABLE} v{version}")
+            if previous:
+                lines.append(f"delete chain {family} {TABLE} v{previous}")
+        _nft(lines)
+        self._version = version
+
+    def verify(self) -> bool:
+        """Whether the tables are as loaded, and not flushed or restored from an older dump. If not, `load` replaces them."""
+        marker = f"v{self._version}"
+        try:
+            intact = self._loaded is None or all(
+                "drop" in _nft([f"list chain {family} {TABLE} {name}" for name in (base, marker)])
+                for family, base in FILTER_CHAINS
+            )
+        except OverlayError:
+            intact = False
+        if not intact:
+            log.warning("network policy rules were removed from the firewall, restoring them")
+            self._loaded = None
+        return self._loaded is not None
+
+    def remove(self) -> None:
+        """Delete the tables."""
+        self._loaded = None
+        _nft(nft_script.removal())
+
+    def route_through_host(self, member: Member, port: Port, namespace: str) -> None:
+        """Make an allocation send to its neighbors through the gateway, the only path that the bridge rules accept."""
+        halves = IPv4Network(member.subnet).subnets()
+        routes = [f"route replace {member.gateway}/32 dev eth0"]
+        routes += [f"route replace {half} via {member.gateway} dev eth0" for half in halves]
+        run("nsenter", f"--net={namespace}", "ip", "-batch", "-", stdin="\n".join([*routes, ""]))
+        # With br_netfilter, a connection to the allocation's own virtual address is bridged back to its port.
+        run("ip", "link", "set", "dev", port.interface, "type", "bridge_slave", "hairpin", "on")
+
+    def forget_udp_flows(self, flows: Iterable[tuple[str, str]]) -> None:
+        """Unpin UDP flows, each a virtual address and a former instance. A client that keeps sending would never move."""
+        for virtual, instance in flows:
+            try:
+                run("conntrack", "-D", "-p", "udp", "--orig-dst", virtual, "--reply-src", instance)
+            except OverlayError as error:
+                # It also fails when nothing matches.
+                if "0 flow entries" not in error.message and not self._warned:
+                    self._warned = True
+                    log.warning("UDP flows may stay on stopped instances", error=error.message)
+
+
+def _nft(lines: list[str]) -> str:
+    return run("nft", "-f", "-", stdin="\n".join([*lines, ""]))
+
+
+def open_events() -> socket.socket:
+    """Return a nonblocking socket that receives nftables changes. Raises OSError."""
+    events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+    try:
+        events.bind((0, _NFTABLES_GROUP))
+    except OSError:
+        events.close()
+        raise
+    events.setblocking(False)
+    return events
+
+
+def deletes_table(data: bytes) -> bool:
+    """Whether a datagram from `open_events` reports that a table was deleted, as a firewall reload does."""
+    offset = 0
+    while offset + _HEADER.size <= len(data):
+        length, kind = _HEADER.unpack_from(data, offset)
+        if kind == _TABLE_DELETED:
+            return True
+        offset += max((length + 3) & ~3, _HEADER.size)
+    return False

@@ -1,0 +1,209 @@
+"""Build a node's nftables ruleset from its view. Pure.
+
+The rules are in the host's network namespace, out of the tasks' reach.
+
+- The bridge table pins each port to its MAC and IPv4 address, and accepts only frames for the host. So all traffic is
+  routed, even between neighbors, and br_netfilter is not needed.
+- Both the source's node and the destination's node must allow a connection. An allocation starts only once its node has
+  a current view, so a reused address is judged correctly by one of them, however stale the other is.
+- Every packet is judged by its connection's two ends, so revoking access also ends open connections.
+
+Job and namespace names appear only as hashes, so user text never becomes nftables syntax.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Address, IPv4Network
+
+import msgspec
+
+from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD, Member
+from nomadpy.agent.policy.nft_script import Chain, Name, Ruleset, Set
+from nomadpy.agent.policy.view import Port, View
+from nomadpy.models.network.policy import EVERYONE, AllocEndpoint, Profile, is_isolated, may_connect
+
+_CLIENT = "ct original ip saddr"
+_DIALED = "ct original ip daddr"
+_SERVER = "ct reply ip saddr"
+"""The destination after DNAT."""
+_VERDICTS = "ipv4_addr : verdict"
+_CLOSED = ("closed", "")
+FILTER_CHAINS = (("ip", "forward"), ("bridge", "from_port"))
+"""A base chain of each table that always has a `drop` rule."""
+
+Group = tuple[str, str]
+"""("named", ENTRY): the jobs that an `allow_from` entry matches. ("allows", ENTRY): those that have it. _CLOSED: those with any."""
+
+
+def ruleset(member: Member, ports: Collection[Port], view: View) -> Ruleset:
+    """Return the rules for a node's allocations. A port without an endpoint can send and receive nothing."""
+    builder = _Builder(member, view)
+    local = list(filter(None, map(view.endpoint_of, ports)))
+    builder.add_ports(ports)
+    builder.add_policies(local)
+    builder.add_services(backends(ports, view))
+    return Ruleset(builder.chains, builder.sets)
+
+
+def backends(ports: Collection[Port], view: View) -> dict[str, list[str]]:
+    """Return the healthy instances of each virtual address that one of the node's allocations may connect to."""
+    callers = list({one.profile: None for one in map(view.endpoint_of, ports) if one})
+    reachable: dict[Profile, bool] = {}
+    found: dict[str, list[str]] = {}
+    for one in view.endpoints.values():
+        if one.serves and one.profile not in reachable:
+            reachable[one.profile] = any(
+                may_connect(caller, one.profile, isolated=view.isolated) for caller in callers
+            )
+        for address in one.serves if reachable.get(one.profile) else ():
+            found.setdefault(address, []).append(one.address)
+    return {address: sorted(instances) for address, instances in found.items()}
+
+
+class _Builder:
+    def __init__(self, member: Member, view: View) -> None:
+        self._member = member
+        self._view = view
+        self._groups: dict[Group, Set] = {}
+        self.chains = _base_chains(member)
+        self.sets: dict[Name, Set] = {}
+
+    def add_ports(self, ports: Collection[Port]) -> None:
+        for name, kind, keys in (
+            ("ports", "ifname", [f'"{one.interface}"' for one in ports]),
+            ("macs", "ifname . ether_addr", [f'"{one.interface}" . {one.mac}' for one in ports]),
+            ("ips", "ifname . ipv4_addr", [f'"{one.interface}" . {one.address}' for one in ports]),
+        ):
+            self.sets["bridge", name] = Set(kind, dict.fromkeys(keys, ""))
+        hairpins = {f"{one.address} . {one.address}": "" for one in ports}
+        self.sets["ip", "hairpins"] = Set("ipv4_addr . ipv4_addr", hairpins)
+
+    def add_policies(self, local: list[AllocEndpoint]) -> None:
+        names = {one.profile: _digest(one.profile) for one in local}
+        for profile, name in names.items():
+            self.chains["ip", f"out_{name}"] = Chain(self._outbound(profile, f"peers_{name}"))
+            self.chains["ip", f"peers_{name}"] = Chain(self._peers(profile))
+            self.chains["ip", f"in_{name}"] = Chain(self._inbound(profile))
+        for name, prefix in (("sources", "out"), ("destinations", "in")):
+            verdicts = {one.address: f"goto {prefix}_{names[one.profile]}" for one in local}
+            self.sets["ip", name] = Set(_VERDICTS, verdicts)
+        for one in self._view.endpoints.values():
+            for group in _groups_of(one.profile):
+                if group in self._groups:
+                    self._groups[group].elements[one.address] = ""
+
+    def add_services(self, services: dict[str, list[str]]) -> None:
+        for address, instances in services.items():
+            choices = ", ".join(f"{number} : {one}" for number, one in enumerate(instances))
+            rule = f"dnat to numgen random mod {len(instances)} map {{ {choices} }}"
+            self.chains["ip", f"service_{address}"] = Chain([rule])
+        verdicts = {address: f"goto service_{address}" for address in services}
+        self.sets["ip", "services"] = Set(_VERDICTS, verdicts)
+
+    def _outbound(self, profile: Profile, peers: str) -> list[str]:
+        config = self._member.config
+        rules = [
+            f"{_DIALED} {self._member.gateway} return",
+            f"{_DIALED} {config.cidr} goto {peers}",
+            f"{_DIALED} {config.service_cidr} goto {peers}",
+        ]
+        if profile.egress is None:
+            return rules
+        if profile.egress:
+            rules.append(f"{_DIALED} {{ {', '.join(profile.egress)} }} return")
+        return [*rules, "goto refuse"]
+
+    def _peers(self, profile: Profile) -> list[str]:
+        groups = [("named", profile.names[1]), *(("allows", name) for name in profile.names)]
+        rules = [f"{_SERVER} {self._set(group)} return" for group in groups]
+        # Dropped and not rejected: the destination may be about to appear in the view, and TCP retries.
+        return [*rules, "drop" if self._view.isolated else f"{_SERVER} {self._set(_CLOSED)} drop"]
+
+    def _inbound(self, profile: Profile) -> list[str]:
+        if not is_isolated(profile, by_default=self._view.isolated):
+            return []
+        if EVERYONE in profile.allow_from:
+            return [f"{_CLIENT} {self._member.config.cidr} return", "drop"]
+        entries = dict.fromkeys((profile.names[1], *profile.allow_from))
+        return [*(f"{_CLIENT} {self._set(('named', one))} return" for one in entries), "drop"]
+
+    def _set(self, group: Group) -> str:
+        name = f"{group[0]}_{_digest(group[1])}"
+        self.sets["ip", name] = self._groups.setdefault(group, Set("ipv4_addr", {}))
+        return f"@{name}"
+
+
+def _groups_of(profile: Profile) -> Iterable[Group]:
+    yield from (("named", name) for name in profile.names)
+    yield from (("allows", entry) for entry in profile.allow_from)
+    if profile.allow_from:
+        yield _CLOSED
+
+
+def _digest(value: object) -> str:
+    return hashlib.blake2b(msgspec.msgpack.encode(value), digest_size=12).hexdigest()
+
+
+def _base_chains(member: Member) -> dict[Name, Chain]:
+    config, bridge = member.config, f'"{member.bridge}"'
+    inside = f'{{ {bridge}, "{WIREGUARD}", "{VXLAN}" }}'
+    pool = IPv4Network(config.cidr)
+    mask = IPv4Address(int(pool.netmask) | int(IPv4Network(member.subnet).hostmask))
+    forward = [
+        f"iifname != {inside} oifname != {inside} accept",
+        "ct state { invalid, untracked } drop",
+        f"ip daddr {config.service_cidr} goto refuse",
+        f"ct direction original iifname != {inside} jump foreign",
+        f"{_CLIENT} {member.subnet} jump outbound",
+        f"{_SERVER} {member.subnet} jump inbound",
+    ]
+    foreign = [
+        # Such a packet would pass for an allocation's or a node's.
+        f"ip saddr {config.cidr} drop",
+        f"oifname {bridge} ct status dnat accept",
+        # Other bridges on this host are masqueraded to the gateway, which every node trusts.
+        *(["drop"] if config.isolate_namespaces else []),
+    ]
+    inbound = [
+        # Mapped ports, and then the gateways: the nodes' proxies, ingress and host-mode tasks.
+        f"ct status dnat {_DIALED} != {config.service_cidr} return",
+        f"{_CLIENT} & {mask} == {pool.network_address + 1} return",
+        f"{_SERVER} vmap @destinations",
+        "drop",
+    ]
+    from_port = [
+        "iifname != @ports accept",
+        "iifname . ether saddr != @macs drop",
+        "ether type ip meta pkttype host iifname . ip saddr @ips accept",
+        (
+            f"ether type arp arp daddr ip {member.gateway} iifname . arp saddr ip @ips "
+            "iifname . arp saddr ether @macs accept"
+        ),
+        "drop",
+    ]
+    # The bridge floods frames for a MAC address that it has forgotten.
+    to_port = ["oifname @ports ether type ip oifname . ip daddr != @ips drop"]
+    return {
+        ("bridge", "from_port"): Chain(from_port, "filter hook prerouting priority -200"),
+        ("bridge", "to_port"): Chain(to_port, "filter hook postrouting priority -200"),
+        ("ip", "forward"): Chain(forward, "filter hook forward priority -10"),
+        ("ip", "input"): Chain(
+            [f"iifname {bridge} ct direction original jump outbound"],
+            "filter hook input priority -10",
+        ),
+        ("ip", "output"): Chain(
+            [f"oifname {bridge} icmp type redirect drop"], "filter hook output priority -10"
+        ),
+        ("ip", "balance"): Chain(
+            [f"iifname {bridge} ip daddr vmap @services"], "nat hook prerouting priority -110"
+        ),
+        ("ip", "hairpin"): Chain(
+            ["ip saddr . ip daddr @hairpins masquerade"], "nat hook postrouting priority 90"
+        ),
+        ("ip", "foreign"): Chain(foreign),
+        ("ip", "outbound"): Chain([f"{_CLIENT} vmap @sources", "drop"]),
+        ("ip", "inbound"): Chain(inbound),
+        ("ip", "refuse"): Chain(["meta l4proto tcp reject with tcp reset", "reject"]),
+    }

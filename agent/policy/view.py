@@ -1,0 +1,57 @@
+"""What a node knows about its own and other allocations' addresses. Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.agent.network.alloc_networks import Record, addresses
+from nomadpy.models.calls.network_policy import EndpointChanges
+from nomadpy.models.network.policy import AllocEndpoint
+
+
+class Port(msgspec.Struct, frozen=True, kw_only=True):
+    """An allocation's connection to the bridge. interface: the host's end. mac: the allocation's end."""
+
+    alloc_id: str
+    address: str
+    interface: str
+    mac: str
+
+
+def port_of(record: Record) -> Port:
+    """Return the port that the bridge plugin created for a network."""
+    interfaces = (record.result or {})["interfaces"]
+    outer = next(
+        one for one in interfaces if not one.get("sandbox") and one["name"] != record.bridge
+    )
+    inner = next(one for one in interfaces if one.get("sandbox"))
+    return Port(
+        alloc_id=record.container,
+        address=addresses(record)[0],
+        interface=outer["name"],
+        mac=inner["mac"],
+    )
+
+
+class View(msgspec.Struct, frozen=True, kw_only=True):
+    """The endpoints that the servers sent, by address. See EndpointChanges for the other fields."""
+
+    index: int = 0
+    mark: str = ""
+    isolated: bool = True
+    endpoints: dict[str, AllocEndpoint] = {}
+
+    def updated(self, changes: EndpointChanges) -> View:
+        """Return the view after a reply from the servers."""
+        endpoints = {} if changes.complete else dict(self.endpoints)
+        for address in changes.removed:
+            endpoints.pop(address, None)
+        endpoints.update((one.address, one) for one in changes.changed)
+        return View(
+            index=changes.index, mark=changes.mark, isolated=changes.isolated, endpoints=endpoints
+        )
+
+    def endpoint_of(self, port: Port) -> AllocEndpoint | None:
+        """Return a port's endpoint; None while the view has no owner for its address, or a previous one."""
+        found = self.endpoints.get(port.address)
+        return found if found is not None and found.alloc_id == port.alloc_id else None

@@ -1,0 +1,40 @@
+"""Calls between clients and servers for network policy and virtual addresses."""
+
+from __future__ import annotations
+
+from nomadpy.models.calls.base import Call
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.network.policy import AllocEndpoint
+
+
+class AddressBindRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Reports an allocation's address before its tasks start."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+    address: str
+
+
+class EndpointsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A blocking query for the endpoints that a node needs. `since` and `mark` are from the previous reply."""
+
+    node_id: str
+    secret_id: str
+    since: int = 0
+    mark: str = ""
+    options: QueryOptions = QueryOptions()
+
+
+class EndpointChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The changes up to `index`. If `complete`, `changed` replaces everything that the node knows.
+
+    mark: identifies the selection of endpoints. removed: addresses. isolated: the cluster's `isolate_namespaces`.
+    """
+
+    index: int = 0
+    mark: str = ""
+    complete: bool = False
+    isolated: bool = False
+    changed: list[AllocEndpoint] = []
+    removed: list[str] = []

@@ -1,0 +1,137 @@
+"""Select the endpoints that a node needs, and compute what changed among them since an index."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections import deque
+
+import msgspec
+
+from nomadpy.models.calls.network_policy import EndpointChanges
+from nomadpy.models.network.policy import EVERYONE, AllocEndpoint, is_isolated
+from nomadpy.state.engine.changes import Change, ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import select
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.schema import ALLOC_ENDPOINTS, CLUSTER_NETWORK, RESTORED
+from nomadpy.state.tables.node_subnets import cluster_network
+
+MAX_JOURNAL = 20_000
+"""A node that is more endpoint changes behind than this gets its complete view again."""
+
+
+class Interest(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node's allocations need to know.
+
+    sources: the `allow_from` entries, explicit or implied, of its isolated jobs. names: the entries that match its jobs.
+    """
+
+    node_id: str
+    isolated: bool
+    sources: frozenset[str]
+    names: frozenset[str]
+
+    def includes(self, row: AllocEndpoint | None) -> bool:
+        """Whether the node needs an endpoint."""
+        if row is None:
+            return False
+        allow_from = row.profile.allow_from
+        return (
+            row.node_id == self.node_id
+            or not self.sources.isdisjoint(row.profile.names)
+            or not self.names.isdisjoint(allow_from)
+            or (not self.isolated and bool(row.serves or allow_from))
+        )
+
+    def selections(self) -> list[tuple[str, str | bool]]:
+        """Return indexes and keys that together cover the endpoints that it includes."""
+        namespaces = sorted({entry.partition("/")[0] for entry in self.sources})
+        found: list[tuple[str, str | bool]] = [("node", self.node_id), ("has_allow_from", True)]
+        found += [("namespace", name) for name in namespaces]
+        return found if self.isolated else [*found, ("serves", True)]
+
+
+def interest_of(snapshot: Snapshot, node_id: str) -> Interest:
+    """Derive a node's interest from the endpoints that it has bound."""
+    isolated = cluster_network(snapshot).isolate_namespaces
+    profiles = [row.profile for row in select(snapshot.rows(ALLOC_ENDPOINTS), "node", node_id)]
+    sources = frozenset(
+        entry
+        for one in profiles
+        if is_isolated(one, by_default=isolated)
+        for entry in (one.names[1], *one.allow_from)
+    )
+    names = frozenset(name for one in profiles for name in one.names)
+    return Interest(node_id=node_id, isolated=isolated, sources=sources - {EVERYONE}, names=names)
+
+
+def watched(snapshot: Snapshot, node_id: str) -> list[Key]:
+    """Return the keys that a node's view depends on."""
+    selections = interest_of(snapshot, node_id).selections()
+    return [
+        ("table", CLUSTER_NETWORK.name),
+        *(("by", ALLOC_ENDPOINTS.name, index, key) for index, key in selections),
+    ]
+
+
+class Journal:
+    """The recent changes to endpoints. Indexes are the same on every server, so a node can switch between them."""
+
+    def __init__(self, index: int) -> None:
+        """index: that of the state when `record` was subscribed."""
+        self._complete_after = index
+        self._entries: deque[tuple[int, Change]] = deque()
+
+    def record(self, changes: ChangeSet) -> None:
+        """Follow the state's change feed."""
+        if changes.restored:
+            self._entries.clear()
+            self._complete_after = changes.index
+        self._entries.extend(
+            (changes.index, one) for one in changes.changes if one.table == ALLOC_ENDPOINTS.name
+        )
+        while len(self._entries) > MAX_JOURNAL:
+            self._complete_after = self._entries.popleft()[0]
+
+    def changes_for(
+        self, snapshot: Snapshot, node_id: str, since: int, mark: str
+    ) -> EndpointChanges:
+        """Return what brings a node's view from `since` and `mark` up to the current snapshot."""
+        interest, rows = interest_of(snapshot, node_id), snapshot.rows(ALLOC_ENDPOINTS)
+        current = _mark(snapshot, interest)
+        complete = mark != current or not self._complete_after <= since <= snapshot.index
+        if complete:
+            addresses = {
+                row.address: None
+                for index, key in interest.selections()
+                for row in select(rows, index, key)
+                if interest.includes(row)
+            }
+        else:
+            recent = itertools.takewhile(lambda entry: entry[0] > since, reversed(self._entries))
+            addresses = {
+                change.key: None
+                for _, change in recent
+                if interest.includes(change.before) or interest.includes(change.after)
+            }
+        found = {address: rows.get(address) for address in addresses}
+        return EndpointChanges(
+            index=snapshot.index,
+            mark=current,
+            complete=complete,
+            isolated=interest.isolated,
+            changed=[row for row in found.values() if row and interest.includes(row)],
+            removed=[address for address, row in found.items() if not interest.includes(row)],
+        )
+
+
+def _mark(snapshot: Snapshot, interest: Interest) -> str:
+    """An index refers to a different history after a restore, so that is part of the mark."""
+    parts = (
+        snapshot.table_index(RESTORED),
+        interest.isolated,
+        sorted(interest.sources),
+        sorted(interest.names),
+    )
+    return hashlib.blake2b(msgspec.msgpack.encode(parts), digest_size=16).hexdigest()

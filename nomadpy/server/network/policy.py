@@ -1,0 +1,83 @@
+"""NetworkPolicy.*: bind allocation addresses, send nodes the endpoints that they need, and check reachability."""
+
+from __future__ import annotations
+
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.calls.network_policy import (
+    AddressBindRequest,
+    EndpointChanges,
+    EndpointsRequest,
+)
+from nomadpy.models.envelope import Answer
+from nomadpy.rpc.authorization import granted
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import network_policy
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.network.endpoint_views import Journal, watched
+from nomadpy.server.network.reachability import check
+from nomadpy.server.reads.query import Found
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import ALLOC_ENDPOINTS
+from nomadpy.state.tables import alloc_endpoints
+
+
+class NetworkPolicies:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._journal = Journal(self._core.snapshot().index)
+        self._core.store.subscribe(self._journal.record)
+        services.router.register(network_policy.BIND, self.bind)
+        services.router.register(network_policy.ENDPOINTS, self.endpoints)
+        services.router.register(network_policy.CHECK, self.check)
+
+    async def bind(self, _: CallContext, request: AddressBindRequest) -> calls.IndexReply:
+        """Record an allocation's address. Safe to repeat."""
+        snapshot = self._core.snapshot()
+        known_node(snapshot, request.node_id, request.secret_id)
+        # Keep invalid requests out of the log.
+        alloc_endpoints.bound(snapshot, request.node_id, request.alloc_id, request.address)
+        applied = await self._core.propose(
+            commands.AllocAddressBind(
+                node_id=request.node_id, alloc_id=request.alloc_id, address=request.address
+            )
+        )
+        return calls.IndexReply(index=applied.index)
+
+    async def endpoints(self, _: CallContext, request: EndpointsRequest) -> EndpointChanges:
+        """Block until the endpoints that a node needs have changed."""
+        known_node(self._core.snapshot(), request.node_id, request.secret_id)
+        since = request.since
+
+        def read(snapshot: Snapshot) -> Found:
+            nonlocal since
+            found = self._journal.changes_for(snapshot, request.node_id, since, request.mark)
+            is_news = bool(found.complete or found.changed or found.removed)
+            if not is_news:
+                since = found.index
+            return Found(index=request.options.min_index + is_news, value=found)
+
+        found = await self._queries.find(
+            request.options, lambda snapshot: watched(snapshot, request.node_id), read
+        )
+        changes: EndpointChanges = found.value
+        return changes
+
+    async def check(self, context: CallContext, request: calls.Read) -> Answer:
+        """Explain whether one task can reach another (flags: from, to)."""
+
+        def read(snapshot: Snapshot) -> Found:
+            result = check(
+                snapshot,
+                request.options.namespace,
+                request.flags.get("from", ""),
+                request.flags.get("to", ""),
+                lambda name: granted(context.needs, context.principal.rights, name),
+            )
+            return Found(index=snapshot.table_index(ALLOC_ENDPOINTS.name), value=result)
+
+        return await self._queries.answer(request.options, [("table", ALLOC_ENDPOINTS.name)], read)

@@ -1,0 +1,282 @@
+"""On three hosts, tasks talk by name and virtual address, and policy blocks what it should.
+
+The tests share the cluster and run in order.
+"""
+
+import json
+import signal
+import subprocess
+import sys
+from ipaddress import IPv4Address
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.lan_hosts import lan, wait
+from tests.support.real_cluster import SECOND, group, job, on_node, shell
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+SERVE = (
+    "import socket; s = socket.create_server(('', 5432)); "
+    "[(c.sendall(f'{c.getsockname()[0]} {a[0]}'.encode()), c.close()) for c, a in iter(s.accept, None)]"
+)
+ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], int(sys.argv[2])), 1.5).recv(99).decode())"
+CHECK = {"Name": "up", "Type": "tcp", "Interval": SECOND, "Timeout": SECOND, "AddressMode": "alloc"}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with lan() as add_host:
+        hosts = [add_host(f"h{number}", 10 + number) for number in (1, 2, 3)]
+        server = hosts[0]
+        server.init("-raw-exec")
+        api = server.api()
+        settings = {"AllowUnencrypted": True, "IsolateNamespaces": True}
+        api.put("/v1/network/configuration", api.get("/v1/network/configuration") | settings)
+        for host in hosts[1:]:
+            host.join(server, "-node", host.name, "-raw-exec")
+        wait(
+            lambda: sum(bool(n["Backend"]) for n in api.get("/v1/network/status")["Nodes"]) == 3,
+            "all nodes to join",
+        )
+        api.put("/v1/namespace/other", {"Name": "other"})
+        found = SimpleNamespace(hosts=hosts, server=server, api=api)
+        submit_db(found)
+        submit(found, "web", "h1")
+        submit(found, "guest", "h2", namespace="other")
+        egress = {"Egress": {"Allow": ["10.88.0.13", "10.88.0.13/32"]}}
+        submit(found, "locked", "h2", namespace="other", NetworkPolicy=egress)
+        found.db2, found.db3 = running(found, "db", count=2)
+        [found.web] = running(found, "web")
+        [found.guest] = running(found, "guest", "other")
+        [found.locked] = running(found, "locked", "other")
+        yield found
+
+
+def member(node, **fields):
+    task = shell(f'exec {sys.executable} -S -c "{SERVE}"')
+    return group(
+        task, name=node, Constraints=[on_node(node)], **{"Networks": [{"Mode": "bridge"}], **fields}
+    )
+
+
+def submit(cluster, name, node, namespace="default", **fields):
+    spec = job(name, member(node), Namespace=namespace, **fields)
+    cluster.api.put("/v1/jobs", {"Job": spec})
+
+
+def submit_db(cluster, **fields):
+    """On h2 it declares no port. On h3 it has a mapped port, a health check and a proxy."""
+    network = {"Mode": "bridge", "ReservedPorts": [{"Label": "sql", "Value": 15432, "To": 5432}]}
+    proxied = {
+        "Name": "pooled",
+        "PortLabel": "sql",
+        "AddressMode": "alloc",
+        "Proxy": {"Port": 6432},
+    }
+    services = [{"Name": "db", "PortLabel": "sql", "Checks": [CHECK]}, proxied]
+    groups = (
+        member("h2", Services=[{"Name": "db"}]),
+        member("h3", Networks=[network], Services=services),
+    )
+    cluster.api.put("/v1/jobs", {"Job": job("db", *groups, **fields)})
+
+
+def running(cluster, name, namespace="default", count=1):
+    def look():
+        stubs = cluster.api.get(f"/v1/job/{name}/allocations", namespace=namespace)
+        live = [s for s in stubs if (s["ClientStatus"], s["DesiredStatus"]) == ("running", "run")]
+        return len(live) == count and sorted(live, key=lambda stub: stub["TaskGroup"])
+
+    allocs = [
+        cluster.api.get(f"/v1/allocation/{stub['ID']}", namespace=namespace)
+        for stub in wait(look, f"{name} to run")
+    ]
+    return [
+        SimpleNamespace(
+            id=one["ID"],
+            address=one["NetworkStatus"]["Address"],
+            namespace=f"/run/nomadpy/network/{one['ID']}/netns",
+        )
+        for one in allocs
+    ]
+
+
+def inside(place, *command):
+    words = ["nsenter", f"--net={place.namespace}", *command]
+    return subprocess.run(words, capture_output=True, text=True, timeout=60).stdout.strip()
+
+
+def as_task(task, *command):
+    """Run a command with the task's network and resolver."""
+    script = (
+        f'mount --bind /run/nomadpy/network/{task.id}/resolv.conf /etc/resolv.conf && exec "$@"'
+    )
+    return inside(task, "unshare", "--mount", "sh", "-c", script, "sh", *command)
+
+
+def ask(task, host, port=5432):
+    """The address that answered and the source that it saw, or [] without a connection."""
+    return as_task(task, sys.executable, "-S", "-c", ASK, host, str(port)).split()
+
+
+def resolve(task, name):
+    return {line.split()[0] for line in as_task(task, "getent", "ahostsv4", name).splitlines()}
+
+
+def check(cluster, *words, status):
+    host = cluster.server
+    ca = next(host.config_dir.glob("nomad*-ca.pem"))
+    target = (
+        "-address",
+        f"https://{host.address}:4646",
+        "-ca-cert",
+        ca,
+        "-token",
+        host.admin_token(),
+    )
+    return host.nomadpy("network", "check", *target, *words, status=status)
+
+
+def test_a_short_name_reaches_every_instance_on_an_undeclared_port_with_the_callers_address(
+    cluster,
+):
+    seen = set()
+
+    def both_answered():
+        seen.add(tuple(ask(cluster.web, "db")))
+        return {(one.address, cluster.web.address) for one in (cluster.db2, cluster.db3)} <= seen
+
+    wait(both_answered, "both instances to answer")
+    [cluster.virtual] = resolve(cluster.web, "db")
+    assert cluster.virtual.startswith("10.159.")
+    assert resolve(cluster.web, "db.alloc.nomad") == {cluster.db2.address, cluster.db3.address}
+    assert resolve(cluster.web, "db.service.nomad") == {"10.88.0.13"}
+    assert not resolve(cluster.guest, "db")
+
+
+@pytest.mark.parametrize("br_netfilter", ["0", "1"])
+def test_an_instance_reaches_itself_and_its_neighbor_with_or_without_br_netfilter(
+    cluster, br_netfilter
+):
+    for host in cluster.hosts:
+        inside(host, "sysctl", f"net.bridge.bridge-nf-call-iptables={br_netfilter}")
+    wait(lambda: ask(cluster.db2, "db")[:1] == [cluster.db2.address], "an answer from itself")
+    assert ask(cluster.guest, cluster.locked.address) == [
+        cluster.locked.address,
+        cluster.guest.address,
+    ]
+    assert not ask(cluster.guest, cluster.db2.address)
+
+
+def test_another_namespace_is_blocked_across_nodes_and_check_names_the_rule(cluster):
+    assert not ask(cluster.guest, cluster.db3.address)
+    assert not ask(cluster.guest, cluster.virtual)
+    assert not ask(cluster.web, cluster.guest.address)
+    assert 'add "other/guest" to allow_from' in check(cluster, "other/guest", "db:5432", status=2)
+    assert "same namespace" in check(cluster, "web", "db", status=0)
+
+
+def test_mapped_ports_and_the_proxy_stay_open(cluster):
+    assert ask(cluster.guest, "10.88.0.13", 15432) == [cluster.db3.address, "10.88.0.12"]
+    wait(lambda: ask(cluster.web, "pooled.proxy.nomad", 6432), "the proxy")
+
+
+def test_egress_is_limited_to_the_listed_blocks(cluster):
+    assert ask(cluster.locked, "10.88.0.13", 15432)
+    connect = "import socket, sys; socket.create_connection((sys.argv[1], 4646), 2); print('open')"
+    for address in ("10.88.0.11", "10.88.0.12"):
+        assert inside(cluster.guest, sys.executable, "-c", connect, address) == "open"
+        assert not inside(cluster.locked, sys.executable, "-c", connect, address)
+    assert resolve(cluster.locked, "db.virtual.nomad") == {cluster.virtual}
+
+
+def test_a_task_that_reconfigures_its_network_gains_nothing(cluster):
+    guest, db = cluster.guest, cluster.db2
+    [link] = json.loads(inside(db, "ip", "-json", "address", "show", "eth0"))
+    inside(guest, "ip", "route", "add", db.address, "dev", "eth0")
+    inside(guest, "ip", "neighbor", "replace", db.address, "lladdr", link["address"], "dev", "eth0")
+    assert not ask(guest, db.address)
+    inside(guest, "ip", "route", "del", db.address)
+
+    def received(task):
+        """Count echo requests, which arrive even if the reply goes elsewhere."""
+        rows = [
+            row.split() for row in inside(task, "grep", "^Icmp:", "/proc/net/snmp").splitlines()
+        ]
+        return int(dict(zip(*rows, strict=True))["InEchos"])
+
+    send = (
+        "import socket, sys, time; s = socket.socket(2, 3, 1); s.setsockopt(0, 19, 1); "
+        "s.bind((sys.argv[1], 0)); s.sendto(bytes([8, 0, 247, 255, 0, 0, 0, 0]), (sys.argv[2], 0)); "
+        "time.sleep(0.3)"
+    )
+    inside(db, sys.executable, "-c", send, db.address, cluster.db3.address)
+    assert received(cluster.db3) == 1
+    inside(guest, sys.executable, "-c", send, db.address, cluster.db3.address)
+    assert received(cluster.db3) == 1
+
+    for task, address in ((guest, "fd00::1/64"), (db, "fd00::2/64")):
+        inside(task, "ip", "address", "add", address, "dev", "eth0", "nodad")
+    probe = (
+        "import socket; s = socket.socket(10); s.settimeout(1); print(s.connect_ex(('fd00::2', 1)))"
+    )
+    refused = "111"
+    assert inside(db, sys.executable, "-c", probe) == refused
+    assert inside(guest, sys.executable, "-c", probe) not in ("", refused)
+
+
+def test_allow_from_opens_a_running_job_to_one_other_job(cluster):
+    submit_db(cluster, NetworkPolicy={"AllowFrom": ["other/guest"]})
+    for one in (cluster.db2, cluster.db3):
+        wait(lambda one=one: ask(cluster.guest, one.address), "the policy to apply")
+    wait(lambda: ask(cluster.guest, "db.default.virtual.nomad"), "the virtual address")
+    assert not ask(cluster.locked, cluster.db3.address)
+    assert not ask(cluster.db3, cluster.guest.address)
+    assert [one.id for one in running(cluster, "db", count=2)] == [cluster.db2.id, cluster.db3.id]
+
+
+def test_a_reused_address_inherits_nothing_from_a_node_whose_agent_is_down(cluster):
+    cluster.hosts[2].stop(signal.SIGKILL)
+    former = cluster.guest
+    cluster.api.delete("/v1/job/guest", namespace="other")
+    second = cluster.hosts[1]
+    wait(
+        lambda: f"{former.address} " not in inside(second, "nft", "list", "ruleset"), "the removal"
+    )
+    # The address plugin assigns the one after this.
+    [leases] = Path("/var/lib/cni/networks").glob(f"*/{cluster.locked.address}")
+    (leases.parent / "last_reserved_ip.0").write_text(str(IPv4Address(former.address) - 1))
+    submit(cluster, "heir", "h2", namespace="other")
+    [cluster.heir] = running(cluster, "heir", "other")
+    assert cluster.heir.address == former.address
+    assert former.address in inside(
+        cluster.hosts[2], "nft", "list", "table", "ip", "nomadpy_policy"
+    )
+    assert not ask(cluster.heir, cluster.db3.address)
+    wait(lambda: ask(cluster.locked, cluster.heir.address), "its own namespace to connect")
+
+
+def test_rules_outlive_the_agents_and_are_repaired_without_servers(cluster):
+    second = cluster.hosts[1]
+    for host in (cluster.server, second):
+        host.stop(signal.SIGKILL)
+
+    def is_enforced():
+        return ask(cluster.db2, cluster.virtual) and not ask(cluster.heir, cluster.db2.address)
+
+    assert is_enforced()
+    inside(second, "nft", "flush", "ruleset")
+    second.start()
+    wait(is_enforced, "the rules to come back from the disk")
+    inside(second, "nft", "flush", "ruleset")
+    wait(is_enforced, "the repair")
+    second.stop()
+
+
+def test_cleanup_removes_the_rules(cluster):
+    for host in cluster.hosts:
+        host.nomadpy("node", "cleanup", "-force", "-config", host.config_dir)
+        assert "nomadpy" not in inside(host, "nft", "list", "ruleset")
