@@ -70,15 +70,12 @@ class Directory:
         """
         self._services: dict[ServiceKey, list[ProxiedInstance]] = {}
         self._virtual: dict[ServiceKey, list[Place]] = {}
-        self._listed = list(services)
-        for service in self._listed:
+        for service in services:
             key = service.namespace.lower(), service.name.lower()
             if service.virtual_address:
                 self._virtual.setdefault(key, []).append(Place(service.virtual_address, 0))
             if service.instances or not service.virtual_address:
-                # An instance without a port can have an address only in the `alloc` zone.
-                addressed = (one for one in service.instances if one.address)
-                self._services.setdefault(key, []).extend(addressed)
+                self._services.setdefault(key, []).extend(service.instances)
         self._namespaces = {namespace for namespace, _ in self._services}
         self._proxied = {
             (one.namespace.lower(), one.name.lower()): one for one in proxied if one.port
@@ -96,16 +93,15 @@ class Directory:
         """The same services, at their allocations' own addresses."""
         return Directory(
             ProxiedService(
-                namespace=service.namespace,
-                name=service.name,
+                namespace=namespace,
+                name=name,
                 instances=[
                     replace(one, address=one.alloc_address, port=0)
-                    for one in service.instances
+                    for one in instances
                     if one.alloc_address
                 ],
             )
-            for service in self._listed
-            if service.instances
+            for (namespace, name), instances in self._services.items()
         )
 
     @functools.cached_property

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -69,6 +70,7 @@ class PolicyEnforcer:
         self._path = state_dir / STATE_FILE
         self._state = self._applied = _saved(self._path)
         self._lock = asyncio.Lock()
+        self._kernel_lock = threading.Lock()
         self._changes = ChangeNotifier()
         self._binding: set[Port] = set()
 
@@ -135,8 +137,7 @@ class PolicyEnforcer:
                 try:
                     data = await asyncio.get_running_loop().sock_recv(events, 1 << 16)
                 except OSError:
-                    # The socket's buffer overflowed, so an event may be lost.
-                    await asyncio.sleep(PAUSE_S)
+                    log.debug("firewall events were lost")
                 else:
                     if not deletes_table(data):
                         continue
@@ -144,6 +145,7 @@ class PolicyEnforcer:
                     while events.recv(1 << 16):
                         pass
                 await self._apply_or_warn(verify=True)
+                await asyncio.sleep(PAUSE_S)
 
     async def _apply_or_warn(self, *, verify: bool = False) -> None:
         try:
@@ -152,18 +154,18 @@ class PolicyEnforcer:
             log.warning("failed to update network policy rules", error=error.message)
 
     async def _apply(self, *, verify: bool = False) -> None:
+        member = self._membership.member
+        if member is None and (self._state.ports or not self._membership.decided.is_set()):
+            member = self._state.member
+        self._state = msgspec.structs.replace(self._state, member=member)
+
+        def load_latest() -> None:
+            # A canceled caller's thread keeps running, so the threads take the lock themselves.
+            with self._kernel_lock:
+                self._load(self._state, verify=verify)
+
         async with self._lock:
-            member = self._membership.member
-            if member is None and (self._state.ports or not self._membership.decided.is_set()):
-                member = self._state.member
-            self._state = msgspec.structs.replace(self._state, member=member)
-            work = asyncio.ensure_future(asyncio.to_thread(self._load, self._state, verify=verify))
-            try:
-                await asyncio.shield(work)
-            except asyncio.CancelledError:
-                # The thread keeps running, and must not overlap with the next one.
-                await asyncio.gather(work, return_exceptions=True)
-                raise
+            await asyncio.to_thread(load_latest)
 
     def _load(self, state: _State, *, verify: bool) -> None:
         before = self._applied
@@ -250,9 +252,9 @@ class PolicyEnforcer:
 
 
 def _lost_backends(before: _State, after: _State) -> list[tuple[str, str]]:
-    old, new = (rules.backends(one.ports.values(), one.view) for one in (before, after))
     if not after.ports:
         return []
+    old, new = (rules.backends(one.ports.values(), one.view) for one in (before, after))
     return [
         (virtual, instance)
         for virtual, instances in old.items()

@@ -62,10 +62,12 @@ class PolicyKernel:
 
     def verify(self) -> bool:
         """Whether the tables are as loaded, and not flushed or restored from an older dump. If not, `load` replaces them."""
-        marker = f"v{self._version}"
+        if self._loaded is None:
+            return False
         try:
-            intact = self._loaded is None or all(
-                "drop" in _nft([f"list chain {family} {TABLE} {name}" for name in (base, marker)])
+            run("nft", "list", "chain", "ip", TABLE, f"v{self._version}")
+            intact = all(
+                "drop" in run("nft", "list", "chain", family, TABLE, base)
                 for family, base in FILTER_CHAINS
             )
         except OverlayError:
@@ -73,7 +75,7 @@ class PolicyKernel:
         if not intact:
             log.warning("network policy rules were removed from the firewall, restoring them")
             self._loaded = None
-        return self._loaded is not None
+        return intact
 
     def remove(self) -> None:
         """Delete the tables."""
@@ -101,8 +103,8 @@ class PolicyKernel:
                     log.warning("UDP flows may stay on stopped instances", error=error.message)
 
 
-def _nft(lines: list[str]) -> str:
-    return run("nft", "-f", "-", stdin="\n".join([*lines, ""]))
+def _nft(lines: list[str]) -> None:
+    run("nft", "-f", "-", stdin="\n".join([*lines, ""]))
 
 
 def open_events() -> socket.socket:

@@ -113,7 +113,7 @@ class Names:
                 instances=[
                     msgspec.structs.replace(one, address=address)
                     for one in service.instances
-                    if (address := await self._address(one.address)) or one.alloc_address
+                    if (address := await self._address(one.address))
                 ],
             )
             for service in services

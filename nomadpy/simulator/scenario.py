@@ -41,6 +41,7 @@ from nomadpy.simulator.workloads.preemption import (
 from nomadpy.simulator.workloads.quotas import QuotaUser
 from nomadpy.simulator.workloads.subnets import SubnetUsers
 from nomadpy.simulator.workloads.updates import UpdateUser
+from nomadpy.simulator.workloads.virtual_addresses import VirtualAddressUsers
 from nomadpy.simulator.workloads.volumes import VolumeUser, check_volumes
 
 FORM_S = 60.0
@@ -94,7 +95,7 @@ def run_seed(
     graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
     passes are slow and batches small, so that evaluations queue up and faults strike during passes. claims: also tenants
     that compete for ports and host names, see claims.py. kv: also KV transactions and locks, see kv.py.
-    subnets: also hosts that join and leave the cluster network, see subnets.py.
+    subnets: also hosts that join and leave the cluster network, and services with virtual addresses.
     """
 
     async def main() -> Verdict:
@@ -144,6 +145,8 @@ async def _run(
         health.attach(server)
         if keys is not None:
             keys.attach(server)
+        if virtual is not None:
+            virtual.attach(server)
         if wire is not None:
             wire(server)
 
@@ -176,6 +179,9 @@ async def _run(
     tenants = ClaimUsers(cluster, SeededEntropy(f"{seed}-claims")) if claims else None
     watch.claims = claims
     hosts = SubnetUsers(cluster, SeededEntropy(f"{seed}-subnets")) if subnets else None
+    virtual = None
+    if subnets:
+        virtual = VirtualAddressUsers(cluster, SeededEntropy(f"{seed}-virtual"), watch.violations)
     promises = [user.promise for user in users]
     verdict = Verdict(seed=seed)
     loop = asyncio.get_running_loop()
@@ -203,6 +209,8 @@ async def _run(
                 group.create_task(tenants.run(stop), name="claims")
             if hosts is not None:
                 group.create_task(hosts.run(stop), name="subnets")
+            if virtual is not None:
+                group.create_task(virtual.run(stop), name="virtual-addresses")
             if keys is not None:
                 group.create_task(keys.run(stop), name="kv")
             await asyncio.sleep(trouble_s)

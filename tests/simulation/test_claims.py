@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from nomadpy.models.network.policy import VirtualAddress
 from nomadpy.simulator.scenario import run_seed
-from nomadpy.state.tables import node_subnets, port_claims, proxies
+from nomadpy.state.schema import VIRTUAL_ADDRESSES
+from nomadpy.state.tables import node_subnets, port_claims, proxies, virtual_addresses
 from tests.support import selection
 
 
@@ -40,3 +42,13 @@ def test_control_reusing_the_subnet_of_a_purged_node_is_caught(monkeypatch):
 
     monkeypatch.setattr(node_subnets, "retire", retire_and_release)
     assert "10.160." in run_seed(1, subnets=True, trouble_s=8.0).violation
+
+
+def test_control_assigning_a_virtual_address_that_is_taken_is_caught(monkeypatch):
+    def assign_blindly(tx, namespace, name):
+        row = VirtualAddress(address=f"10.159.0.{len(name)}", namespace=namespace, name=name)
+        tx.put(VIRTUAL_ADDRESSES, row.address, row)
+        return row.address
+
+    monkeypatch.setattr(virtual_addresses, "assign", assign_blindly)
+    assert "lost its address" in run_seed(1, subnets=True, trouble_s=8.0).violation

@@ -20,7 +20,7 @@ from nomadpy.simulator.cluster import SimCluster, make_node
 from nomadpy.simulator.workloads.jobs import CALL_TIMEOUT_S
 
 HOSTS = 5
-NETWORK = ClusterNetwork(enabled=True, cidr="10.160.0.0/22")
+NETWORK = ClusterNetwork(enabled=True, cidr="10.160.0.0/22", service_cidr="10.159.0.0/24")
 """Fewer subnets than hosts, so that each one is reassigned as soon as the servers allow it."""
 
 

@@ -22,7 +22,7 @@ def check(call: Call) -> int:
     """Trace the paths between two ends."""
     source, destination = call.operands
     found = call.client.get(
-        "/v1/network/check", params={"from": source, "to": destination}, doing="checking the path"
+        "/v1/network/check", {"from": source, "to": destination}, doing="checking the path"
     )
     if not call.formatted(found):
         for number, path in enumerate(found["Paths"]):

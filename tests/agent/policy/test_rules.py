@@ -1,0 +1,135 @@
+"""The policy tables in a real kernel: incremental updates, repair, and what is kept out of them."""
+
+import contextlib
+import itertools
+import json
+import random
+import subprocess
+
+import pytest
+from msgspec.structs import replace
+
+from nomadpy.agent.overlay.membership import Member
+from nomadpy.agent.policy import nft_script, rules
+from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
+from nomadpy.agent.policy.view import Port, View
+from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.models.network.policy import AllocEndpoint, Profile
+from tests.support.network_namespaces import own_network
+
+pytestmark = pytest.mark.real_time
+
+MEMBER = Member(config=ClusterNetwork(), subnet="10.160.0.0/24", tunnels=(), mtu=1400)
+WEB = Profile(namespace="shop", job="web")
+PROFILES = [
+    WEB,
+    Profile(namespace="shop", job='"; flush ruleset #', allow_from=("ops/*", "bank/db")),
+    Profile(namespace="ops", job="probe", egress=("192.0.2.0/24", "198.51.100.1/32")),
+    Profile(namespace="bank", job="db", allow_from=("*",), egress=()),
+]
+
+
+def endpoint(address, profile=WEB, serves=()):
+    return AllocEndpoint(
+        address=address, alloc_id=address, node_id="", job_id="", profile=profile, serves=serves
+    )
+
+
+def port(number):
+    address = f"10.160.0.{number}"
+    mac = f"02:00:00:00:00:{number:02x}"
+    return Port(alloc_id=address, address=address, interface=f"veth{number}", mac=mac)
+
+
+def ruleset(ports, endpoints, *, isolated=True):
+    view = View(isolated=isolated, endpoints={one.address: one for one in endpoints})
+    return rules.ruleset(MEMBER, ports, view)
+
+
+def nft(*words):
+    return subprocess.run(["nft", *words], capture_output=True, text=True, check=True).stdout
+
+
+def contents():
+    """The kernel's objects, without handles, marker chains and the order of chains and elements."""
+    found = {}
+    for entry in json.loads(nft("-json", "list", "ruleset"))["nftables"][1:]:
+        [(kind, one)] = entry.items()
+        name = one.get("chain", one.get("name"))
+        if not name.startswith("v"):
+            body = one["expr"] if kind == "rule" else sorted(map(str, one.get("elem", ())))
+            found.setdefault((kind, one["family"], name), []).append(body)
+    return found
+
+
+def test_incremental_updates_leave_the_same_rules_as_a_fresh_load():
+    rng, steps = random.Random(1), []
+    for _ in range(12):
+        endpoints = [
+            endpoint(
+                f"10.160.{node}.{host}", rng.choice(PROFILES), (f"10.159.0.{rng.randint(1, 3)}",)
+            )
+            for node in range(2)
+            for host in rng.sample(range(2, 8), 4)
+        ]
+        ports = [port(number) for number in rng.sample(range(2, 8), rng.randint(0, 4))]
+        steps.append(ruleset(ports, endpoints, isolated=rng.random() < 0.6))
+    with own_network():
+        PolicyKernel().load(steps[0])
+        for old, new in itertools.pairwise(steps):
+            nft("; ".join(nft_script.difference(old, new)))
+            updated = contents()
+            PolicyKernel().load(new)
+            assert updated == contents()
+
+
+def test_one_more_peer_among_thousands_is_one_new_element():
+    peers = [endpoint(f"10.161.{n // 250}.{n % 250 + 2}") for n in range(5000)]
+    known = [endpoint("10.160.0.2"), *peers]
+    before, after = (ruleset([port(2)], one) for one in (known, [*known, endpoint("10.162.0.2")]))
+    [line] = nft_script.difference(before, after)
+    assert line.startswith("add element")
+    assert line.endswith("{ 10.162.0.2 }")
+
+
+def test_a_port_does_not_get_the_policy_of_its_addresses_previous_owner():
+    stale = replace(endpoint("10.160.0.2"), alloc_id="previous")
+    assert ruleset([port(2)], [stale]).sets["ip", "sources"].elements == {}
+
+
+def test_a_virtual_address_leads_only_to_instances_that_a_local_job_may_reach():
+    remote = [endpoint(f"10.160.1.{n}", one, (f"10.159.0.{n}",)) for n, one in enumerate(PROFILES)]
+    services = ruleset([port(2)], [endpoint("10.160.0.2"), *remote]).sets["ip", "services"]
+    assert list(services.elements) == ["10.159.0.0", "10.159.0.1", "10.159.0.3"]
+
+
+@pytest.mark.parametrize(
+    "damage",
+    ["flush ruleset", "flush table ip nomadpy_policy", "delete table bridge nomadpy_policy"],
+)
+def test_removed_rules_are_detected_and_restored(damage):
+    wanted, kernel = ruleset([port(2)], [endpoint("10.160.0.2")]), PolicyKernel()
+    with own_network():
+        kernel.load(wanted)
+        expected = contents()
+        assert kernel.verify()
+        with open_events() as events:
+            nft(damage)
+            received = []
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    received.append(events.recv(1 << 16))
+        assert any(map(deletes_table, received)) == (not damage.startswith("flush table"))
+        assert not kernel.verify()
+        kernel.load(wanted)
+        assert contents() == expected
+
+
+def test_a_reload_of_an_older_dump_is_detected(tmp_path):
+    kernel = PolicyKernel()
+    with own_network():
+        kernel.load(ruleset([port(2)], [endpoint("10.160.0.2")]))
+        (tmp_path / "dump").write_text("flush ruleset\n" + nft("list", "ruleset"))
+        kernel.load(ruleset([], []))
+        nft("-f", tmp_path / "dump")
+        assert not kernel.verify()

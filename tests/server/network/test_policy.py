@@ -1,0 +1,227 @@
+"""Servers track endpoints and virtual addresses, send each node what it needs, and explain what policy blocks."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from nomadpy.agent.dns.directory import Directory
+from nomadpy.agent.network.names import resolv_conf, virtual_domain
+from nomadpy.agent.policy.view import View
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.calls.network_policy import AddressBindRequest, EndpointsRequest
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.resources import DNSConfig
+from nomadpy.models.jobs.service import ReportedService
+from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, ClusterNetwork, Endpoint
+from nomadpy.rpc.methods import jobs, network_policy, overlay
+from nomadpy.runtime.errors import (
+    ConflictError,
+    NotFoundError,
+    PermissionDeniedError,
+    ValidationError,
+)
+from nomadpy.server.network.reachability import check
+from nomadpy.state.tables import proxies
+from nomadpy.state.tables.dns_names import names_of
+from nomadpy.state.tables.virtual_addresses import virtual_address
+from tests.support.server.server_world import job, running
+
+NETWORK = ClusterNetwork(enabled=True, allow_unencrypted=True, isolate_namespaces=True)
+PLUGINS = ("bridge", "firewall", "host-local", "loopback", "portmap")
+BRIDGE = {"Networks": [{"Mode": "bridge"}]}
+
+
+class Client:
+    """A node in the cluster network that follows its view."""
+
+    def __init__(self, world, node):
+        self.world, self.node, self.view = world, node, View()
+        self.proof = {"node_id": node.id, "secret_id": node.node.secret_id}
+
+    async def submit(self, name, namespace="default", services=(), **fields):
+        here = {"LTarget": "${node.unique.id}", "RTarget": self.node.id, "Operand": "="}
+        group = {**BRIDGE, "Services": list(services)}
+        await self.world.register(
+            job(name, group=group, Constraints=[here], **fields), namespace=namespace
+        )
+
+    async def start(self, name, address, namespace="default", **fields):
+        await self.submit(name, namespace, **fields)
+        [alloc] = await self.world.until(lambda: self.world.state.allocs_by_job(namespace, name))
+        await self.bind(alloc, address)
+        await self.node.report(alloc)
+        return alloc
+
+    async def bind(self, alloc, address):
+        request = AddressBindRequest(alloc_id=alloc.id, address=address, **self.proof)
+        await self.world.call(network_policy.BIND, request)
+
+    async def serve(self, alloc, name, **fields):
+        row = ReportedService(id=alloc.id, service_name=name, **fields)
+        await self.world.leader.server.core.propose(
+            commands.ServiceReport(node_id=self.node.id, services={alloc.id: [row]})
+        )
+
+    async def fetch(self, *, block=False):
+        options = QueryOptions(min_index=int(block), wait_ns=30 * 10**9)
+        request = EndpointsRequest(
+            since=self.view.index, mark=self.view.mark, options=options, **self.proof
+        )
+        changes = await self.world.call(network_policy.ENDPOINTS, request)
+        self.view = self.view.updated(changes)
+        return changes
+
+
+@contextlib.asynccontextmanager
+async def two_clients():
+    attributes = {f"plugins.cni.version.{name}": "1.1.1" for name in PLUGINS}
+    attributes |= {BACKEND_ATTRIBUTE: "vxlan", "nomad.service_discovery": "true"}
+    async with running(cluster_network=NETWORK) as world:
+        await world.leader.server.core.propose(
+            commands.NamespaceUpsert(namespaces=[Namespace(name="other")])
+        )
+        clients = []
+        for name in ("n0", "n1"):
+            node = await world.node(name)
+            await node.register(attributes=node.node.attributes | attributes)
+            client = Client(world, node)
+            endpoint = Endpoint(address="192.0.2.1", vxlan=True)
+            await world.call(
+                overlay.CLAIM, calls.SubnetClaimRequest(endpoint=endpoint, **client.proof)
+            )
+            clients.append(client)
+        yield world, *clients
+
+
+async def test_a_node_gets_only_the_endpoints_that_it_needs_and_then_only_changes():
+    async with two_clients() as (_, first, second):
+        await first.start("web", "10.160.0.2")
+        await first.fetch()
+        waiting = asyncio.create_task(first.fetch(block=True))
+        api = await second.start("api", "10.160.1.2", "other")
+        await asyncio.sleep(1)
+        assert not waiting.done()
+        await second.submit("api", "other", NetworkPolicy={"AllowFrom": ["default/web"]})
+        changes = await waiting
+        assert (changes.complete, [one.alloc_id for one in changes.changed]) == (False, [api.id])
+        await second.node.report(api, status="complete")
+        assert (await first.fetch(block=True)).removed == ["10.160.1.2"]
+        assert list(first.view.endpoints) == ["10.160.0.2"]
+
+
+async def test_a_node_binds_only_its_own_allocations_in_its_own_subnet():
+    async with two_clients() as (_, first, second):
+        web = await first.start("web", "10.160.0.2")
+        with pytest.raises(NotFoundError):
+            await second.bind(web, "10.160.1.2")
+        for address in ("10.160.1.2", "10.160.0.2 }; flush ruleset"):
+            with pytest.raises(ConflictError):
+                await first.bind(web, address)
+
+
+async def test_the_end_of_an_addresses_previous_owner_does_not_affect_the_next():
+    async with two_clients() as (_, first, _second):
+        old = await first.start("old", "10.160.0.2")
+        new = await first.start("new", "10.160.0.2", "other")
+        await first.node.report(old, status="complete")
+        await first.fetch()
+        assert first.view.endpoints["10.160.0.2"].alloc_id == new.id
+
+
+async def test_a_virtual_address_lasts_until_the_job_is_purged_and_has_only_healthy_instances():
+    async with two_clients() as (world, first, _):
+        db = await first.start("db", "10.160.0.2", services=[{"Name": "db"}])
+        address = virtual_address(world.state, "default", "db")
+        directory = Directory(names_of(world.state))
+        assert directory.find("virtual", ("db", "default"), "").places[0].address == address
+        assert directory.find("service", ("db",), "") is None
+        for status, serves in (("", (address,)), ("critical", ())):
+            await first.serve(db, "db", status=status)
+            await first.fetch()
+            assert first.view.endpoints["10.160.0.2"].serves == serves
+        directory = Directory(names_of(world.state))
+        assert directory.find("alloc", ("0", "db"), "").places[0].address == "10.160.0.2"
+        await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="db"))
+        await first.node.report(db, status="complete")
+        assert virtual_address(world.state, "default", "db") == address
+        await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="db", purge=True))
+        assert not virtual_address(world.state, "default", "db")
+
+
+async def test_the_proxy_does_not_connect_to_another_namespaces_allocation_for_a_service():
+    async with two_clients() as (world, first, second):
+        await first.start("db", "10.160.0.2")
+        service = {"Name": "relay", "PortLabel": "80", "Proxy": {"Port": 8080}}
+        relay = await second.start("relay", "10.160.1.2", "other", services=[service])
+        for address, count in (("10.160.1.2", 1), ("10.160.0.2", 0)):
+            await second.serve(relay, "relay", address=address, port=80)
+            assert len(proxies.table_of(world.state)[0].instances) == count
+
+
+async def test_check_names_the_step_that_blocks_a_path():
+    async with two_clients() as (world, first, second):
+        egress = {"Egress": {"Allow": ["192.0.2.0/24"]}}
+        await first.start("web", "10.160.0.2", NetworkPolicy=egress)
+        db = await second.start("db", "10.160.1.2", services=[{"Name": "db"}])
+        await second.start("api", "10.160.1.3", "other")
+
+        def last_step(destination):
+            [path] = check(world.state, "default", "web", destination, lambda _: True).paths
+            return path.steps[-1].name, path.allowed
+
+        assert last_step("db:5432") == ("service", False)
+        await second.serve(db, "db")
+        assert last_step("db:5432") == last_step(db.id[:8]) == ("route", True)
+        assert last_step("other/api") == last_step("10.160.1.3") == ("policy", False)
+        assert last_step("192.0.2.7") == ("egress", True)
+        assert last_step("198.51.100.7:443") == ("egress", False)
+
+
+async def test_check_tells_a_caller_nothing_about_a_namespace_that_it_cannot_read():
+    async with two_clients() as (world, first, second):
+        await first.start("web", "10.160.0.2")
+        secret = await second.start("secret", "10.160.1.2", "other")
+
+        def ask(destination, source="web"):
+            return check(
+                world.state, "default", source, destination, lambda name: name == "default"
+            )
+
+        for name in ("other/secret", "other/absent", "absent/absent"):
+            with pytest.raises(PermissionDeniedError):
+                ask(name)
+            with pytest.raises(PermissionDeniedError):
+                ask("web", source=name)
+        with pytest.raises(NotFoundError):
+            ask(secret.id)
+        assert repr(ask("10.160.1.2")) == repr(ask("10.160.1.9")).replace("1.9", "1.2")
+
+
+@pytest.mark.parametrize(
+    ("policy", "group", "message"),
+    [
+        ({"AllowFrom": ["web"]}, BRIDGE, "must have the form"),
+        ({"AllowFrom": ["*/web"]}, BRIDGE, "must have the form"),
+        ({"AllowFrom": ["a/b"] * 101}, BRIDGE, "more than 100"),
+        ({"Egress": {"Allow": ["10.0.0.1/8"]}}, BRIDGE, "without host bits"),
+        ({"Egress": {"Allow": ["::/0"]}}, BRIDGE, "must be IPv4"),
+        ({"Egress": {}}, {}, "would not apply"),
+        ({}, BRIDGE, "has no effect"),
+        ({"Egress": {}}, BRIDGE, "requires the cluster network"),
+    ],
+)
+async def test_a_policy_that_cannot_be_enforced_is_rejected(policy, group, message):
+    async with running() as world:
+        with pytest.raises(ValidationError, match=message):
+            await world.register(job(group=group, NetworkPolicy=policy))
+
+
+def test_short_names_are_searched_after_the_hosts_domains_and_only_on_the_nodes_server():
+    host, domain = "search corp.example\nnameserver 192.0.2.53\n", virtual_domain("Shop")
+    assert "search corp.example shop.virtual.nomad\n" in resolv_conf(
+        None, host, "10.160.0.1", domain
+    )
+    assert domain not in resolv_conf(DNSConfig(servers=["192.0.2.54"]), host, "10.160.0.1", domain)
