@@ -18,7 +18,9 @@ KEEPALIVE_S = 25
 """Short enough for common NAT timeouts, as WireGuard's documentation recommends."""
 OVERHEAD = {WIREGUARD: 80, VXLAN: 50}
 """Bytes that a tunnel adds to each packet. WireGuard's figure allows for an IPv6 endpoint."""
-_TUNNELS = f'{{ "{WIREGUARD}", "{VXLAN}" }}'
+# A prefix is cheaper to match than a set of names, and these rules see every packet.
+_TUNNELS = '"nomadpy-*"'
+_OWN = '"nomadpy*"'
 # The source address of the inner packet follows the UDP (8), VXLAN (8) and Ethernet (14) headers and 12 bytes of IPv4.
 _INNER_SOURCE = f"@th,{(8 + 8 + 14 + 12) * 8},32"
 
@@ -105,6 +107,7 @@ def ruleset(member: Member) -> list[str]:
     WireGuard itself checks that a peer sends only from its own subnet. For VXLAN, the set `senders` pairs each node's
     address with its subnet. Tasks must not reach the VXLAN port, because masquerading would give their packets the node's
     address. The host's ports stay closed to other nodes' allocations, because those rely on knowing who is calling.
+    VXLAN's outer packets skip connection tracking, because the inner ones are tracked.
     """
     cidr, mask = member.config.cidr, int(IPv4Network(member.subnet).netmask)
     text = f"""
@@ -114,6 +117,14 @@ def ruleset(member: Member) -> list[str]:
             set senders {{
                 typeof ip saddr . {_INNER_SOURCE}
             }}
+            chain untracked_in {{
+                type filter hook prerouting priority raw
+                udp dport {VXLAN_PORT} ip daddr != {cidr} notrack
+            }}
+            chain untracked_out {{
+                type filter hook output priority raw
+                udp dport {VXLAN_PORT} ip daddr != {cidr} notrack
+            }}
             chain input {{
                 type filter hook input priority filter - 10
                 udp dport {VXLAN_PORT} ip saddr . {_INNER_SOURCE} & {mask:#x} @senders accept
@@ -122,12 +133,14 @@ def ruleset(member: Member) -> list[str]:
             }}
             chain forward {{
                 type filter hook forward priority filter - 10
+                tcp flags & (syn | rst) == syn oifname {_TUNNELS} tcp option maxseg size set rt mtu
+                iifname {_TUNNELS} ct state established accept
                 iifname "{BRIDGE}" ip saddr != {member.subnet} drop
-                iifname {_TUNNELS} oifname != "{BRIDGE}" ct state != {{ established, related }} drop
-                iifname != {{ "{BRIDGE}", "{WIREGUARD}", "{VXLAN}" }} oifname "{BRIDGE}" ip saddr {cidr} drop
-                iifname "{BRIDGE}" oifname != {{ "{BRIDGE}", "{WIREGUARD}", "{VXLAN}" }} ip daddr {cidr} reject
-                udp dport {VXLAN_PORT} ip daddr != {cidr} ct direction original drop
-                oifname {_TUNNELS} tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+                iifname {_OWN} oifname {_OWN} ct state established accept
+                iifname {_TUNNELS} oifname != "{BRIDGE}" ct state != related drop
+                iifname != {_OWN} oifname "{BRIDGE}" ip saddr {cidr} drop
+                iifname "{BRIDGE}" oifname != {_OWN} ip daddr {cidr} reject
+                udp dport {VXLAN_PORT} ip daddr != {cidr} drop
             }}
         }}"""
     return [line.strip() for line in text.strip().splitlines()]
