@@ -16,9 +16,11 @@ from nomadpy.fsm.commands import (
     ACLPolicyUpsert,
     ACLRoleUpsert,
     AgentCertificatesUpsert,
+    AllocAddressBind,
     CatalogRegister,
     CertificatesRevoke,
     ClusterMetadataSet,
+    ClusterNetworkSet,
     FrameworkRoleUpsert,
     FrameworkUpsert,
     HostVolumeUpsert,
@@ -44,6 +46,7 @@ from nomadpy.fsm.commands import (
     ServiceReport,
     SessionCreate,
     SessionInvalidate,
+    SubnetClaim,
     UsageRecord,
     VariableLock,
 )
@@ -69,6 +72,7 @@ from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, Vo
 from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.quotas.quota import QuotaSpec
@@ -136,6 +140,7 @@ def full() -> Snapshot:
     _add_sizing(m)
     _add_kv(m)
     _add_catalog(m)
+    _add_cluster_network(m)
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 
@@ -168,6 +173,13 @@ def _add_catalog(m: Machine) -> None:
     m.run(LogFormatSet(version=10))
     m.run(NamespaceUpsert(namespaces=[Namespace(name="shared", shared_with=["*"])]))
     m.run(next(command for command in COMMANDS if isinstance(command, CatalogRegister)))
+
+
+def _add_cluster_network(m: Machine) -> None:
+    m.run(ClusterNetworkSet(config=ClusterNetwork(enabled=True), cas=0))
+    m.run(SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)))
+    # The allocation has a service, which gets a virtual address.
+    m.run(AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"))
 
 
 def _add_sizing(m: Machine) -> None:
