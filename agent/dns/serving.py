@@ -16,10 +16,10 @@ from nomadpy.agent.dns.directory import DEFAULT, Directory, Entry, Place
 from nomadpy.agent.dns.forward import Forwarder
 from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
 from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.agent.proxy.lookups import ALL, readable
+from nomadpy.agent.proxy.lookups import ALL, policy_names, readable
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.proxy.transparent import virtual_addresses
-from nomadpy.models.nodes.proxy import ConsulNames
+from nomadpy.models.nodes.proxy import ConsulNames, ProxiedService
 from nomadpy.runtime.entropy import SystemEntropy
 
 MAX_AT_ONCE = 64
@@ -40,6 +40,20 @@ class _Origin(NamedTuple):
     source: str
 
 
+class _Access(NamedTuple):
+    """The namespaces that a caller may look up, or None for all, and the `allow_from` entries in use that match it."""
+
+    namespaces: frozenset[str] | None
+    entries: frozenset[str]
+
+    def includes(self, service: ProxiedService) -> bool:
+        return (
+            self.namespaces is None
+            or service.namespace in self.namespaces
+            or not self.entries.isdisjoint(service.open_to)
+        )
+
+
 class NameServer:
     """Serves DNS on all configured sockets."""
 
@@ -54,8 +68,9 @@ class NameServer:
         self._shuffle = SystemEntropy().shuffle
         self._table = Table()
         self._callers: dict[str, Resident] = {}
-        self._readable: dict[str, frozenset[str] | None] = {}
-        self._directories: dict[frozenset[str] | None, Directory] = {}
+        self._entries: frozenset[str] = frozenset()
+        self._readable: dict[str, _Access] = {}
+        self._directories: dict[_Access, Directory] = {}
         self._forwards = False
         self._forwarder = Forwarder(self._loop)
         self._forwarded = 0
@@ -68,6 +83,7 @@ class NameServer:
         self._callers = {at: one for one in reversed(table.residents) for at in one.addresses}
         self._inside = {one.inside: one for one in table.residents}
         self._settings = settings
+        self._entries = frozenset(entry for one in table.names for entry in one.open_to)
         self._readable, self._directories, self._consul = {}, {}, {}
         self._forwards = settings.forward is not None
         self._forwarder.chosen = settings.forward or ()
@@ -93,15 +109,16 @@ class NameServer:
         table = self._table
         key = caller.alloc_id if caller is not None else ""
         if key not in self._readable:
-            self._readable[key] = readable(table, caller)
-        namespaces = self._readable[key]
-        if namespaces not in self._directories:
+            namespaces = readable(table, caller)
+            entries = policy_names(None if namespaces is None else caller) & self._entries
+            self._readable[key] = _Access(namespaces, entries)
+        access = self._readable[key]
+        if access not in self._directories:
             names, proxied = (
-                [one for one in services if namespaces is None or one.namespace in namespaces]
-                for services in (table.names, table.services)
+                filter(access.includes, services) for services in (table.names, table.services)
             )
-            self._directories[namespaces] = Directory(names, proxied, table.addresses)
-        return self._directories[namespaces]
+            self._directories[access] = Directory(names, proxied, table.addresses)
+        return self._directories[access]
 
     def _find_consul(
         self, owner: Resident | None, came_to: str, labels: tuple[str, ...]

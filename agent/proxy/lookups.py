@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.agent.proxy.table import Resident, Table, may_connect
+from nomadpy.models.network.policy import Profile
 from nomadpy.models.nodes.proxy import ProxiedService
 
 ALL = "*"
@@ -30,6 +31,13 @@ def readable(table: Table, caller: Resident | None) -> frozenset[str] | None:
         # The narrowest grant already includes the policies of the wider ones.
         found.update(next((grants[scope] for scope in scopes if scope in grants), ()))
     return frozenset(found)
+
+
+def policy_names(caller: Resident | None) -> frozenset[str]:
+    """Return the `allow_from` entries that match a caller. A job that lists one lets the caller resolve its services."""
+    if caller is None:
+        return frozenset()
+    return frozenset(Profile(namespace=caller.namespace, job=caller.job).names)
 
 
 def may_find(table: Table, caller: Resident | None, service: ProxiedService) -> bool:

@@ -28,7 +28,7 @@ def without_empty(raw: Block) -> Block:
 _PRESENT = frozenset(
     "Scaling EphemeralDisk RestartPolicy Update ReschedulePolicy Reschedule Migrate Disconnect Consul Periodic ParameterizedJob "
     "Multiregion Resources LogConfig Vault DispatchPayload CSIPluginConfig Identity Lifecycle Schedule SidecarService Proxy "
-    "Gateway Ingress Terminating Mesh Connect NUMA DNS CNI Wait ChangeScript CheckRestart".split()
+    "Gateway Ingress Terminating Mesh Connect NUMA DNS CNI Wait ChangeScript CheckRestart NetworkPolicy".split()
 )
 
 

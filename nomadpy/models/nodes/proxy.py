@@ -61,7 +61,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     """A service and its instances, sorted by ID, with the settings of ServiceProxy in models/jobs/service.py.
 
     If `meshed`, remote instances are reached through their node's proxy over mutual TLS. `claimed_at` is the index at which
-    its namespace claimed the name in the `consul` domain.
+    its namespace claimed the name in the `consul` domain. `open_to` has the `allow_from` entries of its instances' jobs.
     """
 
     namespace: str
@@ -77,6 +77,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     instances: list[ProxiedInstance] = []
     claimed_at: int = 0
     virtual_address: str = ""
+    open_to: list[str] = []
 
 
 class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):

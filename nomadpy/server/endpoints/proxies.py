@@ -27,6 +27,7 @@ MAX_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the
 readers.
 """
+_SOURCE_TABLES = ("jobs", "services", "nodes", "alloc_endpoints")
 _GRANT_TABLES = ("acl_policies", "namespaces")
 
 
@@ -61,7 +62,7 @@ class Proxies:
         return table
 
     def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
-        indexes = tuple(map(snapshot.table_index, ("jobs", "services", "nodes", *_GRANT_TABLES)))
+        indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, *_GRANT_TABLES)))
         if self._made[0] != indexes:
             rows = table_of(snapshot)
             lookups = self._lookups(snapshot) if self._restricted else None

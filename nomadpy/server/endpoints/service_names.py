@@ -18,7 +18,7 @@ from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.dns_names import names_of
 
-_TABLES = ("services", "virtual_addresses")
+_TABLES = ("services", "virtual_addresses", "alloc_endpoints")
 
 
 class ServiceNames:

@@ -14,9 +14,13 @@ from nomadpy.state.tables.instance_addresses import for_dns
 def names_of(reads: Reads) -> list[ProxiedService]:
     """Every service that has a registration or a virtual address, by namespace and name; those of instances that fail are marked."""
     found: dict[tuple[str, str], list[ProxiedInstance]] = {}
+    open_to: dict[tuple[str, str], set[str]] = {}
     for row in reads.services():
         alloc = reads.alloc(row.alloc_id)
         endpoint = endpoint_of(reads, row.alloc_id)
+        if endpoint is not None and endpoint.profile.allow_from:
+            entries = open_to.setdefault((row.namespace, row.service_name.lower()), set())
+            entries.update(endpoint.profile.allow_from)
         instance = ProxiedInstance(
             # Nobody asks for it, and nothing else in a row is as long.
             id="",
@@ -39,6 +43,7 @@ def names_of(reads: Reads) -> list[ProxiedService]:
             name=key[1],
             instances=found.get(key, []),
             virtual_address=virtual.get(key, ""),
+            open_to=sorted(open_to.get((key[0], key[1].lower()), ())),
         )
         for key in sorted(found.keys() | virtual.keys())
     ]

@@ -63,7 +63,7 @@ def member(node, **fields):
 
 
 def submit(cluster, name, node, namespace="default", **fields):
-    spec = job(name, member(node), Namespace=namespace, **fields)
+    spec = job(name, member(node, Services=[{"Name": name}]), Namespace=namespace, **fields)
     cluster.api.put("/v1/jobs", {"Job": spec})
 
 
@@ -155,6 +155,7 @@ def test_a_short_name_reaches_every_instance_on_an_undeclared_port_with_the_call
     assert resolve(cluster.web, "db.alloc.nomad") == {cluster.db2.address, cluster.db3.address}
     assert resolve(cluster.web, "db.service.nomad") == {"10.88.0.12", "10.88.0.13"}
     assert not resolve(cluster.guest, "db")
+    assert not resolve(cluster.guest, "db.default.virtual.nomad")
 
 
 @pytest.mark.parametrize("br_netfilter", ["0", "1"])
@@ -190,7 +191,7 @@ def test_egress_is_limited_to_the_listed_blocks(cluster):
     for address in ("10.88.0.11", "10.88.0.12"):
         assert inside(cluster.guest, sys.executable, "-c", connect, address) == "open"
         assert not inside(cluster.locked, sys.executable, "-c", connect, address)
-    assert resolve(cluster.locked, "db.virtual.nomad") == {cluster.virtual}
+    assert resolve(cluster.locked, "locked.other.alloc.nomad") == {cluster.locked.address}
 
 
 def test_a_task_that_reconfigures_its_network_gains_nothing(cluster):
@@ -233,6 +234,7 @@ def test_allow_from_opens_a_running_job_to_one_other_job(cluster):
     for one in (cluster.db2, cluster.db3):
         wait(lambda one=one: ask(cluster.guest, one.address), "the policy to apply")
     wait(lambda: ask(cluster.guest, "db.default.virtual.nomad"), "the virtual address")
+    assert not resolve(cluster.locked, "db.default.virtual.nomad")
     assert not ask(cluster.locked, cluster.db3.address)
     assert not ask(cluster.db3, cluster.guest.address)
     assert [one.id for one in running(cluster, "db", count=2)] == [cluster.db2.id, cluster.db3.id]

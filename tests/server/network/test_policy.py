@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.agent.dns.directory import Directory
 from nomadpy.agent.network.names import resolv_conf, virtual_domain
@@ -13,7 +14,7 @@ from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.calls.network_policy import AddressBindRequest, EndpointsRequest
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.jobs.resources import DNSConfig
+from nomadpy.models.jobs.resources import DNSConfig, NetworkResource
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, ClusterNetwork, Endpoint
 from nomadpy.rpc.methods import jobs, network_policy, overlay
@@ -86,7 +87,12 @@ async def two_clients():
         clients = []
         for name in ("n0", "n1"):
             node = await world.node(name)
-            await node.register(attributes=node.node.attributes | attributes)
+            resources = node.node.node_resources
+            networks = [*resources.networks, NetworkResource(mode="bridge")]
+            await node.register(
+                attributes=node.node.attributes | attributes,
+                node_resources=replace(resources, networks=networks),
+            )
             client = Client(world, node)
             endpoint = Endpoint(address="192.0.2.1", vxlan=True)
             await world.call(
