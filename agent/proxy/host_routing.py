@@ -32,6 +32,8 @@ _UNKNOWN_HTTP = (
     b"HTTP/1.1 404 Not Found\r\nContent-Type: text/plain\r\nConnection: close\r\n"
     b"Content-Length: %d\r\n\r\n%s" % (len(_TEXT), _TEXT)
 )
+_TLS_ONLY = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nThis port accepts only HTTPS.\n"
+_MAX_PROXY_LINE = 108
 
 Find = Callable[[str, str], Service | None]
 """Finds the service for a hostname at a node address."""
@@ -54,9 +56,34 @@ class WebPort:
         self._certificate: tuple[tuple[str, int], ssl.SSLContext] | None = None
         self.certificate = ""
         """Path of a PEM file with a certificate and its key; "" lets TLS through."""
+        self.reject_plain_http = False
 
-    def accept(self, client: socket.socket, caller: Resident | None) -> None:
-        """Take a connection, and wait until it names its host."""
+    def accept_from_haproxy(
+        self, client: socket.socket, caller_at: Callable[[str], Resident | None]
+    ) -> None:
+        """Take a connection that starts with a PROXY protocol line, which HAProxy sends in one piece."""
+        prepare(client)
+        selector = self._around.selector
+
+        def read_header(_: int) -> None:
+            try:
+                line = client.recv(_MAX_PROXY_LINE, socket.MSG_PEEK).partition(b"\n")[0]
+                _proxy, _family, source, destination, *_ports = (
+                    client.recv(len(line) + 1).decode().split()
+                )
+            except BlockingIOError:
+                return
+            except (OSError, ValueError):
+                self._refuse(client, b"")
+                return
+            selector.drop(client.fileno())
+            selector.attend()
+            self.accept(client, caller_at(source), destination)
+
+        selector.handle(client.fileno(), READ, read_header)
+
+    def accept(self, client: socket.socket, caller: Resident | None, address: str = "") -> None:
+        """Take a connection, and wait until it names its host. address: where it reached HAProxy, if it did."""
         prepare(client)
         selector = self._around.selector
         late = self._around.loop.call_later(FIRST_BYTES_S, self._refuse, client, b"")
@@ -79,14 +106,17 @@ class WebPort:
                 return
             late.cancel()
             selector.attend()
-            service = self._find(name, client.getsockname()[0]) if name else None
+            service = self._find(name, address or client.getsockname()[0]) if name else None
+            if self.reject_plain_http and not address and data[:1] != bytes([HANDSHAKE]):
+                self._refuse(client, _TLS_ONLY)
+                return
             if service is None or not self._permits(service, caller):
                 secure = data[:1] == bytes([HANDSHAKE])
                 self._refuse(client, _UNKNOWN_TLS if secure else _UNKNOWN_HTTP)
                 return
             selector.drop(client.fileno())
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-            if data[0] == HANDSHAKE and self.certificate:
+            if data[0] == HANDSHAKE and self.certificate and not address:
                 self._around.tasks.create_task(self._end_tls(client, service, caller), name="tls")
             else:
                 service.accept(client, caller)

@@ -24,9 +24,13 @@ WEB_PORT = "proxy.web_port"
 """The client option that sets where services with hostnames are served."""
 WEB_CERTIFICATE = "proxy.web_certificate"
 """The client option that sets the certificate and key for terminating TLS on that port."""
+REJECT_PLAIN_HTTP = "proxy.reject_plain_http"
+"""The client option that limits that port to TLS."""
+HTTP_PORT = "ingress.http_port"
+"""The client option that sets where ingress routes receive plain HTTP."""
 UNATTRIBUTED = "services.unattributed_namespaces"
 """The option with the namespaces that callers outside an allocation's own network may look up, when lookups are restricted."""
-_PORTS = {PORT: 4649, WEB_PORT: 443}
+_PORTS = {PORT: 4649, WEB_PORT: 443, HTTP_PORT: 80}
 RESOLVED_S = 30.0
 """How long a resolved address is cached."""
 _LOOKUP_S = 5.0
@@ -51,6 +55,9 @@ def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
             raise ValueError(
                 f'"{UNATTRIBUTED}" contains {name!r}: list namespace names, or use "*"'
             )
+    reject_plain = options.get(REJECT_PLAIN_HTTP, "false")
+    if reject_plain not in ("true", "false"):
+        raise ValueError(f'"{REJECT_PLAIN_HTTP}" must be "true" or "false", not {reject_plain!r}')
     return Table(
         unattributed=tuple(name for name in namespaces if name),
         # Both sides show certificates there.
@@ -58,6 +65,7 @@ def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
         kept=(*kept, port_of(options)),
         web_port=port_of(options, WEB_PORT),
         web_certificate=certificate,
+        reject_plain_http=reject_plain == "true",
     )
 
 

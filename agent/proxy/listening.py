@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import socket
@@ -111,7 +112,7 @@ class Listening:
                     return
                 # The client has gone already.
                 continue
-            self._accept(self._wanted[listener], client, listener, address[0])
+            self._accept(self._wanted[listener], client, listener, address[0] if address else "")
 
     def _resume(self, listener: Listener, sock: socket.socket) -> None:
         if self._sockets.get(listener) is sock:
@@ -121,6 +122,9 @@ class Listening:
         sock = self._sockets.pop(listener)
         self._leave(listener, sock)
         sock.close()
+        if listener.protocol == "unix":
+            with contextlib.suppress(OSError):
+                os.unlink(listener.address)
 
     def _leave(self, listener: Listener, sock: socket.socket) -> None:
         """Read nothing more from a socket."""
@@ -131,6 +135,8 @@ class Listening:
 
 
 def _listen(listener: Listener) -> socket.socket:
+    if listener.protocol == "unix":
+        return _listen_unix(listener.address)
     family = socket.AF_INET6 if ":" in listener.address else socket.AF_INET
     stream = listener.protocol == "tcp"
     kind = socket.SOCK_STREAM if stream else socket.SOCK_DGRAM
@@ -147,6 +153,23 @@ def _listen(listener: Listener) -> socket.socket:
     except BaseException:
         sock.close()
         raise
+    return sock
+
+
+def _listen_unix(path: str) -> socket.socket:
+    """Listen for HAProxy's unprivileged workers. A directory above `path` keeps other users out."""
+    directory, name = os.path.split(path)
+    folder = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        # A socket path is limited to 107 bytes, and the data directory's path may be longer.
+        sock = socket.create_server(
+            f"/proc/self/fd/{folder}/{name}", family=socket.AF_UNIX, backlog=BACKLOG
+        )
+    finally:
+        os.close(folder)
+    os.chmod(path, 0o666)  # noqa: S103
     return sock
 
 

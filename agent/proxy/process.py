@@ -222,6 +222,7 @@ class ProxyProcess:
         }
         self._around.identities = table.identities
         self._web.certificate = table.web_certificate
+        self._web.reject_plain_http = table.reject_plain_http
         if table.dns is not None:
             self._names.follow(table, table.dns)
         self._around.certificates.keep(self._around.residents)
@@ -250,7 +251,11 @@ class ProxyProcess:
         self, key: ServiceKey, client: socket.socket, listener: Listener, address: str
     ) -> None:
         caller = caller_at(self._table.residents, listener, address)
-        if key == WEB:
+        if key == WEB and listener.protocol == "unix":
+            self._web.accept_from_haproxy(
+                client, lambda source: caller_at(self._table.residents, listener, source)
+            )
+        elif key == WEB:
             self._web.accept(client, caller)
         elif key == EXPOSED:
             self._exposed.accept(client, caller, listener.port)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import functools
 import os
@@ -28,6 +29,8 @@ RETRY_S = 0.2
 MAX_WAITING = 10_000
 """The maximum number of connections per service that can wait for an instance."""
 _LATE = 0
+_MAX_DISCARDED = 256 * 1024
+_UNAVAILABLE = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _NO_RESPONSE = (errno.ETIMEDOUT, errno.EHOSTUNREACH)
 
 
@@ -270,6 +273,12 @@ class Opening:
         if self._there is not None:
             self._service.around.selector.drop(self._there.fileno())
             self._there.close()
+        if self._client.family == socket.AF_UNIX and self._client.getsockname():
+            # HAProxy would retry a request that got no response, and wait again.
+            with contextlib.suppress(OSError):
+                self._client.recv(_MAX_DISCARDED)
+            with contextlib.suppress(OSError):
+                self._client.send(_UNAVAILABLE)
         reset(self._client)
         self._client.close()
 

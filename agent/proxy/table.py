@@ -6,6 +6,7 @@ stays open as long as any service uses its address and port, so updating a servi
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Mapping
 
 import msgspec
@@ -27,10 +28,12 @@ VIRTUAL: ServiceKey = ("", "virtual")
 """The placeholder key for an allocation's transparent proxy."""
 EXPOSED: ServiceKey = ("", "exposed")
 """The placeholder key for the ports of exposed paths."""
+HOSTS_SOCKET = "hosts.sock"
+"""Where HAProxy passes on the connections for host names, after a PROXY protocol header."""
 
 
 class Listener(msgspec.Struct, frozen=True, order=True):
-    """A listening socket. protocol: tcp | udp.
+    """A listening socket. protocol: tcp | udp | unix, whose address is a path.
 
     inside: the path of a network namespace, or "" for the node's. made: the namespace's number, because the path
     may be reused.
@@ -102,6 +105,9 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     proxies, or None if unneeded. dns: where to serve DNS, or None. names: all registered services, for DNS.
     consul: the names of the `consul` domain, if this node answers it.
 
+    haproxy_sockets: if HAProxy owns the web port, the directory of the sockets through which it reaches this process. routed: the
+    services whose ingress requests wait here while they have no instance.
+
     lookups: None unless service lookups are restricted. unattributed: the namespaces then open to callers that are
     not residents. partial: the agent is still restoring allocations, so residents may be missing; see `completed`.
     """
@@ -114,6 +120,9 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     kept: tuple[int, ...] = ()
     web_port: int = 0
     web_certificate: str = ""
+    reject_plain_http: bool = False
+    haproxy_sockets: str = ""
+    routed: list[ServiceKey] = []
     dns: DnsSettings | None = None
     names: list[ProxiedService] = []
     consul: ConsulNames | None = None
@@ -143,6 +152,11 @@ def key_of(service: ProxiedService) -> ServiceKey:
     return service.namespace, service.name
 
 
+def waiting_socket(key: ServiceKey) -> str:
+    """The name of the socket at which HAProxy's requests wait for an instance of a service."""
+    return f"{hashlib.sha256('/'.join(key).encode()).hexdigest()[:32]}.sock"
+
+
 def listeners(table: Table) -> dict[Listener, ServiceKey]:
     """Every listener that the table asks for, and whose it is. Of two services with one port the first one has it."""
     found: dict[Listener, ServiceKey] = {}
@@ -151,7 +165,11 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
             for listener in _own_listeners(table, service):
                 found.setdefault(listener, key_of(service))
     named = [service for service in table.services if service.host_names]
-    if named and table.web_port:
+    for key in table.routed:
+        found[Listener("unix", f"{table.haproxy_sockets}/{waiting_socket(key)}", 0)] = key
+    if named and table.haproxy_sockets:
+        found[Listener("unix", f"{table.haproxy_sockets}/{HOSTS_SOCKET}", 0)] = WEB
+    elif named and table.web_port:
         published = any(service.publish for service in named)
         for address in ANYWHERE if published else table.addresses:
             found.setdefault(Listener("tcp", address, table.web_port), WEB)
@@ -186,7 +204,9 @@ def _own_listeners(table: Table, service: ProxiedService) -> list[Listener]:
 def _takes_ingress(table: Table, service: ProxiedService) -> bool:
     """Whether a service's port would receive the traffic for other services' host names."""
     on_port = service.port > 0 and (service.protocol, service.port) == ("tcp", table.web_port)
-    return on_port and any(one.host_names for one in table.services)
+    return on_port and (
+        bool(table.haproxy_sockets) or any(one.host_names for one in table.services)
+    )
 
 
 def name_listeners(table: Table) -> dict[Listener, ServiceKey]:

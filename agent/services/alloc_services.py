@@ -28,6 +28,7 @@ from nomadpy.agent.services.registrations import (
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import AllocCheckStatus, ReportedService, Service
+from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.runtime.clock import Clock
 
 
@@ -76,7 +77,12 @@ class AllocServices:
     @property
     def proxied(self) -> bool:
         """Whether the proxies of the nodes send connections here."""
-        return any(service.proxy is not None for _, service in self._services())
+        return any(
+            service.proxy is not None
+            or service.ingress is not None
+            or has_routing_tags(service.tags)
+            for _, service in self._services()
+        )
 
     # -- what hooks tell --------------------------------------------------------------------------
 

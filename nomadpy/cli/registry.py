@@ -142,6 +142,7 @@ COMMANDS: dict[str, Entry] = {
         "ingress.certificates", "retry", "Retry a failed ACME order"
     ),
     "ingress certificate upload": Entry("ingress.certificates", "upload", "Upload a certificate"),
+    "ingress routes": Entry("ingress.routes", "routes", "List ingress routes and their problems"),
     "kv delete": Entry("kv", "delete", "Delete a key or a tree of keys"),
     "kv export": Entry("kv", "export", "Export keys in Consul's format"),
     "kv get": Entry("kv", "get", "Print a key's value"),

@@ -148,6 +148,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     how often servers compare state checksums (0 for never). `federated_regions` lists the
     regions whose servers can connect. With `restrict_privileged_ports`, a job outside the
     default namespace can claim a port below 1024 only if its namespace lists that port.
+    `ingress_tags` lists the load balancers whose service tags create ingress routes: `traefik` and `fabio`.
     `auto_finalize_after` is how long all servers must run a new version before the upgrade is
     finalized (0 for never).
     """
@@ -220,6 +221,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     job_max_source_size: str = "1M"
     job_tracked_versions: int = 6
     restrict_privileged_ports: bool = False
+    ingress_tags: tuple[str, ...] = ()
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * _S
     log_file: str = ""

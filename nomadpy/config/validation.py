@@ -251,6 +251,9 @@ def _server(config: Config) -> list[str]:
         refuse("task_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     if server.node_certificate_ttl < 10_000_000_000:
         refuse("node_certificate_ttl", "must be at least 10s so that it can be renewed in time")
+    for dialect in server.ingress_tags:
+        if dialect not in ("traefik", "fabio"):
+            refuse("ingress_tags", f"can list traefik and fabio, not {dialect!r}")
     for kind in server.enabled_schedulers:
         if kind not in ("service", "batch", "system", "sysbatch", "_core"):
             refuse(

@@ -89,6 +89,8 @@ from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
 from nomadpy.server.health.reads import HealthReads
 from nomadpy.server.health.webhook import HealthWebhook
 from nomadpy.server.identity.authenticate import Authenticator
+from nomadpy.server.ingress.endpoints import IngressRoutes
+from nomadpy.server.ingress.route_table import wanted_certificates
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.kv.reads import KVReads
 from nomadpy.server.kv.sessions import KVSessions
@@ -117,6 +119,7 @@ from nomadpy.server.trust.distribution import TrustDistribution
 from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
 from nomadpy.server.web_certificates.endpoints import WebCertificates
+from nomadpy.server.web_certificates.manager import CertificateManager
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.store import StateStore
 
@@ -161,6 +164,7 @@ _ENDPOINTS = (
     Proxies,
     NodeSubnets,
     NetworkPolicies,
+    IngressRoutes,
     Absent,
     FuzzySearch,
     Variables,
@@ -268,6 +272,11 @@ class Server:
             endpoints(services)
         self._trust = TrustDistribution(services, gate or PeerGate())
         self.duties.add(CaRotation(services))
+        self.duties.add(
+            CertificateManager(
+                self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)
+            )
+        )
         self._reports = AllocReports(self.core)
         NodeAgents(services, self._reports)
         Access(services, self.authenticator)

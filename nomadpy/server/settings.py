@@ -171,6 +171,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Stored by a leader that finds no settings in the state, unless they are the defaults."""
     restrict_privileged_ports: bool = False
     """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
+    ingress_tags: tuple[str, ...] = ()
+    """The load balancers whose service tags create ingress routes: traefik and fabio."""
     token_min_ttl_s: float = 60.0
     token_max_ttl_s: float = 86_400.0
     acl_token_gc_s: float = 3600.0

@@ -152,6 +152,10 @@ class Reads:
         """The jobs that have services with a `proxy` block, without stopped ones."""
         return select(self.rows(schema.JOBS), "proxied", True)
 
+    def tagged_jobs(self) -> list[Job]:
+        """The jobs that have services with tags for Traefik or Fabio, without stopped ones."""
+        return select(self.rows(schema.JOBS), "tagged", True)
+
     def proxied_ports(self) -> frozenset[int]:
         """Ports at which every node answers for a service."""
         return frozenset(

@@ -41,6 +41,7 @@ from nomadpy.models.jobs.job import (
     Job,
     JobSubmission,
     JobSummary,
+    is_tagged_for_routing,
     proxied_services_of,
     scaling_policies_of,
 )
@@ -225,6 +226,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if not (job.stop or job.parent_id) and sizing_policies(job) else None
         ),
         "proxied": lambda job: True if proxied_services_of(job) else None,
+        "tagged": lambda job: is_tagged_for_routing(job) or None,
         "multiregion": lambda job: (
             True if job.multiregion and job.multiregion.rollout and job.type == "service" else None
         ),

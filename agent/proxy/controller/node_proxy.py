@@ -13,6 +13,7 @@ from typing import NoReturn
 import msgspec
 
 from nomadpy.agent.dns.feed import NameFeed
+from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.table_watcher import tables
@@ -61,6 +62,7 @@ class NodeProxy:
         region: str,
         settings: Table,
         errors_changed: Callable[[list[ListenerError]], None],
+        ingress: IngressController | None = None,
         end_with_agent: bool = False,
         in_cluster_network: Callable[[], bool] = lambda: False,
         on_stats: Callable[[list[ServiceFigures]], None] = lambda _: None,
@@ -86,6 +88,7 @@ class NodeProxy:
         self._errors_changed = errors_changed
         self._end_with_agent = end_with_agent
         self._on_stats = on_stats
+        self.ingress = ingress
         self._traffic = TrafficReports(caller, proof)
         self._known: ProxyTable | None = None
         self._names = Names()
@@ -108,6 +111,8 @@ class NodeProxy:
                 group.create_task(self._feed(), name="proxy-feed")
                 group.create_task(self._watch(), name="proxy-watch")
                 group.create_task(self._traffic.run(), name="proxy-traffic")
+                if self.ingress is not None:
+                    group.create_task(self.ingress.run(), name="ingress")
         finally:
             if self._end_with_agent and self._runs:
                 try:
@@ -173,6 +178,8 @@ class NodeProxy:
             await self._names.resolved(known.services), residents, self._region, settings
         )
         table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
+        if self.ingress is not None:
+            table = await self.ingress.take(known.routes, table)
         table = await self._name_feed.add_to(table)
         table = reachable_from(table, self._proof().node_id, self._in_cluster_network())
         wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))

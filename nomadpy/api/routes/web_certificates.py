@@ -1,11 +1,11 @@
-"""/v1/ingress/certificates and /v1/ingress/certificate/:name."""
+"""/v1/ingress/routes, /v1/ingress/certificates and /v1/ingress/certificate/:name."""
 
 from __future__ import annotations
 
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models.network.certificates import CertificateUpload, CertificateWrite
-from nomadpy.rpc.methods import web_certificates
+from nomadpy.rpc.methods import proxies, web_certificates
 
 _upload = upserter(
     web_certificates.UPLOAD,
@@ -16,6 +16,7 @@ _upload = upserter(
 )
 
 ROUTES = [
+    Route("GET", "/v1/ingress/routes", reader(proxies.ROUTES)),
     Route("GET", "/v1/ingress/certificates", reader(web_certificates.LIST)),
     Route("PUT POST", "/v1/ingress/certificate/{name}/retry", writer(web_certificates.RETRY)),
     Route("PUT POST", "/v1/ingress/certificate/{name}", _upload),

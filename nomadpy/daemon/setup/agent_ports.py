@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.agent.dns.settings import PORT, DnsSettings
+from nomadpy.agent.ingress.settings import OFF, ingress_settings
 from nomadpy.agent.proxy.table import Table
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.integrations.consul import consul_of
@@ -15,6 +16,7 @@ from nomadpy.models.nodes.host_ports import (
     DNS,
     HTTP,
     INGRESS,
+    INGRESS_HTTP,
     PEERS,
     RPC,
     AgentPort,
@@ -42,6 +44,8 @@ def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[Age
     if proxy.peers is not None:
         ports.append(AgentPort(PEERS, ANY_ADDRESS, proxy.peers.port))
     ports.append(AgentPort(INGRESS, ANY_ADDRESS, proxy.web_port))
+    if (ingress := ingress_settings(config.client.options)).program != OFF:
+        ports.append(AgentPort(INGRESS_HTTP, ANY_ADDRESS, ingress.http_port))
     if dns is not None:
         ports += [AgentPort(DNS, *place) for place in ((BRIDGES, PORT), *dns.listen)]
     return ports

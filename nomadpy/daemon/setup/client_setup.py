@@ -20,6 +20,10 @@ from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
+from nomadpy.agent.ingress.certificates import Certificates
+from nomadpy.agent.ingress.controller import IngressController
+from nomadpy.agent.ingress.haproxy import Haproxy
+from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.overlay.controller import Overlay
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.policy.kernel import PolicyKernel
@@ -155,6 +159,7 @@ class ClientParts:
             chosen = addresses_of(config.client.options)
             kept = (config.ports.http, config.ports.rpc)
             node_settings = settings_of(config.client.options, kept)
+            ingress = ingress_settings(config.client.options)
             dns = dns_settings(config.client.options, node_settings.kept)
         except ValueError as error:
             raise ConfigError(f"client {{ options }}: {error}") from error
@@ -240,6 +245,7 @@ class ClientParts:
         agent.register_endpoints(self._calls)
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
+        haproxy = Haproxy(Path(settings.data_dir) / "ingress")
         self.proxy = NodeProxy(
             ProxyClient(str(Path(settings.data_dir) / "proxy")),
             caller,
@@ -265,6 +271,13 @@ class ClientParts:
             region=config.region,
             settings=node_settings,
             errors_changed=lambda problems: agent.say("proxy", attribute_of(problems)),
+            ingress=IngressController(
+                haproxy,
+                Certificates(haproxy.directory, caller, lambda: _proof(agent), self._entropy),
+                ingress,
+                publish=lambda attributes: agent.say("ingress", attributes),
+                end_with_agent=settings.destroy_on_exit,
+            ),
             end_with_agent=settings.destroy_on_exit,
             on_stats=(lambda _: None) if usage is None else usage.traffic.update,
         )

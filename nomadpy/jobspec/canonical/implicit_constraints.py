@@ -85,7 +85,7 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         require(SERVICE_DISCOVERY)
         if any(service.checks for service in native):
             require(SERVICE_CHECKS)
-    if any(service.ingress or service.exposed_paths for service in _services(group)):
+    if any(service.ingress_gateway or service.exposed_paths for service in _services(group)):
         require(LISTENERS)
     if any(service.transparent_proxy for service in _services(group)):
         require(VIRTUAL_NAMES)

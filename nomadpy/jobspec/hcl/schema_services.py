@@ -26,6 +26,20 @@ BLOCKS = {
         cluster Cluster string
         kind Kind string
         proxy Proxy ServiceProxy omitted
+        ingress Ingress Ingress omitted
+    """,
+    "Ingress": """
+        host_names HostNames list string
+        paths Paths list string
+        strip_path StripPath bool
+        certificate Certificate string
+        redirect Redirect bool?
+        timeout Timeout duration?
+        idle_timeout IdleTimeout duration?
+        max_body_mb MaxBodyMB int
+        sticky Sticky bool
+        protocol Protocol string
+        canary_percent CanaryPercent int?
     """,
     "ServiceProxy": """
         port Port int

@@ -70,10 +70,12 @@ def proxied_job_errors(job: Job) -> list[str]:
     launches = job.periodic is not None or (
         job.parameterized_job is not None and not job.dispatched
     )
-    if not launches or all(one.proxy is None for one in proxied_services_of(job)):
+    if not launches or all(
+        one.proxy is None and one.ingress is None for one in proxied_services_of(job)
+    ):
         return []
     return [
-        "a periodic or parameterized job cannot have services with a proxy block, because "
+        "a periodic or parameterized job cannot have services with a proxy block or an ingress block, because "
         "every child job would claim the same port; move the service to a separate job"
     ]
 

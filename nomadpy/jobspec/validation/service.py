@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from nomadpy.jobspec.parsing.durations import SECOND, format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import nested
+from nomadpy.jobspec.validation.ingress import ingress_errors
 from nomadpy.jobspec.validation.patterns import valid_label
 from nomadpy.jobspec.validation.proxy import group_proxy_errors, proxy_errors
 from nomadpy.models.jobs.job import TaskGroup
@@ -107,6 +108,7 @@ def _service_errors(service: Service, labels: set[str]) -> list[str]:
         f"port label {go_quote(service.port_label)} referenced by services {service.name} does not exist",
     )
     problems += proxy_errors(service)
+    problems += ingress_errors(service)
     for check in service.checks or []:
         inner = _check_errors(check, service, labels)
         problems += [f"Check {check.name} invalid: {problem}" for problem in inner]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.service import ReportedService
+from nomadpy.models.network.ingress import Route
 from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
 
 
@@ -54,11 +55,12 @@ class ProxyTableRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All services with a `proxy` block. `mark` is their checksum, and `lookups` is None unless lookups are restricted."""
+    """All services with a `proxy` block, and the ingress routes. `mark` is their checksum, and `lookups` is None unless lookups are restricted."""
 
     mark: str = ""
     services: list[ProxiedService] = []
     lookups: list[LookupGrant] | None = None
+    routes: list[Route] = []
 
 
 class NameTable(Call, frozen=True, kw_only=True, omit_defaults=True):

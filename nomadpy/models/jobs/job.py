@@ -12,6 +12,7 @@ from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import Consul, RestartPolicy
+from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.models.network.policy import NetworkPolicy
 
 
@@ -341,7 +342,7 @@ def scaling_policies_of(job: Job) -> list[ScalingPolicy]:
 
 
 def proxied_services_of(job: Job) -> list[Service]:
-    """The services that proxies have to know, of its groups and tasks: those with a `proxy` block, or with upstreams or others in
+    """The services that proxies have to know, of its groups and tasks: those with a `proxy` or `ingress` block, or with upstreams or others in
     front of them by `connect`. None of a job that is stopped."""
     if job.stop:
         return []
@@ -350,5 +351,18 @@ def proxied_services_of(job: Job) -> list[Service]:
         for group in job.task_groups or ()
         for services in (group.services, *(task.services for task in group.tasks or ()))
         for service in services or ()
-        if service.proxy is not None or service.sidecar is not None or service.ingress is not None
+        if service.proxy is not None
+        or service.sidecar is not None
+        or service.ingress is not None
+        or service.ingress_gateway is not None
     ]
+
+
+def is_tagged_for_routing(job: Job) -> bool:
+    """Whether a job that is not stopped has services with tags for Traefik or Fabio."""
+    return not job.stop and any(
+        has_routing_tags(service.tags)
+        for group in job.task_groups or ()
+        for services in (group.services, *(task.services for task in group.tasks or ()))
+        for service in services or ()
+    )

@@ -10,6 +10,7 @@ from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.consul.catalog import ServiceDetails
 from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.jobs.task_blocks import LogConfig, VolumeMount, WorkloadIdentity
+from nomadpy.models.network.ingress import Ingress
 
 
 class CheckRestart(Wire, frozen=True, kw_only=True):
@@ -259,6 +260,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
     kind: str = always(lambda: "")
     namespace: str = always(lambda: "")
     proxy: ServiceProxy | None = None
+    ingress: Ingress | None = None
 
     @property
     def sidecar(self) -> ConsulSidecarService | None:
@@ -269,7 +271,8 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
     def upstreams(self) -> list[ConsulUpstream]:
         """The services that the proxy serves at addresses in the group's network. An ingress listener is one on all addresses."""
         found = list(self._sidecar_proxy.upstreams or ())
-        for listener in (self.ingress.listeners or ()) if self.ingress is not None else ():
+        gateway = self.ingress_gateway
+        for listener in (gateway.listeners or ()) if gateway is not None else ():
             found += [
                 ConsulUpstream(
                     destination_name=one.name,
@@ -281,7 +284,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
         return found
 
     @property
-    def ingress(self) -> ConsulIngressConfigEntry | None:
+    def ingress_gateway(self) -> ConsulIngressConfigEntry | None:
         """Return the configuration of the ingress gateway that the service is."""
         gateway = self.connect.gateway if self.connect is not None else None
         return gateway.ingress if gateway is not None else None

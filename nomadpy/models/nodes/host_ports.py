@@ -19,6 +19,9 @@ MAX_PORT = 65535
 
 HTTP, RPC, PEERS, INGRESS, DNS = "http", "rpc", "proxy", "ingress", "dns"
 CONSUL = "consul"
+INGRESS_HTTP = "ingress-http"
+ON_DEMAND = (INGRESS, INGRESS_HTTP)
+"""The uses whose ports are reserved only while some job needs them."""
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - describes a listener, binds nothing
 BRIDGES = "bridge"
 """Stands for the gateway addresses of the node's bridges."""
@@ -28,6 +31,7 @@ _DESCRIPTIONS = {
     RPC: "the agent's RPC listener",
     PEERS: "traffic between service proxies",
     INGRESS: "the ingress for host names",
+    INGRESS_HTTP: "plain HTTP to the ingress",
     DNS: "cluster DNS",
     CONSUL: "the built-in Consul API (consul.builtin)",
 }
@@ -113,5 +117,12 @@ def proxy_ports(job: Job) -> list[tuple[str, int]]:
 
 def host_names(job: Job) -> list[str]:
     """Return a job's host names in lowercase, each once; none if the job is stopped."""
-    proxies = (service.proxy for service in proxied_services_of(job))
-    return list(dict.fromkeys(name.lower() for p in proxies if p for name in p.host_names or ()))
+    blocks = (block for one in proxied_services_of(job) for block in (one.proxy, one.ingress))
+    return list(dict.fromkeys(name.lower() for b in blocks if b for name in b.host_names or ()))
+
+
+def ingress_uses(job: Job) -> frozenset[str]:
+    """Return the uses in ON_DEMAND that a job makes every node listen for."""
+    if any(service.ingress is not None for service in proxied_services_of(job)):
+        return frozenset(ON_DEMAND)
+    return frozenset([INGRESS] if host_names(job) else [])

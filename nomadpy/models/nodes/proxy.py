@@ -37,6 +37,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     there is none), `tags` and `failing`, which means that a check is failing or pending. Names in the `consul` domain
     use `weight` and `datacenter`. Nodes outside the `scope` of its address use `host_address` and `host_port`, if it has them.
     `alloc_address` is the allocation's address in the cluster network, or "".
+    Only ingress routes set `canary`.
     """
 
     id: str
@@ -51,6 +52,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     failing: bool = False
     weight: int = 1
     alloc_address: str = ""
+    canary: bool = False
     datacenter: str = ""
     scope: Scope = ""
     host_address: str = ""

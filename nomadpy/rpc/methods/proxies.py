@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
-from nomadpy.rpc.method import AGENTS, Method
+from nomadpy.rpc.method import AGENTS, Method, read
 
+ROUTES = read("Ingress.ListRoutes", "namespace:read-job")
 TABLE = Method(
     name="Proxy.Table",
     request=calls.ProxyTableRequest,

@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.resources import NetworkResource, Port, PortMapping
-from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
+from nomadpy.models.nodes.host_ports import ON_DEMAND, agent_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
@@ -179,7 +179,7 @@ class NodePorts:
             raise NoPortError(f"network: invalid port {port.value} (out of range)")
         for own in self._agent_ports:
             # The ingress port is free while no service has host names.
-            if own.port == port.value and own.use != INGRESS and own.covers(host.address):
+            if own.port == port.value and own.use not in ON_DEMAND and own.covers(host.address):
                 raise NoPortError(f"network: port {port.value} is used for {own.description}")
         if port.ignore_collision:
             return

@@ -18,6 +18,7 @@ from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.identity.lookup_grants import lookup_grants
+from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
@@ -41,6 +42,8 @@ class Proxies:
         self._restricted = services.core.settings.restrict_service_lookups
         self._rights = SharedRights()
         self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
+        self._dialects = services.core.settings.ingress_tags
+        self._claimed: tuple[tuple[int, ...], list[Claimed]] = ((), [])
         services.router.register(proxies.TABLE, self.table)
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
@@ -54,7 +57,7 @@ class Proxies:
             changed = table.mark != request.mark
             return Found(index=request.options.min_index + changed, value=table)
 
-        keys = watched(snapshot)
+        keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
         if self._restricted:
             keys += [("table", name) for name in _GRANT_TABLES]
         found = await self._queries.find(request.options, keys, read)
@@ -62,15 +65,30 @@ class Proxies:
         return table
 
     def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
-        indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, *_GRANT_TABLES)))
+        indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, "deployments", *_GRANT_TABLES)))
         if self._made[0] != indexes:
             rows = table_of(snapshot)
             lookups = self._lookups(snapshot) if self._restricted else None
             # Without restrictions the mark is the one that older servers compute.
             contents = msgspec.msgpack.encode(rows if lookups is None else (rows, lookups))
+            routes = [
+                with_instances(snapshot, one)
+                for one in self._routes(snapshot)
+                if not one.route.problem
+            ]
+            contents += msgspec.msgpack.encode(routes) if routes else b""
             mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
-            self._made = (indexes, calls.ProxyTable(mark=mark, services=rows, lookups=lookups))
+            self._made = (
+                indexes,
+                calls.ProxyTable(mark=mark, services=rows, lookups=lookups, routes=routes),
+            )
         return self._made[1]
+
+    def _routes(self, snapshot: Snapshot) -> list[Claimed]:
+        indexes = (snapshot.table_index("jobs"), snapshot.table_index("namespaces"))
+        if self._claimed[0] != indexes:
+            self._claimed = (indexes, claimed_routes(snapshot, self._dialects))
+        return self._claimed[1]
 
     def _lookups(self, snapshot: Snapshot) -> list[LookupGrant]:
         indexes = tuple(map(snapshot.table_index, _GRANT_TABLES))

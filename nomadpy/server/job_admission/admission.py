@@ -4,6 +4,7 @@ pool.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -29,9 +30,11 @@ from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.consul.catalog import CATALOG_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.network.ingress import INGRESS_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
+from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
@@ -116,8 +119,9 @@ def admit(
         )
     if broken:
         raise ValidationError(format_errors(broken))
-    clashes = port_claims.conflicts(
-        snapshot, job, lambda name: rights.allows("namespace:read-job", name)
+    may_read = functools.partial(rights.allows, "namespace:read-job")
+    clashes = port_claims.conflicts(snapshot, job, may_read) or tag_conflicts(
+        snapshot, job, own, settings.ingress_tags, may_read
     )
     if clashes:
         raise ValidationError(format_errors(clashes))
@@ -125,6 +129,7 @@ def admit(
         *warnings(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, own),
+        *route_warnings(snapshot, job, settings.ingress_tags),
         *policy_notes(job, settings.autoscaler),
     )
     return Admitted(job, notes)
@@ -165,7 +170,10 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
         "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
         "an ingress gateway": (
-            CATALOG_FORMAT if any(one.ingress for one in proxied_services_of(job)) else 0
+            CATALOG_FORMAT if any(one.ingress_gateway for one in proxied_services_of(job)) else 0
+        ),
+        "the ingress block": (
+            INGRESS_FORMAT if any(one.ingress for one in proxied_services_of(job)) else 0
         ),
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,

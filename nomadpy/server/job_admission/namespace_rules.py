@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from nomadpy.acl.compiled import glob_matches
+from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import ClaimRules, Namespace, Places
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job
@@ -79,10 +80,7 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
                 f"{kind} port {port} {rejected}: the servers set restrict_privileged_ports. Use a port of "
                 f"{FIRST_UNPRIVILEGED_PORT} or above, or ask an operator to list it in the namespace's port_config"
             )
-    rules = namespace.host_name_configuration or ClaimRules()
-    for name in host_names(job):
-        if reason := _broken(rules, name, lambda entry, name: glob_matches(entry.lower(), name)):
-            yield f'host name "{name}" {rejected}: {reason}'
+    yield from filter(None, (host_rule_error(namespace, name) for name in host_names(job)))
 
 
 def _broken(rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:

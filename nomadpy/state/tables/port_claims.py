@@ -20,10 +20,10 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_ports import (
     CLAIMS_FORMAT,
     DEFAULT_AGENT_PORTS,
-    INGRESS,
+    ON_DEMAND,
     AgentPort,
     agent_ports,
-    host_names,
+    ingress_uses,
     proxy_ports,
     static_ports,
 )
@@ -32,18 +32,18 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import proxies
+from nomadpy.state.tables import ingress, proxies
 from nomadpy.state.tables.proxies import MayRead, job_named, no_other_namespace
 
-_MOVE_INGRESS = 'or move the ingress with the client option "proxy.web_port"'
+_MOVE_INGRESS = 'or move the ingress with the client option "proxy.web_port" or "ingress.http_port"'
 
 
 class _Claims(NamedTuple):
-    """proxied: protocols and ports. ingress: whether any service has host names."""
+    """proxied: protocols and ports. ingress: the ingress listeners that its host names need."""
 
     static: list[int]
     proxied: list[tuple[str, int]]
-    ingress: bool
+    ingress: frozenset[str]
 
 
 def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
@@ -52,12 +52,12 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) ->
     may_read: the other namespaces whose jobs the messages may name.
     """
     new = _new_claims(reads, job)
-    found = proxies.problems(reads, job, may_read)
+    found = proxies.problems(reads, job, may_read) + ingress.conflicts(reads, job, may_read)
     if new.static or new.proxied or new.ingress:
         check = _Check(reads, job, may_read)
         found += check.static(new.static)
         found += check.proxied(new.proxied)
-        found += check.ingress() if new.ingress else ()
+        found += check.ingress(new.ingress) if new.ingress else ()
     return list(dict.fromkeys(found))
 
 
@@ -86,8 +86,8 @@ def placement_conflict(reads: Reads, placements: Iterable[Allocation]) -> str:
 
 def _claims(job: Job | None) -> _Claims:
     if job is None or job.stop:
-        return _Claims([], [], ingress=False)
-    return _Claims(static_ports(job), proxy_ports(job), ingress=bool(host_names(job)))
+        return _Claims([], [], ingress=frozenset())
+    return _Claims(static_ports(job), proxy_ports(job), ingress=ingress_uses(job))
 
 
 def _new_claims(reads: Reads, job: Job) -> _Claims:
@@ -97,7 +97,7 @@ def _new_claims(reads: Reads, job: Job) -> _Claims:
     return _Claims(
         [port for port in wanted.static if port not in held.static and port not in inherited],
         [port for port in wanted.proxied if port not in held.proxied],
-        ingress=wanted.ingress and not held.ingress,
+        ingress=wanted.ingress - held.ingress,
     )
 
 
@@ -109,7 +109,7 @@ class _Check:
         self._job = job
         self._may_read = may_read
         self._proxied = list(self._others(reads.proxied_jobs()))
-        self._ingress_used = any(host_names(one) for one in (job, *self._proxied))
+        self._ingress_used = frozenset().union(*map(ingress_uses, (job, *self._proxied)))
 
     def static(self, ports: list[int]) -> Iterator[str]:
         """Conflicts of new static ports, which are mapped for both TCP and UDP."""
@@ -121,7 +121,7 @@ class _Check:
                         "choose another port"
                     )
         if ports and self._ingress_used:
-            for port in self._ingress_ports(self._job):
+            for port in self._ingress_ports(self._job, self._ingress_used):
                 if port in ports:
                     yield f"static port {port} is used by the ingress for host names: choose another port, {_MOVE_INGRESS}"
 
@@ -131,7 +131,9 @@ class _Check:
             return
         holders: dict[int, str] = {}
         for own in _reported(self._reads.nodes()):
-            if own.use != INGRESS or (self._ingress_used and ("tcp", own.port) in wanted):
+            if own.use not in ON_DEMAND or (
+                own.use in self._ingress_used and ("tcp", own.port) in wanted
+            ):
                 holders.setdefault(own.port, f"is used for {own.description}")
         for holder in self._others(self._reads.jobs()):
             for port in _claims(holder).static:
@@ -145,27 +147,29 @@ class _Check:
             if port in holders:
                 yield f"proxy port {port} {holders[port]}: choose another port"
 
-    def ingress(self) -> Iterator[str]:
+    def ingress(self, uses: frozenset[str]) -> Iterator[str]:
         """Conflicts of a job's first host name, which makes every node listen on its ingress port."""
-        ports = self._ingress_ports(None)
+        ports = self._ingress_ports(None, uses)
         holders: dict[int, str] = {}
         for holder in (*self._others(self._reads.jobs()), self._job):
             held = _claims(holder)
             for port in ports:
                 if ("tcp", port) in held.proxied:
                     holders.setdefault(port, f"a proxy port of {self._name(holder)}")
-                elif port in held.static and port in self._ingress_ports(holder):
+                elif port in held.static and port in self._ingress_ports(holder, uses):
                     holders.setdefault(port, f"a static port of {self._name(holder)}")
         for alloc, port in self._allocated():
             node = self._reads.node(alloc.node_id) if port in ports else None
-            if node is not None and port in _ingress_ports([node]):
+            if node is not None and port in _ingress_ports([node], uses):
                 holders.setdefault(port, f"used by {self._name_alloc(alloc)}")
         for port, holder_name in holders.items():
             yield f"host_names need the ingress port {port}, which is {holder_name}: free that port, {_MOVE_INGRESS}"
 
-    def _ingress_ports(self, job: Job | None) -> list[int]:
+    def _ingress_ports(self, job: Job | None, uses: frozenset[str]) -> list[int]:
         """The ingress ports of the nodes that a job may run on; None: of all nodes."""
-        return _ingress_ports(n for n in self._reads.nodes() if job is None or _may_run(job, n))
+        return _ingress_ports(
+            (n for n in self._reads.nodes() if job is None or _may_run(job, n)), uses
+        )
 
     def _others(self, jobs: Iterable[Job]) -> Iterator[Job]:
         own = (self._job.namespace, self._job.id)
@@ -195,8 +199,8 @@ def _reported(nodes: Iterable[Node]) -> list[AgentPort]:
     return list(found or DEFAULT_AGENT_PORTS)
 
 
-def _ingress_ports(nodes: Iterable[Node]) -> list[int]:
-    return sorted({one.port for one in _reported(nodes) if one.use == INGRESS})
+def _ingress_ports(nodes: Iterable[Node], uses: frozenset[str]) -> list[int]:
+    return sorted({one.port for one in _reported(nodes) if one.use in uses})
 
 
 def _may_run(job: Job, node: Node) -> bool:

@@ -98,6 +98,11 @@ def table_of(reads: Reads) -> list[ProxiedService]:
     return [found[key] for key in sorted(found)]
 
 
+def direct_instances(reads: Reads, namespace: str, name: str) -> list[ProxiedInstance]:
+    """The healthy instances of a service that is reached without the mesh."""
+    return _instances(reads, namespace, name, meshed=False)
+
+
 def upstreams_of(jobs: Iterable[Job]) -> list[tuple[str, str]]:
     """Namespace and name of the services that tasks reach by `connect`."""
     return [

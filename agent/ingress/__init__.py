@@ -1,0 +1,1 @@
+"""Configure and supervise the HAProxy that serves ingress routes and host names."""

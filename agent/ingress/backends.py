@@ -1,0 +1,86 @@
+"""The names, weights and options of HAProxy's backends and servers. Pure.
+
+A route's backend is `route:NAMESPACE:SERVICE:NUMBER`, and its servers are `ALLOC_ID:stable:HASH` or `ALLOC_ID:canary:HASH`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import socket
+from fractions import Fraction
+from typing import NamedTuple
+
+from nomadpy.models.network.ingress import Route
+
+MAX_WEIGHT = 256
+BUILTIN = "builtin"
+"""The server that stands for the built-in proxy."""
+_HEALTH = "check inter 5m fastinter 1s downinter 1s rise 1 observe layer4 error-limit 2 on-error mark-down"
+"""The servers run the real health checks. These only skip an unreachable instance until it accepts connections again."""
+
+
+class Server(NamedTuple):
+    """options: its address and keywords, other than the weight."""
+
+    options: str
+    weight: int
+
+
+Servers = dict[tuple[str, str], Server]
+"""By backend and server name."""
+
+
+def digest(text: str, length: int = 16) -> str:
+    """Return a name for a text, in hexadecimal digits."""
+    return hashlib.sha256(text.encode()).hexdigest()[:length]
+
+
+def backend_name(kind: str, *parts: object) -> str:
+    """Join names with colons. A part that HAProxy would not accept in a name is replaced by its digest."""
+    return ":".join((kind, *(_word(str(part)) for part in parts)))
+
+
+def route_backend(route: Route) -> str:
+    """Return the name of a route's backend."""
+    return backend_name("route", route.namespace, route.service, route.number)
+
+
+def endpoint(address: str, port: int) -> str:
+    """Return an address in HAProxy's syntax, or "" if it is not an IP address and a port."""
+    family, prefix = (socket.AF_INET6, "ipv6") if ":" in address else (socket.AF_INET, "ipv4")
+    try:
+        text = socket.inet_ntop(family, socket.inet_pton(family, address))
+    except (OSError, ValueError):
+        return ""
+    return f"{prefix}@{text}:{port}" if 0 < port < 65536 else ""
+
+
+def servers_of(route: Route) -> Servers:
+    """Return a route's servers. An instance whose address or role changes gets a new name."""
+    usable = [(one, place) for one in route.instances if (place := endpoint(one.address, one.port))]
+    canaries = sum(one.canary for one, _ in usable)
+    stable, canary = weights(route.canary_percent, len(usable) - canaries, canaries)
+    backend, found = route_backend(route), {}
+    for one, place in usable:
+        options = f"{place} {_HEALTH}{' proto h2' if route.http2 else ''}"
+        role = "canary" if one.canary else "stable"
+        name = f"{_word(one.alloc_id)}:{role}:{digest(options, 8)}"
+        found[backend, name] = Server(options, canary if one.canary else stable)
+    return found
+
+
+def weights(canary_percent: int | None, stable: int, canaries: int) -> tuple[int, int]:
+    """Return the weight of each stable instance and of each canary. If only one kind exists, it gets every request."""
+    if canary_percent is None or not stable or not canaries:
+        return 1, 1
+    if canary_percent in (0, 100):
+        return (0, 1) if canary_percent else (1, 0)
+    ratio = Fraction(canary_percent * stable, (100 - canary_percent) * canaries)
+    closest = max(min(ratio, 1 / ratio), Fraction(1, MAX_WEIGHT)).limit_denominator(MAX_WEIGHT)
+    low, high = closest.as_integer_ratio()
+    return (high, low) if ratio < 1 else (low, high)
+
+
+def _word(text: str) -> str:
+    return text if re.fullmatch(r"[A-Za-z0-9_.-]{1,128}", text) else digest(text)

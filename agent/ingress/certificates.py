@@ -1,0 +1,112 @@
+"""Keep the certificates that HAProxy serves: the servers' bundles, and the operator's file for `host_names`."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import NoReturn
+
+import msgspec
+
+from nomadpy.agent.ingress.backends import digest
+from nomadpy.agent.ingress.haproxy import write_private
+from nomadpy.agent.servers.server_list import Backoff
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.network.certificates import Bundle, Bundles, BundlesRequest
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import web_certificates
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
+
+log = logs.get(__name__)
+
+WAIT_S = 300.0
+SAVED = "bundles.json"
+_CALL_TIMEOUT_S = 15.0
+
+
+class Certificates:
+    """The last bundles are saved, so that a restarted agent does not drop them while it waits for the servers."""
+
+    def __init__(
+        self, directory: Path, caller: Caller, proof: Callable[[], NodeProof], entropy: Entropy
+    ) -> None:
+        self._directory = directory
+        self._caller = caller
+        self._proof = proof
+        self._entropy = entropy
+        self._fetched: Bundles | None = None
+        self._saved: Bundles | None = None
+        self._errors: dict[str, str] = {}
+
+    async def follow(self, changed: Callable[[], None]) -> NoReturn:
+        """Watch the servers' bundles."""
+        backoff = Backoff(self._entropy)
+        while True:
+            node, mark = self._proof(), self._fetched.mark if self._fetched else ""
+            options = QueryOptions(
+                min_index=int(bool(mark)), wait_ns=int(WAIT_S * 1e9), allow_stale=True
+            )
+            request = BundlesRequest(
+                node_id=node.node_id, secret_id=node.secret_id, mark=mark, options=options
+            )
+            try:
+                answer = await self._caller.call(
+                    web_certificates.BUNDLES, request, timeout_s=WAIT_S * 17 / 16 + _CALL_TIMEOUT_S
+                )
+            except NomadError as error:
+                log.warning("failed to fetch ingress certificates", error=error.message)
+                await asyncio.sleep(backoff.next_s())
+                continue
+            backoff.reset()
+            if answer.mark != mark:
+                self._fetched = answer
+                changed()
+
+    def usable(self, own: list[Bundle]) -> tuple[Bundles, list[str]]:
+        """Return the servers' bundles and `own`, and why some were left out. Blocking.
+
+        One certificate that OpenSSL rejects would otherwise fail the configuration of every route.
+        """
+        current, known = self._current(), self._errors
+        self._errors, good, problems = {}, [], []
+        for bundle in (*own, *current.bundles):
+            key = digest(bundle.pem, 32)
+            error = self._errors[key] = known[key] if key in known else self._load_error(bundle.pem)
+            if error:
+                problems.append(f"the certificate of {bundle.host_names[0]} is unusable: {error}")
+            else:
+                good.append(bundle)
+        return msgspec.structs.replace(current, bundles=good), problems
+
+    def forget(self) -> None:
+        """Delete the keys, once no route needs them."""
+        self._fetched, self._saved = None, Bundles()
+        (self._directory / SAVED).unlink(missing_ok=True)
+
+    def _current(self) -> Bundles:
+        path, fetched = self._directory / SAVED, self._fetched
+        if fetched is not None and fetched is not self._saved:
+            write_private(path, msgspec.json.encode(fetched))
+            self._saved = fetched
+        if self._saved is None:
+            try:
+                self._saved = msgspec.json.decode(path.read_bytes(), type=Bundles)
+            except (FileNotFoundError, msgspec.DecodeError):
+                self._saved = Bundles()
+        return self._saved
+
+    def _load_error(self, pem: str) -> str:
+        with tempfile.NamedTemporaryFile("w", dir=self._directory) as file:
+            file.write(pem)
+            file.flush()
+            try:
+                ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(file.name, password="")
+            except ssl.SSLError as error:
+                return str(error.reason or "it is not a PEM certificate followed by its key")
+        return ""

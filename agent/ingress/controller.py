@@ -1,0 +1,299 @@
+"""Keep HAProxy in step with the route table, and run it only while there are routes or host names."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple, NoReturn
+
+import msgspec
+
+from nomadpy.agent.ingress.certificates import Certificates
+from nomadpy.agent.ingress.configuration import Configuration, Place, Site, configuration
+from nomadpy.agent.ingress.haproxy import SOCKETS, Haproxy, Program, find_program
+from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
+from nomadpy.agent.ingress.settings import OFF, IngressSettings
+from nomadpy.agent.proxy.table import ANYWHERE, Table
+from nomadpy.models.network.certificates import Bundle
+from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
+from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+CHECK_S = 1.0
+"""How often a running HAProxy is checked."""
+SEARCH_S = 30.0
+"""How often to look for HAProxy while it is not installed."""
+RETRY_S = 5.0
+"""The delay before a rejected configuration is tried again."""
+
+
+class _Wanted(NamedTuple):
+    """proxy: the built-in proxy's settings and addresses."""
+
+    routes: list[Route]
+    named: list[ProxiedService]
+    proxy: Table
+
+
+class IngressController:
+    """Manages HAProxy from within the agent. `haproxy.api` has its statistics."""
+
+    def __init__(
+        self,
+        haproxy: Haproxy,
+        certificates: Certificates,
+        settings: IngressSettings,
+        *,
+        publish: Callable[[dict[str, str]], None],
+        end_with_agent: bool = False,
+    ) -> None:
+        """publish: called with the node's attributes. end_with_agent: stop HAProxy when `run` exits."""
+        self.haproxy = haproxy
+        self._certificates = certificates
+        self._settings = settings
+        self._publish = publish
+        self._end_with_agent = end_with_agent
+        self._program: Program | None = None
+        self._unusable = ""
+        self._searched = asyncio.Event()
+        self._changed = asyncio.Event()
+        self._wanted: _Wanted | None = None
+        self._built: tuple[Site, Configuration] | None = None
+        self._installed = ""
+        self._synced: tuple[Worker, str] | None = None
+        self._rejected: tuple[str, float, str] = ("", 0.0, "")
+        self._problems: list[str] = []
+
+    async def take(self, routes: list[Route], table: Table) -> Table:
+        """Serve these routes and the table's host names. Returns the table that the built-in proxy needs for that."""
+        await self._searched.wait()
+        named = [
+            ProxiedService(
+                namespace=one.namespace,
+                name=one.name,
+                host_names=one.host_names,
+                publish=one.publish,
+            )
+            for one in table.services
+            if one.host_names
+        ]
+        settings = Table(
+            addresses=table.addresses,
+            kept=table.kept,
+            web_port=table.web_port,
+            web_certificate=table.web_certificate,
+            reject_plain_http=table.reject_plain_http,
+        )
+        wanted = _Wanted(routes, named, settings)
+        if wanted != self._wanted:
+            self._wanted = wanted
+            self._changed.set()
+        if self._program is None or not (routes or named):
+            return table
+        with contextlib.suppress(OSError):
+            # `_apply` reports the error.
+            self.haproxy.create_directories()
+        return msgspec.structs.replace(
+            table,
+            haproxy_sockets=str(self.haproxy.directory / SOCKETS),
+            routed=[(one.namespace, one.service) for one in routes if one.source == "ingress"],
+        )
+
+    async def run(self) -> None:
+        """Supervise HAProxy forever."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._search(), name="ingress-search")
+                await self._supervise(group)
+        finally:
+            if self._end_with_agent and self.haproxy.is_configured:
+                try:
+                    await self.haproxy.stop(gracefully=False)
+                except (HaproxyError, OSError) as error:
+                    log.warning("failed to stop HAProxy", error=str(error))
+
+    async def _search(self) -> None:
+        while self._settings.program != OFF:
+            try:
+                self._program = await asyncio.to_thread(find_program, self._settings.program)
+            except HaproxyError as error:
+                self._unusable = error.message
+            self._searched.set()
+            self._changed.set()
+            if self._program is not None:
+                return
+            await asyncio.sleep(SEARCH_S)
+        self._searched.set()
+
+    async def _supervise(self, group: asyncio.TaskGroup) -> NoReturn:
+        await self._searched.wait()
+        follower: asyncio.Task[NoReturn] | None = None
+        while True:
+            self._changed.clear()
+            has_routes = bool(self._program and self._wanted and self._wanted.routes)
+            if has_routes and follower is None:
+                follower = group.create_task(
+                    self._certificates.follow(self._changed.set), name="ingress-certificates"
+                )
+            elif follower is not None and not has_routes:
+                follower.cancel()
+                follower = None
+            problems: list[str] = []
+            try:
+                await self._reconcile(problems)
+            except (HaproxyError, OSError) as error:
+                problems.append(str(error))
+            self._report(problems)
+            busy = self._program is not None and (problems or self.haproxy.is_configured)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_S if busy else SEARCH_S):
+                    await self._changed.wait()
+
+    async def _reconcile(self, problems: list[str]) -> None:
+        haproxy, program, wanted = self.haproxy, self._program, self._wanted
+        haproxy.reap()
+        if wanted is None:
+            # The servers have not responded yet, so keep serving the last configuration.
+            if program and haproxy.is_configured and await haproxy.api.worker() is None:
+                await haproxy.start(program)
+        elif program is not None and (wanted.routes or wanted.named):
+            await self._apply(program, wanted, problems)
+        else:
+            if wanted.routes and self._settings.program != OFF:
+                problems.append(
+                    self._unusable
+                    or "HAProxy is not installed, so this node serves no ingress routes"
+                )
+            await self._stop()
+        if haproxy.is_configured:
+            await asyncio.to_thread(haproxy.rotate_log)
+
+    async def _stop(self) -> None:
+        if self.haproxy.is_configured:
+            await self.haproxy.stop(gracefully=True)
+            self._certificates.forget()
+            self._installed = ""
+            log.info("HAProxy stopped")
+
+    async def _apply(self, program: Program, wanted: _Wanted, problems: list[str]) -> None:
+        haproxy = self.haproxy
+        worker = await haproxy.api.worker()
+        site = await asyncio.to_thread(self._site, wanted, problems, is_running=worker is not None)
+        if not site.http and not site.https:
+            await self._stop()
+            return
+        if self._built is None or self._built[0] != site:
+            self._built = (
+                site,
+                await asyncio.to_thread(configuration, site, self._settings, program.host),
+            )
+        config = self._built[1]
+        if worker is not None and self._synced != (worker, config.text):
+            # Do this first: it is urgent, and a worker that is about to be replaced still has requests to serve.
+            await self._set_servers(worker, config)
+        if worker is None or worker.mark != config.mark or self._synced is None:
+            await self._load(program, config, worker)
+        elif self._installed != config.text:
+            await asyncio.to_thread(haproxy.install, program, config, check=False)
+        self._installed = config.text
+
+    async def _set_servers(self, worker: Worker, config: Configuration) -> None:
+        try:
+            draining = await self.haproxy.api.set_servers(config.servers)
+        except HaproxyError as error:
+            if worker.mark == config.mark:
+                log.warning("reloading HAProxy to update its servers", error=error.message)
+            self._synced = None
+        else:
+            self._synced = (worker, "" if draining else config.text)
+
+    async def _load(self, program: Program, config: Configuration, worker: Worker | None) -> None:
+        now_s = asyncio.get_running_loop().time()
+        mark, retry_s, reason = self._rejected
+        if mark == config.mark and now_s < retry_s:
+            raise HaproxyError(reason)
+        try:
+            await asyncio.to_thread(self.haproxy.install, program, config, check=True)
+            await (self.haproxy.start(program) if worker is None else self.haproxy.reload(worker))
+        except HaproxyError as error:
+            self._rejected = (config.mark, now_s + RETRY_S, error.message)
+            raise
+        log.info(
+            "HAProxy started" if worker is None else "HAProxy reloaded", version=program.version
+        )
+
+    def _site(self, wanted: _Wanted, problems: list[str], *, is_running: bool) -> Site:
+        """Blocking."""
+        self.haproxy.create_directories()
+        proxy, own = wanted.proxy, []
+        if proxy.web_certificate and wanted.named:
+            try:
+                pem = Path(proxy.web_certificate).read_text(encoding="ascii", errors="ignore")
+                own.append(
+                    Bundle(
+                        host_names=[name for one in wanted.named for name in one.host_names],
+                        pem=pem,
+                    )
+                )
+            except OSError as error:
+                problems.append(f"failed to read proxy.web_certificate: {error}")
+        bundles, unusable = self._certificates.usable(own)
+        problems += unusable
+        public = wanted.routes or any(one.publish for one in wanted.named)
+        addresses = ANYWHERE if public else proxy.addresses
+        held = self.haproxy.bound() if is_running else set()
+        http = [(address, self._settings.http_port) for address in ANYWHERE if wanted.routes]
+        https = [(address, proxy.web_port) for address in addresses]
+        return Site(
+            routes=wanted.routes,
+            named=wanted.named,
+            bundles=bundles,
+            terminates_named=bool(proxy.web_certificate),
+            reject_plain_http=proxy.reject_plain_http,
+            http=_available(http, held, (*proxy.kept, proxy.web_port), problems),
+            https=_available(https, held, proxy.kept, problems),
+        )
+
+    def _report(self, problems: list[str]) -> None:
+        for problem in problems:
+            if problem not in self._problems:
+                log.warning("ingress problem on this node", problem=problem)
+        self._problems = problems
+        attributes = {HAPROXY_ATTRIBUTE: self._program.version} if self._program else {}
+        if problems:
+            attributes[PROBLEMS_ATTRIBUTE] = "; ".join(problems[:5])
+        self._publish(attributes)
+
+
+def _available(
+    places: list[Place], held: set[Place], kept: tuple[int, ...], problems: list[str]
+) -> list[Place]:
+    """Leave out what cannot be bound, because HAProxy would fail to start with it."""
+    found = []
+    for address, port in places:
+        ours = any(port == own_port and (":" in own) == (":" in address) for own, own_port in held)
+        try:
+            if port in kept:
+                raise OSError(errno.EADDRINUSE, "the agent uses this port for something else")
+            if not ours:
+                _try_bind(address, port)
+            found.append((address, port))
+        except OSError as error:
+            if ":" not in address or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+                problems.append(f"cannot listen on {address} port {port}: {error.strerror}")
+    return found
+
+
+def _try_bind(address: str, port: int) -> None:
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind((address, port))

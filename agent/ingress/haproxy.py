@@ -1,0 +1,228 @@
+"""Find, start, reload and stop HAProxy. It outlives the agent, which finds it again through its statistics socket."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pwd
+import re
+import resource
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.ingress.configuration import FILES, Configuration, Host, Place
+from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
+
+OLDEST = (2, 4)
+MAX_CONNECTIONS = 50_000
+START_S = 30.0
+CONFIG, ACCESS_LOG, OUTPUT, SOCKETS = "haproxy.cfg", "access.log", "haproxy.log", "sockets"
+MAX_LOG_BYTES = 20 * 1024 * 1024
+KEPT_LOGS = 4
+_SYSTEM_PATH = "/usr/local/sbin:/usr/sbin:/sbin"
+_NOBODY = 65534
+
+
+class Program(NamedTuple):
+    """An installed HAProxy."""
+
+    path: str
+    version: str
+    host: Host
+
+
+def find_program(path: str) -> Program | None:
+    """Return the program at `path`, or search for it if that is empty. Blocking. Raises HaproxyError if it is unusable."""
+    path = (
+        path
+        or shutil.which("haproxy", path=f"{os.getenv('PATH', os.defpath)}:{_SYSTEM_PATH}")
+        or ""
+    )
+    if not path:
+        return None
+    found = re.search(r"version ((\d+)\.(\d+)[\d.]*)", _run([path, "-v"], Path("/")))
+    if found is None or (int(found[2]), int(found[3])) < OLDEST:
+        raise HaproxyError(f"{path} is not HAProxy 2.4 or later; upgrade it")
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    host = Host((int(found[2]), int(found[3])), _worker_user(), min(MAX_CONNECTIONS, files // 3))
+    return Program(os.path.abspath(path), found[1], host)
+
+
+class Haproxy:
+    """The HAProxy that serves `directory`. Methods raise HaproxyError or OSError."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.api = RuntimeApi(directory)
+        self._child: subprocess.Popen[bytes] | None = None
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether it should be running."""
+        return (self.directory / CONFIG).exists()
+
+    def bound(self) -> set[Place]:
+        """Return the addresses and ports in the installed configuration. Blocking."""
+        text = (self.directory / CONFIG).read_text() if self.is_configured else ""
+        return {
+            (address, int(port)) for address, port in re.findall(r"bind ipv.@(\S+):(\d+)", text)
+        }
+
+    def create_directories(self) -> None:
+        """Workers reach the sockets only because they are chrooted there."""
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (self.directory / FILES).mkdir(mode=0o700, exist_ok=True)
+        (self.directory / SOCKETS).mkdir(exist_ok=True)
+        (self.directory / SOCKETS).chmod(0o711)
+
+    def install(self, program: Program, config: Configuration, *, check: bool) -> None:
+        """Replace the configuration on disk, unless HAProxy rejects it. Blocking."""
+        self.create_directories()
+        files, candidate = self.directory / FILES, self.directory / f"{CONFIG}.new"
+        present = set(os.listdir(files))
+        for name in sorted(config.files.keys() - present):
+            write_private(files / name, config.files[name].encode())
+        write_private(candidate, config.text.encode())
+        if check:
+            _run([program.path, "-c", "-f", f"../{candidate.name}"], self.directory / SOCKETS)
+        candidate.replace(self.directory / CONFIG)
+        for name in sorted(present - config.files.keys()):
+            (files / name).unlink()
+
+    async def start(self, program: Program) -> None:
+        """Start HAProxy with the installed configuration."""
+        child = self._child = await asyncio.to_thread(self._spawn, program)
+        try:
+            await self._until_replaced(None)
+        except HaproxyError:
+            child.kill()
+            raise
+
+    async def reload(self, worker: Worker) -> None:
+        """Start a new worker, which takes over the listeners. The old one finishes its requests."""
+        (self.directory / OUTPUT).write_bytes(b"")
+        _signal_master(worker, signal.SIGUSR2)
+        await self._until_replaced(worker)
+
+    async def stop(self, *, gracefully: bool) -> None:
+        """Close the listeners, and delete the configuration and the keys."""
+        if (worker := await self.api.worker()) is not None:
+            _signal_master(worker, signal.SIGUSR1 if gracefully else signal.SIGTERM)
+        (self.directory / CONFIG).unlink(missing_ok=True)
+        shutil.rmtree(self.directory / FILES, ignore_errors=True)
+
+    def reap(self) -> None:
+        """Collect the exit status of a master that this agent started."""
+        if self._child is not None and self._child.poll() is not None:
+            self._child = None
+
+    def rotate_log(self) -> None:
+        """Copy and truncate a full access log, since HAProxy cannot reopen its output. Blocking."""
+        path = self.directory / ACCESS_LOG
+        if not path.exists() or path.stat().st_size < MAX_LOG_BYTES:
+            return
+        for number in range(KEPT_LOGS - 1, 0, -1):
+            with contextlib.suppress(FileNotFoundError):
+                os.replace(f"{path}.{number}", f"{path}.{number + 1}")
+        try:
+            shutil.copyfile(path, f"{path}.1")
+        finally:
+            os.truncate(path, 0)
+
+    def _spawn(self, program: Program) -> subprocess.Popen[bytes]:
+        (self.directory / OUTPUT).write_bytes(b"")
+        with (
+            (self.directory / ACCESS_LOG).open("ab") as access_log,
+            (self.directory / OUTPUT).open("ab") as output,
+        ):
+            return subprocess.Popen(
+                [program.path, "-W", "-f", f"../{CONFIG}"],
+                stdin=subprocess.DEVNULL,
+                stdout=access_log,
+                stderr=output,
+                env={"PATH": os.defpath},
+                cwd=self.directory / SOCKETS,
+                start_new_session=True,
+            )
+
+    async def _until_replaced(self, old: Worker | None) -> None:
+        deadline_s = asyncio.get_running_loop().time() + START_S
+        while asyncio.get_running_loop().time() < deadline_s:
+            await asyncio.sleep(0.02)
+            with contextlib.suppress(HaproxyError):
+                worker = await self.api.worker()
+                if worker is not None and worker != old:
+                    await asyncio.to_thread(_leave_service, worker)
+                    return
+            exited = old is None and self._child is not None and self._child.poll() is not None
+            if exited or "Loading failure" in self._output():
+                break
+        raise HaproxyError(f"HAProxy failed to load its configuration: {_alerts(self._output())}")
+
+    def _output(self) -> str:
+        return (self.directory / OUTPUT).read_text(errors="replace")
+
+
+def write_private(path: Path, data: bytes) -> None:
+    """Replace a file atomically with one that only its owner can read."""
+    temporary = path.with_name(f"{path.name}.tmp")
+    with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(data)
+    temporary.replace(path)
+
+
+def _signal_master(worker: Worker, number: signal.Signals) -> None:
+    try:
+        master = psutil.Process(worker.pid).parent()
+        if master is None or f"../{CONFIG}" not in master.cmdline():
+            raise HaproxyError(f"HAProxy's worker {worker.pid} has no master process; stop it")
+        master.send_signal(number)
+    except psutil.Error as error:
+        raise HaproxyError(f"failed to signal HAProxy: {error}") from error
+
+
+def _leave_service(worker: Worker) -> None:
+    """Like tasks, HAProxy outlives the agent's systemd service."""
+    with contextlib.suppress(psutil.Error):
+        pids = [psutil.Process(worker.pid).ppid(), worker.pid]
+        cgroups.leave_service(cgroups.detect(), cgroups.DEFAULT_PARENT, pids)
+
+
+def _worker_user() -> tuple[int, int] | None:
+    if os.geteuid() != 0:
+        return None
+    try:
+        entry = pwd.getpwnam("haproxy")
+    except KeyError:
+        return _NOBODY, _NOBODY
+    return entry.pw_uid, entry.pw_gid
+
+
+def _run(command: list[str], directory: Path) -> str:
+    try:
+        done = subprocess.run(
+            command,
+            cwd=directory,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=START_S,
+            check=False,
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        raise HaproxyError(f"failed to run {command[0]}: {error}") from error
+    if done.returncode:
+        raise HaproxyError(f"haproxy {command[1]} failed: {_alerts(done.stderr + done.stdout)}")
+    return done.stdout
+
+
+def _alerts(output: str) -> str:
+    alerts = [line.partition(" : ")[2] for line in output.splitlines() if "[ALERT]" in line]
+    return "; ".join(alerts)[:500] or output.strip()[-500:] or "no output"

@@ -1,0 +1,121 @@
+"""Query and change a running HAProxy through its statistics socket."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from nomadpy.agent.ingress.backends import BUILTIN, Servers
+from nomadpy.agent.ingress.configuration import STATS_SOCKET
+from nomadpy.runtime.errors import DefiniteError
+
+ANSWER_S = 10.0
+_FORCED_MAINTENANCE = 0x01
+
+
+class HaproxyError(DefiniteError):
+    """HAProxy failed to start, rejected a change or is not responding."""
+
+    code = "haproxy"
+
+
+class NotRunningError(HaproxyError):
+    """Nothing listens on the statistics socket."""
+
+    code = "haproxy-not-running"
+
+
+class Worker(NamedTuple):
+    """The current worker process, and the mark of its configuration."""
+
+    pid: int
+    mark: str
+
+
+class ServerState(NamedTuple):
+    """A server as HAProxy has it."""
+
+    enabled: bool
+    weight: int
+
+
+States = dict[tuple[str, str], ServerState]
+
+
+class RuntimeApi:
+    """The runtime API of the HAProxy in `directory`. Every method raises HaproxyError."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    async def command(self, line: str) -> str:
+        """Run a command, such as `show stat`, and return its output."""
+        try:
+            # A socket path is limited to 107 bytes, and the data directory's path may be longer.
+            folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            try:
+                async with asyncio.timeout(ANSWER_S):
+                    return await _exchange(f"/proc/self/fd/{folder}/{STATS_SOCKET}", line)
+            finally:
+                os.close(folder)
+        except (FileNotFoundError, ConnectionRefusedError) as error:
+            raise NotRunningError("HAProxy is not running") from error
+        except OSError as error:
+            raise HaproxyError(f"HAProxy is not responding: {error or 'timeout'}") from error
+
+    async def worker(self) -> Worker | None:
+        """Return the current worker, or None if HAProxy is not running."""
+        try:
+            lines = (await self.command("show info")).splitlines()
+        except NotRunningError:
+            return None
+        info = dict(line.split(": ", 1) for line in lines if ": " in line)
+        if "Pid" not in info:
+            raise HaproxyError("HAProxy closed its statistics socket without a response")
+        return Worker(int(info["Pid"]), info.get("description", ""))
+
+    async def set_servers(self, wanted: Servers) -> bool:
+        """Add, reweight and drain servers. Returns whether some drained ones still have connections."""
+        for line in changes(await self._states(), wanted):
+            await self.command(line)
+        states = await self._states()
+        if left := next(changes(states, wanted), None):
+            raise HaproxyError(f"HAProxy did not apply the command: {left}")
+        drained = [f"del server {key[0]}/{key[1]}" for key in states if key not in wanted]
+        return not all(["deleted" in await self.command(line) for line in drained])
+
+    async def _states(self) -> States:
+        rows = (line.split() for line in (await self.command("show servers state")).splitlines())
+        return {
+            (row[1], row[3]): ServerState(not int(row[6]) & _FORCED_MAINTENANCE, int(row[7]))
+            for row in rows
+            if len(row) > 7 and row[1].startswith("route:") and row[3] != BUILTIN
+        }
+
+
+def changes(states: States, wanted: Servers) -> Iterator[str]:
+    """Yield the commands that lead to `wanted`. New servers come first, so that a backend is never empty in between."""
+    for key, server in wanted.items():
+        name, state = "/".join(key), states.get(key)
+        if state is None:
+            yield f"add server {name} {server.options} weight {server.weight}"
+        elif state.weight != server.weight:
+            yield f"set weight {name} {server.weight}"
+        if state is None or not state.enabled:
+            # This computes the new server's cookie, and does nothing in a backend without one.
+            yield f"enable dynamic-cookie backend {key[0]}; enable health {name}; enable server {name}"
+    for key, state in states.items():
+        if key not in wanted and state.enabled:
+            yield f"disable server {'/'.join(key)}"
+
+
+async def _exchange(path: str, line: str) -> str:
+    reader, writer = await asyncio.open_unix_connection(path)
+    try:
+        writer.write(f"{line}\n".encode())
+        return (await reader.read()).decode(errors="replace")
+    finally:
+        writer.close()

@@ -1,0 +1,46 @@
+"""The client options that concern HAProxy."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+from collections.abc import Mapping
+
+import msgspec
+
+from nomadpy.agent.proxy.listen_addresses import HTTP_PORT, port_of
+
+PROGRAM = "ingress.haproxy"
+ACCESS_LOG = "ingress.access_log"
+TRUSTED_PROXIES = "ingress.trusted_proxies"
+OFF = "off"
+
+
+class IngressSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """program: an absolute path, OFF, or "" to search for it. trusted_proxies: the CIDRs whose forwarded headers are kept."""
+
+    program: str = ""
+    http_port: int = 80
+    access_log: bool = True
+    trusted_proxies: tuple[str, ...] = ()
+
+
+def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
+    """Read the settings from the client's options. Raises ValueError."""
+    program = options.get(PROGRAM, "")
+    if program not in ("", OFF) and not os.path.isabs(program):
+        raise ValueError(f'"{PROGRAM}" must be an absolute path or "{OFF}", not {program!r}')
+    access_log = options.get(ACCESS_LOG, "true")
+    if access_log not in ("true", "false"):
+        raise ValueError(f'"{ACCESS_LOG}" must be "true" or "false", not {access_log!r}')
+    entries = filter(None, map(str.strip, options.get(TRUSTED_PROXIES, "").split(",")))
+    try:
+        trusted = tuple(str(ipaddress.ip_network(entry)) for entry in entries)
+    except ValueError as error:
+        raise ValueError(f'"{TRUSTED_PROXIES}" must list CIDRs: {error}') from error
+    return IngressSettings(
+        program=program,
+        http_port=port_of(options, HTTP_PORT),
+        access_log=access_log == "true",
+        trusted_proxies=trusted,
+    )

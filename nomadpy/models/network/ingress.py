@@ -1,0 +1,131 @@
+"""The `ingress` block of a service, and the routes that the servers build from it."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from nomadpy.models.base import Duration, Wire
+from nomadpy.models.nodes.proxy import ProxiedInstance
+
+INGRESS_FORMAT = 10
+HAPROXY_ATTRIBUTE = "ingress.haproxy.version"
+"""The node attribute that is set if the node can serve routes."""
+PROBLEMS_ATTRIBUTE = "unique.ingress.problems"
+ANY_HOST = "*"
+"""The host of a tag that names none. It matches only host names that no other route has."""
+TRAEFIK_PREFIX, FABIO_PREFIX = "traefik.", "urlprefix-"
+DEFAULT_TIMEOUT_S = 60.0
+DEFAULT_IDLE_TIMEOUT_S = 3600.0
+MAX_PREFIXES = 500
+"""The combinations of host name and path per service."""
+
+_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
+_HOST = re.compile(rf"(?:\*\.{_LABEL}\.)?(?:{_LABEL}\.)*{_LABEL}", re.IGNORECASE | re.ASCII)
+_PATH = re.compile(r"/[A-Za-z0-9._~/@:+=,%-]{0,255}")
+
+
+class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """HTTP routing to a service from every node. This is an extension to Nomad's service block.
+
+    - paths: prefixes that match whole segments. None matches every path.
+    - certificate: "acme", "cluster" or an uploaded certificate's name. "" is ACME if the servers have it, else the cluster CA.
+    - redirect: redirect plain HTTP to HTTPS, unless false.
+    - timeout: how long a request may go without data. idle_timeout: the same for WebSockets.
+    - protocol: what the instances speak: http, http2 or grpc, all without TLS.
+    - canary_percent: the canaries' share of requests. None treats them like other instances.
+    """
+
+    host_names: list[str] | None = None
+    paths: list[str] | None = None
+    strip_path: bool = False
+    certificate: str = ""
+    redirect: bool | None = None
+    timeout: Duration | None = None
+    idle_timeout: Duration | None = None
+    max_body_mb: int = msgspec.field(default=0, name="MaxBodyMB")
+    sticky: bool = False
+    protocol: str = ""
+    canary_percent: int | None = None
+
+    @property
+    def hosts(self) -> list[str]:
+        """The host names in lowercase, each once."""
+        return list(dict.fromkeys(name.lower() for name in self.host_names or ()))
+
+    @property
+    def prefixes(self) -> list[str]:
+        """Every combination of host name and path, as in Route."""
+        paths = dict.fromkeys(f"{path.rstrip('/')}/" for path in self.paths or ["/"])
+        return [host + path for host in self.hosts for path in paths]
+
+
+class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Requests that go to one service with the same settings. `number` tells a service's routes apart.
+
+    prefixes: a host followed by a path, such as `example.org/api/`. The longest one that starts the request's host and path,
+    with a slash appended, wins. source: ingress, traefik or fabio. certificate: None for a route that needs no certificate.
+    problem: why the route is blocked; nodes never receive such a route.
+    """
+
+    namespace: str = ""
+    service: str = ""
+    number: int = 0
+    source: str = "ingress"
+    jobs: tuple[str, ...] = ()
+    prefixes: tuple[str, ...] = ()
+    strip_path: bool = False
+    certificate: str | None = None
+    redirect: bool = False
+    timeout_s: float = DEFAULT_TIMEOUT_S
+    idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S
+    max_body_mb: int = 0
+    sticky: bool = False
+    http2: bool = False
+    canary_percent: int | None = None
+    problem: str = ""
+    instances: tuple[ProxiedInstance, ...] = ()
+
+    @property
+    def hosts(self) -> list[str]:
+        """The hosts of its prefixes, each once."""
+        return list(dict.fromkeys(prefix.partition("/")[0] for prefix in self.prefixes))
+
+
+class RouteInstance(Wire, frozen=True, kw_only=True):
+    """A healthy instance of a route, as the API shows it."""
+
+    alloc_id: str
+    node_id: str
+    address: str
+    port: int
+    canary: bool
+
+
+class IngressRoute(Wire, frozen=True, kw_only=True):
+    """A route as the API shows it. `status` is ready, blocked or "no instances"."""
+
+    namespace: str
+    service: str
+    source: str
+    jobs: list[str]
+    prefixes: list[str]
+    status: str
+    problems: list[str]
+    instances: list[RouteInstance]
+
+
+def is_valid_host(name: str) -> bool:
+    """Whether `name` is a DNS name, or a wildcard for one label below a domain of at least two labels."""
+    return len(name) <= 253 and bool(_HOST.fullmatch(name))
+
+
+def is_valid_path(path: str) -> bool:
+    """Whether `path` can be a route's prefix."""
+    return bool(_PATH.fullmatch(path)) and "//" not in path and ".." not in path.split("/")
+
+
+def has_routing_tags(tags: list[str] | None) -> bool:
+    """Whether a service has tags for Traefik or Fabio."""
+    return any(tag.startswith((TRAEFIK_PREFIX, FABIO_PREFIX)) for tag in tags or ())

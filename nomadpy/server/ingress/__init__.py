@@ -1,0 +1,1 @@
+"""The ingress route table, built from `ingress` blocks and from Traefik and Fabio tags."""

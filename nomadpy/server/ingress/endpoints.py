@@ -1,0 +1,66 @@
+"""Ingress.ListRoutes: routes with their instances and problems."""
+
+from __future__ import annotations
+
+from nomadpy.models import calls
+from nomadpy.models.envelope import Answer
+from nomadpy.models.network.ingress import IngressRoute, Route, RouteInstance
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import proxies
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.ingress.admission import missing_haproxy, node_problems
+from nomadpy.server.ingress.route_table import claimed_routes, with_instances
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_to
+from nomadpy.state.engine.snapshot import Snapshot
+
+_TABLES = ("jobs", "services", "deployments", "nodes", "namespaces")
+
+
+class IngressRoutes:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._queries = services.queries
+        self._dialects = services.core.settings.ingress_tags
+        services.router.register(proxies.ROUTES, self.list)
+
+    async def list(self, context: CallContext, request: calls.Read) -> Answer:
+        """List routes by namespace and service. The problems of individual nodes need node:read."""
+        visible = visible_to(context, request.options)
+
+        def read(snapshot: Snapshot) -> Found:
+            shared = missing_haproxy(snapshot)
+            if context.principal.rights.allows("node:read"):
+                shared += node_problems(snapshot)
+            shown = [
+                _shown(with_instances(snapshot, one), shared)
+                for one in claimed_routes(snapshot, self._dialects)
+                if visible.shows(one.route)
+            ]
+            return Found(index=max(map(snapshot.table_index, _TABLES)), value=shown)
+
+        keys = [("table", name) for name in _TABLES]
+        return await self._queries.answer(request.options, keys, read)
+
+
+def _shown(route: Route, node_errors: list[str]) -> IngressRoute:
+    return IngressRoute(
+        namespace=route.namespace,
+        service=route.service,
+        source=route.source,
+        jobs=list(route.jobs),
+        prefixes=list(route.prefixes),
+        status="blocked" if route.problem else "ready" if route.instances else "no instances",
+        problems=[route.problem] if route.problem else node_errors,
+        instances=[
+            RouteInstance(
+                alloc_id=one.alloc_id,
+                node_id=one.node_id,
+                address=one.address,
+                port=one.port,
+                canary=one.canary,
+            )
+            for one in route.instances
+        ],
+    )

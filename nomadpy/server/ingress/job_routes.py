@@ -1,0 +1,131 @@
+"""The routes that one job declares, before they are compared with other jobs'. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from nomadpy.jobspec.validation.ingress import exposure_errors
+from nomadpy.models.jobs.job import Job, Task, TaskGroup
+from nomadpy.models.jobs.service import Service
+from nomadpy.models.network.ingress import (
+    DEFAULT_IDLE_TIMEOUT_S,
+    DEFAULT_TIMEOUT_S,
+    Ingress,
+    Route,
+    has_routing_tags,
+)
+from nomadpy.server.ingress.tags import fabio_routes, traefik_routes
+from nomadpy.server.ingress.traefik_rules import TagError
+
+MAX_VALUE = 253
+"""Longer values of variables are not interpolated, since no host name or path could hold them."""
+_TRANSLATORS = {"traefik": traefik_routes, "fabio": fabio_routes}
+_VARIABLE = re.compile(r"\$\{(\w+)\}")
+
+
+class Declared(NamedTuple):
+    """A route without instances, and the group whose allocations serve it."""
+
+    group: str
+    route: Route
+
+
+def job_routes(job: Job, dialects: Sequence[str]) -> list[Declared]:
+    """Return a job's routes. dialects: the server setting `ingress_tags`. An `ingress` block overrides the service's tags."""
+    if job.stop or job.periodic is not None or (job.parameterized_job and not job.dispatched):
+        return []
+    return [
+        Declared(group.name, replace(route, namespace=job.namespace, jobs=(job.id,)))
+        for group in job.task_groups or ()
+        for route in _group_routes(job, group, dialects)
+    ]
+
+
+def _group_routes(job: Job, group: TaskGroup, dialects: Sequence[str]) -> Iterator[Route]:
+    services: list[tuple[Task | None, Service]] = [(None, one) for one in group.services or ()]
+    services += [(task, one) for task in group.tasks or () for one in task.services or ()]
+    tagged: list[tuple[str, Route]] = []
+    for task, service in services:
+        if service.ingress is not None:
+            yield _from_block(service.name, service.ingress)
+        elif dialects and has_routing_tags(service.tags):
+            resolved = _interpolated(service, _variables(job, group, task))
+            tagged += [(service.port_label, route) for route in _from_tags(resolved, dialects)]
+    # One service may protect /admin while another serves the rest of the same port.
+    blocked = {port: route.service for port, route in tagged if route.problem}
+    for port, route in tagged:
+        if port in blocked and not route.problem:
+            problem = f'a route of service "{blocked[port]}" to the same port is blocked'
+            yield replace(route, problem=problem)
+        else:
+            yield route
+
+
+def _from_block(service: str, block: Ingress) -> Route:
+    return Route(
+        service=service,
+        prefixes=tuple(block.prefixes),
+        strip_path=block.strip_path,
+        certificate=block.certificate,
+        redirect=block.redirect is not False,
+        timeout_s=block.timeout / 1e9 if block.timeout else DEFAULT_TIMEOUT_S,
+        idle_timeout_s=block.idle_timeout / 1e9 if block.idle_timeout else DEFAULT_IDLE_TIMEOUT_S,
+        max_body_mb=block.max_body_mb,
+        sticky=block.sticky,
+        http2=block.protocol in ("http2", "grpc"),
+        canary_percent=block.canary_percent,
+    )
+
+
+def _from_tags(service: Service, dialects: Sequence[str]) -> list[Route]:
+    found: list[Route] = []
+    for dialect in dialects:
+        try:
+            found += _TRANSLATORS[dialect](service.tags or [])
+        except TagError as error:
+            found.append(Route(source=dialect, problem=str(error)))
+    exposure = next(exposure_errors(service), "")
+    return [
+        replace(
+            route,
+            service=service.name,
+            number=number,
+            problem=route.problem or exposure,
+            # Canaries are registered with their own tags, so the load balancer would not have found them.
+            canary_percent=0
+            if service.canary_tags and service.canary_tags != service.tags
+            else None,
+        )
+        for number, route in enumerate(found)
+    ]
+
+
+def _variables(job: Job, group: TaskGroup, task: Task | None) -> dict[str, str]:
+    """The runtime variables that are the same in every allocation."""
+    meta = {**(job.meta or {}), **(group.meta or {}), **(task.meta or {} if task else {})}
+    return {
+        **{f"NOMAD_META_{key.upper()}": value for key, value in meta.items()},
+        **{f"NOMAD_META_{key}": value for key, value in meta.items()},
+        **({"NOMAD_TASK_NAME": task.name} if task is not None else {}),
+        "NOMAD_JOB_ID": job.id,
+        "NOMAD_JOB_NAME": job.name,
+        "NOMAD_GROUP_NAME": group.name,
+        "NOMAD_NAMESPACE": job.namespace,
+    }
+
+
+def _interpolated(service: Service, variables: dict[str, str]) -> Service:
+    def value(match: re.Match[str]) -> str:
+        found = variables.get(match[1], match[0])
+        return found if len(found) <= MAX_VALUE else match[0]
+
+    return replace(
+        service,
+        name=_VARIABLE.sub(value, service.name),
+        tags=[_VARIABLE.sub(value, tag) for tag in service.tags or ()],
+        canary_tags=[_VARIABLE.sub(value, tag) for tag in service.canary_tags or ()],
+    )

@@ -1,0 +1,137 @@
+"""Build the route table that all nodes share.
+
+The state machine has already decided the claims of `ingress` and `proxy` blocks. Routes from tags depend on a server setting, so
+their claims are decided here: blocks win over tags, and older jobs over newer ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from nomadpy.acl.host_rules import host_rule_error
+from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.network.certificates import WantedCertificate
+from nomadpy.models.network.ingress import ANY_HOST, Route
+from nomadpy.models.nodes.proxy import ProxiedInstance
+from nomadpy.server.ingress.job_routes import job_routes
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.reads import Reads
+from nomadpy.state.tables.ingress import HostOwners
+from nomadpy.state.tables.proxies import direct_instances, no_other_namespace
+
+MAX_WATCHED = 100
+"""The routes to watch individually. Beyond it, any registration or deployment wakes the readers."""
+
+
+class Claimed(NamedTuple):
+    """A route without instances. groups: the job IDs and groups whose allocations serve it."""
+
+    route: Route
+    groups: list[tuple[str, str]]
+
+
+def claimed_routes(reads: Reads, dialects: Sequence[str]) -> list[Claimed]:
+    """Return every route by namespace and service, including blocked ones."""
+    proxied = reads.proxied_jobs()
+    jobs = {(job.namespace, job.id): job for job in proxied}
+    if dialects:
+        jobs.update(((job.namespace, job.id), job) for job in reads.tagged_jobs())
+    declared = [(job, *one) for job in jobs.values() for one in job_routes(job, dialects)]
+    if not declared:
+        return []
+    declared.sort(key=lambda one: (one[2].source != "ingress", one[0].create_index, one[0].id))
+    claims = _Claims(reads, proxied)
+    found: dict[Route, list[tuple[str, str]]] = {}
+    for job, group, route in declared:
+        shared = replace(route, jobs=())
+        problem = route.problem or claims.claim(job, shared)
+        found.setdefault(replace(shared, problem=problem), []).append((job.id, group))
+    return [
+        Claimed(replace(route, jobs=tuple(dict.fromkeys(job for job, _ in groups))), groups)
+        for route, groups in sorted(found.items(), key=lambda one: _key(one[0]))
+    ]
+
+
+def with_instances(reads: Reads, claimed: Claimed) -> Route:
+    """Return a route with its healthy instances. Other groups that register the same service name get no requests."""
+    route = claimed.route
+    if route.problem:
+        return route
+    groups = frozenset(claimed.groups)
+    found: list[ProxiedInstance] = []
+    for one in direct_instances(reads, route.namespace, route.service):
+        alloc = reads.alloc(one.alloc_id) if one.alloc_id else None
+        if alloc is not None and (alloc.job_id, alloc.task_group) in groups:
+            status = alloc.deployment_status
+            found.append(replace(one, canary=status is not None and status.canary))
+    return replace(route, instances=tuple(found))
+
+
+def watched_by(claimed: list[Claimed], dialects: Sequence[str]) -> list[Key]:
+    """Return the state that the table depends on, other than the proxied jobs. A deployment's promotion changes canaries."""
+    keys: list[Key] = [("by", "jobs", "tagged", True), ("table", "namespaces")] if dialects else []
+    if len(claimed) > MAX_WATCHED:
+        return [*keys, ("table", "services"), ("table", "deployments")]
+    for route, _ in claimed:
+        keys.append(("by", "services", "name", (route.namespace, route.service)))
+        keys += [("by", "deployments", "job", (route.namespace, job)) for job in route.jobs]
+    return keys
+
+
+def wanted_certificates(reads: Reads, dialects: Sequence[str] = ()) -> Iterator[WantedCertificate]:
+    """Yield the host names that are served over HTTPS. Where routes disagree, an `ingress` block chooses the certificate."""
+    routes = [one.route for one in claimed_routes(reads, dialects) if not one.route.problem]
+    sources: dict[str, str] = {}
+    for route in sorted(routes, key=lambda one: one.source != "ingress"):
+        for host in route.hosts:
+            if route.certificate is not None and host != ANY_HOST:
+                source = sources.setdefault(host, route.certificate)
+                for job in route.jobs:
+                    yield WantedCertificate(route.namespace, job, host, source)
+
+
+class _Claims:
+    def __init__(self, reads: Reads, proxied: list[Job]) -> None:
+        self._reads = reads
+        self._owners = HostOwners(proxied)
+        self._whole = {
+            name.lower()
+            for job in proxied
+            for service in proxied_services_of(job)
+            if service.proxy is not None
+            for name in service.proxy.host_names or ()
+        }
+        self._prefixes: dict[str, Route] = {}
+        self._routes: dict[tuple[str, str, int], Route] = {}
+
+    def claim(self, job: Job, route: Route) -> str:
+        """Give a route its prefixes, or return why it cannot have them."""
+        problem = "" if route.source == "ingress" else next(self._problems(route), "")
+        if not problem:
+            self._owners.add(job, route.hosts)
+            self._routes[_key(route)] = route
+            self._prefixes.update(dict.fromkeys(route.prefixes, route))
+        return problem
+
+    def _problems(self, route: Route) -> Iterator[str]:
+        namespace = self._reads.namespace(route.namespace)
+        for host in route.hosts:
+            if namespace is not None and (error := host_rule_error(namespace, host)):
+                yield error
+            if error := self._owners.conflict(route.namespace, host, no_other_namespace):
+                yield error
+            if host in self._whole:
+                yield f'host name "{host}" is in the host_names of a proxy block'
+        if self._routes.get(_key(route), route) != route:
+            yield "another group or job routes to this service with different settings"
+        for prefix in route.prefixes:
+            holder = self._prefixes.get(prefix, route)
+            if _key(holder) != _key(route):
+                yield f'{prefix} is already routed to service "{holder.service}"'
+
+
+def _key(route: Route) -> tuple[str, str, int]:
+    return route.namespace, route.service, route.number

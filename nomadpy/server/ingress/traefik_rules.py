@@ -1,0 +1,100 @@
+"""Parse a Traefik router's rule into route prefixes. Pure."""
+
+from __future__ import annotations
+
+import re
+
+from nomadpy.models.network.ingress import ANY_HOST, MAX_PREFIXES, is_valid_host, is_valid_path
+
+MAX_LENGTH = 8192
+MAX_DEPTH = 8
+_TOKEN = re.compile(r'`[^`]*`|"[^"\\]*"|[A-Za-z]+|&&|\|\||\S')
+
+_Match = tuple[str, str]
+"""A host and a path, where "" matches any."""
+
+
+class TagError(ValueError):
+    """A tag cannot be honored. The message never has a middleware's settings, which may be credentials."""
+
+
+def checked_prefix(host: str, path: str) -> str:
+    """Return a route prefix. An empty host or path matches any. Raises TagError."""
+    if "${" in host + path:
+        raise TagError(f'"{(host + path)[:100]}" has a variable that only the client can resolve')
+    if host and not is_valid_host(host):
+        raise TagError(f"{host[:100]!r} is not a valid host name")
+    if path and not is_valid_path(path):
+        raise TagError(f"{path[:100]!r} is not a supported path prefix")
+    return (host.lower() or ANY_HOST) + (path or "/")
+
+
+def prefixes_of(rule: str) -> list[str]:
+    """Return the prefixes of a rule with `Host`, `PathPrefix`, `&&`, `||` and parentheses. Raises TagError."""
+    if len(rule) > MAX_LENGTH:
+        raise TagError(f"the rule is longer than {MAX_LENGTH} characters")
+    parser = _Parser(rule)
+    matches = parser.alternatives(0)
+    parser.expect("")
+    return list(dict.fromkeys(checked_prefix(*match) for match in matches))
+
+
+class _Parser:
+    def __init__(self, rule: str) -> None:
+        self._tokens = ["", *reversed(_TOKEN.findall(rule))]
+
+    def expect(self, token: str) -> None:
+        if not self._accept(token):
+            raise TagError(f"the rule has a syntax error at {self._tokens[-1][:40]!r}")
+
+    def alternatives(self, depth: int) -> list[_Match]:
+        found = self._conjunction(depth)
+        while self._accept("||"):
+            found += self._conjunction(depth)
+            _check_count(len(found))
+        return found
+
+    def _conjunction(self, depth: int) -> list[_Match]:
+        found = self._matcher(depth)
+        while self._accept("&&"):
+            right = self._matcher(depth)
+            _check_count(len(found) * len(right))
+            found = [(_only(a[0], b[0]), _only(a[1], b[1])) for a in found for b in right]
+        return found
+
+    def _matcher(self, depth: int) -> list[_Match]:
+        if depth < MAX_DEPTH and self._accept("("):
+            found = self.alternatives(depth + 1)
+            self.expect(")")
+            return found
+        name = self._tokens[-1]
+        if not (self._accept("Host") or self._accept("PathPrefix")):
+            raise TagError(f"the rule uses {name[:40]!r}; only Host and PathPrefix are supported")
+        self.expect("(")
+        values = [self._string()]
+        while self._accept(","):
+            values.append(self._string())
+        self.expect(")")
+        return [(value, "") if name == "Host" else ("", value) for value in values]
+
+    def _string(self) -> str:
+        if len(self._tokens[-1]) < 3 or self._tokens[-1][0] not in '`"':
+            raise TagError("the rule has a matcher without a quoted value")
+        return str(self._tokens.pop()[1:-1])
+
+    def _accept(self, token: str) -> bool:
+        found = self._tokens[-1] == token
+        if found and token:
+            self._tokens.pop()
+        return bool(found)
+
+
+def _only(left: str, right: str) -> str:
+    if left and right:
+        raise TagError("the rule joins two matchers of the same kind with &&")
+    return left or right
+
+
+def _check_count(count: int) -> None:
+    if count > MAX_PREFIXES:
+        raise TagError(f"the rule has more than {MAX_PREFIXES} combinations of host and path")

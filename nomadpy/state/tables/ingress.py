@@ -1,0 +1,103 @@
+"""The owners of ingress host names and paths.
+
+A host name belongs to one namespace, with every path below it. A wildcard conflicts with the names that it covers. Within the
+namespace, each path of a host belongs to one service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.jobs.service import Service
+from nomadpy.models.nodes.host_ports import host_names
+from nomadpy.state.reads import Reads
+from nomadpy.state.tables.proxies import MayRead, job_named
+
+
+class HostOwners:
+    """The jobs that hold host names. Lookups cost no more than the number of namespaces."""
+
+    def __init__(self, jobs: Iterable[Job] = ()) -> None:
+        """Start with the host names in the jobs' `ingress` and `proxy` blocks."""
+        self._holders: dict[str, dict[str, Job]] = {}
+        self._covered: dict[str, dict[str, Job]] = {}
+        for job in jobs:
+            self.add(job, host_names(job))
+
+    def add(self, job: Job, hosts: Iterable[str]) -> None:
+        """Record that a job holds these lowercase names."""
+        for host in hosts:
+            self._holders.setdefault(host, {}).setdefault(job.namespace, job)
+            self._covered.setdefault(_wildcard(host), {}).setdefault(job.namespace, job)
+
+    def conflict(self, namespace: str, host: str, may_read: MayRead) -> str:
+        """Return why a namespace cannot claim a host name, or ""."""
+        for holders in (
+            self._holders.get(host, {}),
+            self._holders.get(_wildcard(host), {}),
+            self._covered.get(host, {}),
+        ):
+            for owner, job in holders.items():
+                if owner != namespace:
+                    name = job_named(owner, job.id, namespace, may_read)
+                    return f'host name "{host}" overlaps with a host name of {name}: choose another one'
+        return ""
+
+
+def conflicts(reads: Reads, job: Job, may_read: MayRead) -> list[str]:
+    """Return the conflicts that involve an `ingress` block. Part of the check in port_claims.py."""
+    if not proxied_services_of(job):
+        return []
+    key = (job.namespace, job.id)
+    others = [one for one in reads.proxied_jobs() if (one.namespace, one.id) != key]
+    # Conflicts between two `proxy` blocks are reported by proxies.py.
+    routed = HostOwners(one for one in others if _blocks(one))
+    owners = HostOwners(others) if _blocks(job) else routed
+    found = [owners.conflict(job.namespace, host, may_read) for host in host_names(job)]
+    neighbors = [one for one in others if one.namespace == job.namespace]
+    return [*filter(None, found), *_within_namespace(job, neighbors)]
+
+
+def _within_namespace(job: Job, neighbors: list[Job]) -> Iterator[str]:
+    first: dict[tuple[str, str], tuple[Job, Service]] = {}
+    for owner in (*neighbors, job):
+        for service in proxied_services_of(owner):
+            block = service.ingress
+            whole = service.proxy.host_names or () if service.proxy is not None else ()
+            claims = [("host", name.lower()) for name in whole]
+            if block is not None:
+                claims += [("service", service.name)]
+                claims += [("host", host) for host in block.hosts]
+                claims += [("prefix", prefix) for prefix in block.prefixes]
+            for claim in claims:
+                holder, held = first.setdefault(claim, (owner, service))
+                if owner is job and (reason := _clash(claim, service, held)):
+                    yield f'service "{service.name}" conflicts with service "{held.name}" of job "{holder.id}": {reason}'
+
+
+def _clash(claim: tuple[str, str], service: Service, held: Service) -> str:
+    kind, value = claim
+    if kind == "service":
+        return "" if service.ingress == held.ingress else "their ingress blocks must be identical"
+    if kind == "prefix":
+        return "" if service.name == held.name else f"both route {value}; choose another path"
+    blocks = [one.ingress for one in (service, held) if one.ingress and value in one.ingress.hosts]
+    in_proxy = any(
+        name.lower() == value
+        for one in (service, held)
+        for name in (one.proxy.host_names or () if one.proxy is not None else ())
+    )
+    if blocks and in_proxy:
+        return f"{value} is in both a proxy block and an ingress block; use only one kind"
+    if len({one.certificate for one in blocks}) > 1:
+        return f"they name different certificates for {value}; use the same one"
+    return ""
+
+
+def _blocks(job: Job) -> bool:
+    return any(service.ingress is not None for service in proxied_services_of(job))
+
+
+def _wildcard(host: str) -> str:
+    return f"*.{host.partition('.')[2]}"
