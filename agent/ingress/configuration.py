@@ -45,6 +45,8 @@ _LOG_FORMAT = (
 _FORWARDED = "^(x[-_]forwarded[-_]|forwarded$|x[-_]real[-_]ip$)"
 _DOT_SEGMENT = r"(/|%2f|%5c|\\)(\.|%2e){2}(/|%2f|%5c|\\|;|$)"
 _NOT_HTTPS = "!{ req.hdr(x-forwarded-proto) -m str https }"
+_BUFFERED_BYTES = 13_000
+"""Headers and body of this size always fit in HAProxy's buffer of 16 KiB."""
 
 Place = tuple[str, int]
 """An address and a port."""
@@ -112,7 +114,9 @@ def _global(settings: IngressSettings, host: Host) -> Iterator[str]:
     yield f"stats socket unix@../{STATS_SOCKET} mode 600 level admin expose-fd listeners"
     yield f"maxconn {host.max_connections}"
     yield "no strict-limits"
+    # A replaced worker keeps its open connections, within these limits.
     yield "hard-stop-after 1h"
+    yield "mworker-max-reloads 50"
     yield "ssl-default-bind-options ssl-min-ver TLSv1.2"
     if settings.access_log:
         yield "log stdout len 2048 format raw local0 info info"
@@ -124,7 +128,6 @@ def _defaults(host: Host) -> Iterator[str]:
     yield "defaults"
     yield "mode http"
     yield "timeout connect 2s"
-    yield "timeout client 1m"
     yield "timeout client-fin 30s"
     yield "timeout http-request 30s"
     yield "timeout http-keep-alive 2m"
@@ -172,14 +175,16 @@ class _Writer:
             yield from _binds(site.https, f" {_SSL} {certificates}")
         if self._settings.access_log:
             yield from ("log global", "option dontlognull", f"log-format '{_LOG_FORMAT}'")
+        # This timeout also closes an HTTP/2 stream on which the client may still send.
+        quiet_s = max([60, *(route.timeout_s for route in site.routes if route.http2)])
+        yield f"timeout client {int(quiet_s * 1000)}"
+        # After an upgrade to HTTP/2, requests would reach the instance without being routed.
+        yield "http-request del-header Upgrade if { req.hdr(upgrade) -i -m beg h2 }"
         yield from self._find_site()
         yield from self._challenges()
         yield from self._forwarded_headers()
         yield from self._named_rules()
-        # The longest prefix comes first, for versions that search the file in order.
-        targets = sorted(self._targets.items(), key=lambda one: (-len(one[0]), one[0]))
-        routes = self._file(f"{prefix} {backend}" for prefix, backend in targets)
-        yield f"use_backend %[var(txn.site),concat(,txn.path,/),map_beg({routes})]"
+        yield f"use_backend %[{self._prefix_map(self._targets)}]"
         yield "default_backend unknown"
         if site.named and site.https:
             yield from self._first_stage()
@@ -188,6 +193,8 @@ class _Writer:
         """The backends that are not routes."""
         yield "backend unknown"
         yield 'http-request return status 404 content-type text/plain string "No service has this host name and path.\\n"'
+        yield "backend tls-only"
+        yield 'http-request return status 400 content-type text/plain string "This port accepts only HTTPS.\\n"'
         for service in self._site.named:
             # The built-in proxy routes a connection by its first request, so services must not share one.
             yield f"backend {backend_name('hosts', service.namespace, service.name)}"
@@ -197,7 +204,6 @@ class _Writer:
     def backend(self, route: Route) -> Iterator[str]:
         """A route's backend, without its instances."""
         name = route_backend(route)
-        paths = sorted({prefix[prefix.index("/") :] for prefix in _prefixes(route)})
         yield f"backend {name}"
         yield "balance roundrobin"
         yield f"timeout server {int(route.timeout_s * 1000)}"
@@ -206,18 +212,13 @@ class _Writer:
         yield "http-request disable-l7-retry unless { method GET HEAD OPTIONS }"
         if route.redirect:
             yield f"{self._redirect} if {_NOT_HTTPS}"
-        if paths != ["/"]:
+        if any(prefix.partition("/")[2] for prefix in route.prefixes):
             # The instance would resolve /public/../admin to a path outside the route.
             yield f"http-request deny deny_status 400 if {{ path -m reg -i '{_DOT_SEGMENT}' }}"
         if route.max_body_mb:
             yield from _body_limit(route.max_body_mb * 1024 * 1024)
-        for path in paths if route.strip_path else ():
-            # Each rule starts from the original path, so the longest prefix wins.
-            prefix = self._file([f"{path} {path.rstrip('/') or '/'}"])
-            found = f"var(txn.path),concat(/),map_beg({prefix})"
-            rest = f"var(txn.path),bytes({len(path.rstrip('/'))}),regsub(^/,)"
-            yield f"http-request set-path /%[{rest}] if {{ {found} -m found }}"
-            yield f"http-request set-header X-Forwarded-Prefix %[{found}] if {{ {found} -m found }}"
+        if route.strip_path:
+            yield from self._strip_path(route)
         if route.sticky:
             secure = " secure" if route.redirect else ""
             yield f"cookie nomadpy_{digest(name, 8)} insert indirect nocache httponly dynamic{secure}"
@@ -226,6 +227,23 @@ class _Writer:
             protocol = " proto h2" if route.http2 else ""
             place = waiting_socket((route.namespace, route.service))
             yield f"server {BUILTIN} unix@{place} backup{protocol}"
+
+    def _strip_path(self, route: Route) -> Iterator[str]:
+        paths = {prefix: prefix[prefix.index("/") :].rstrip("/") for prefix in _prefixes(route)}
+        found = self._prefix_map({prefix: path or "/" for prefix, path in paths.items()})
+        yield f"http-request set-var(txn.prefix) {found}"
+        yield "acl stripped var(txn.prefix) -m len 2:"
+        yield "http-request set-header X-Forwarded-Prefix %[var(txn.prefix)] if stripped"
+        for length in sorted({len(path) for path in paths.values() if path}):
+            rest = f"var(txn.path),bytes({length}),regsub(^/,)"
+            yield f"http-request set-path /%[{rest}] if {{ var(txn.prefix) -m len {length} }}"
+
+    def _prefix_map(self, values: dict[str, str]) -> str:
+        """Return an expression for the value of the request's longest prefix."""
+        # The longest prefix comes first, for versions that search the file in order.
+        ordered = sorted(values, key=lambda prefix: (-len(prefix), prefix))
+        file = self._file(f"{prefix} {values[prefix]}" for prefix in ordered)
+        return f"var(txn.site),concat(,txn.path,/),map_beg({file})"
 
     def _find_site(self) -> Iterator[str]:
         """Set txn.site to the host of the routes that apply: the exact name, else its wildcard, else ANY_HOST."""
@@ -280,10 +298,9 @@ class _Writer:
         yield "acl tls req.ssl_hello_type 1"
         yield "tcp-request inspect-delay 10s"
         yield "tcp-request content accept if tls"
-        if not site.reject_plain_http:
-            yield "tcp-request content accept if HTTP"
+        yield "tcp-request content accept if HTTP"
         yield "tcp-request content reject"
-        yield "use_backend stage:plain unless tls"
+        yield f"use_backend {'tls-only' if site.reject_plain_http else 'stage:plain'} unless tls"
         if not site.terminates_named:
             yield f"use_backend stage:passthrough if {{ req.ssl_sni,lower -m str -f {self._file(self._named)} }}"
         yield "default_backend stage:tls"
@@ -318,8 +335,12 @@ def _binds(places: list[Place], options: str = "") -> Iterator[str]:
 
 
 def _body_limit(limit_bytes: int) -> Iterator[str]:
-    """HAProxy cannot count a body while it streams, so a body must declare its length."""
+    """HAProxy cannot count a body while it streams, so one that does not fit in its buffer must declare its length."""
     yield "acl has_length req.hdr(content-length) -m found"
     yield f"http-request deny deny_status 413 if {{ req.hdr_val(content-length) gt {limit_bytes} }}"
-    yield "http-request wait-for-body time 30s at-least 1 unless has_length"
-    yield "http-request deny deny_status 411 if !has_length { req.body_len gt 0 }"
+    yield f"http-request wait-for-body time 30s at-least {_BUFFERED_BYTES} unless has_length"
+    yield "http-request set-var(txn.head) req.hdrs,length unless has_length"
+    yield (
+        'http-request return status 411 content-type text/plain string "Send a Content-Length header.\\n" '
+        f"if !has_length {{ req.body_len,add(txn.head) ge {_BUFFERED_BYTES} }}"
+    )

@@ -17,7 +17,7 @@ from nomadpy.agent.ingress.configuration import Configuration, Place, Site, conf
 from nomadpy.agent.ingress.haproxy import SOCKETS, Haproxy, Program, find_program
 from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
 from nomadpy.agent.ingress.settings import OFF, IngressSettings
-from nomadpy.agent.proxy.table import ANYWHERE, Table
+from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
 from nomadpy.models.network.certificates import Bundle
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
 from nomadpy.models.nodes.proxy import ProxiedService
@@ -102,7 +102,7 @@ class IngressController:
         return msgspec.structs.replace(
             table,
             haproxy_sockets=str(self.haproxy.directory / SOCKETS),
-            routed=[(one.namespace, one.service) for one in routes if one.source == "ingress"],
+            routed=_may_wait(routes, table),
         )
 
     async def run(self) -> None:
@@ -269,6 +269,21 @@ class IngressController:
         if problems:
             attributes[PROBLEMS_ATTRIBUTE] = "; ".join(problems[:5])
         self._publish(attributes)
+
+
+def _may_wait(routes: list[Route], table: Table) -> list[ServiceKey]:
+    """Return the services whose requests the built-in proxy may hold while HAProxy has no instance.
+
+    That proxy uses every instance with the service's name, so it must not get the requests if another job registers one too.
+    """
+    instances = {key_of(one): {instance.id for instance in one.instances} for one in table.services}
+    return [
+        key
+        for route in routes
+        if route.source == "ingress"
+        and (key := (route.namespace, route.service)) in instances
+        and instances[key] <= {instance.id for instance in route.instances}
+    ]
 
 
 def _available(

@@ -20,6 +20,7 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
 from nomadpy.agent.network.plugins import Plugins, search_path
@@ -92,6 +93,10 @@ async def _remove_workloads(config: Config, report: Report) -> list[str]:
         proxy = ProxyClient(os.path.join(client.state_dir, "proxy"))
         exiting.append((await proxy.ask(Request(op="stop"))).pid)
         report("Stopped the service proxy")
+    haproxy = Haproxy(Path(client.state_dir) / "ingress")
+    if haproxy.is_configured:
+        await haproxy.stop(gracefully=False)
+        report("Stopped the ingress")
     try:
         async with asyncio.timeout(_EXIT_WAIT_S):
             while exiting := list(filter(process.read_stat_alive, exiting)):  # noqa: ASYNC110

@@ -25,6 +25,7 @@ from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ProxyTable
+from nomadpy.models.network.ingress import reachable_route
 from nomadpy.models.nodes.proxy import ProxiedService, reachable
 from nomadpy.pki.workload import job_identity
 from nomadpy.rpc.caller import Caller
@@ -178,10 +179,12 @@ class NodeProxy:
             await self._names.resolved(known.services), residents, self._region, settings
         )
         table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
-        if self.ingress is not None:
-            table = await self.ingress.take(known.routes, table)
         table = await self._name_feed.add_to(table)
-        table = reachable_from(table, self._proof().node_id, self._in_cluster_network())
+        here = (self._proof().node_id, self._in_cluster_network())
+        table = reachable_from(table, *here)
+        if self.ingress is not None:
+            routes = [reachable_route(one, *here) for one in known.routes]
+            table = await self.ingress.take(routes, table)
         wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
         if not wanted and not self._runs and not await self._is_there():
             self._residents.served(residents, [])

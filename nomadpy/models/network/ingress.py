@@ -7,7 +7,7 @@ import re
 import msgspec
 
 from nomadpy.models.base import Duration, Wire
-from nomadpy.models.nodes.proxy import ProxiedInstance
+from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 
 INGRESS_FORMAT = 10
 HAPROXY_ATTRIBUTE = "ingress.haproxy.version"
@@ -114,6 +114,12 @@ class IngressRoute(Wire, frozen=True, kw_only=True):
     status: str
     problems: list[str]
     instances: list[RouteInstance]
+
+
+def reachable_route(route: Route, node_id: str, in_cluster_network: bool) -> Route:
+    """Return a route with only the instances that a node can reach, each at an address that is valid there."""
+    instances = reachable_instances(list(route.instances), node_id, in_cluster_network)
+    return msgspec.structs.replace(route, instances=tuple(instances))
 
 
 def is_valid_host(name: str) -> bool:

@@ -9,8 +9,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.jobspec.validation.ingress import exposure_errors
-from nomadpy.models.jobs.job import Job, Task, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.ingress import (
     DEFAULT_IDLE_TIMEOUT_S,
     DEFAULT_TIMEOUT_S,

@@ -19,19 +19,17 @@ from nomadpy.models.network.certificates import (
     CertificateUpload,
     CertificateWrite,
     StoredCertificate,
-    WantedCertificate,
 )
 from nomadpy.pki.issuing import create_ca
 from nomadpy.pki.web import issue_from_ca, key_pair
 from nomadpy.rpc.methods import jobs, keyring, namespaces, web_certificates
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.health.assess import assess
-from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.web_certificates import orders
-from nomadpy.server.web_certificates.manager import CertificateManager
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.state import schema
-from tests.support.server.server_world import body, job, running
+from tests.support.server.routed_jobs import routed_job
+from tests.support.server.server_world import body, running
 
 ACME = AcmeBlock(directory="https://ca.example/directory", accept_terms=True)
 HOST = "www.example.org"
@@ -63,26 +61,13 @@ class FakeCA:
 
 @pytest.fixture
 def ca(monkeypatch):
-    fake, init = FakeCA(), LeaderDuties.__init__
-
-    def wanted(snapshot):
-        return [
-            WantedCertificate(one.namespace, one.id, one.meta["host"], one.meta["source"])
-            for one in snapshot.jobs()
-            if not one.stop
-        ]
-
-    def with_manager(self, core, **parts):
-        init(self, core, **parts)
-        self.add(CertificateManager(core, parts["keyring"], wanted))
-
-    monkeypatch.setattr(LeaderDuties, "__init__", with_manager)
+    fake = FakeCA()
     monkeypatch.setattr(orders, "order", fake.order)
     return fake
 
 
-def site(source="", host=HOST, name="web", **fields):
-    return job(name, Meta={"host": host, "source": source}, **fields)
+def site(source="", host=HOST, name="web"):
+    return routed_job(name, HostNames=[host], Paths=[f"/{name}"], Certificate=source)
 
 
 def row(world, kind="acme", name=HOST, namespace="default"):

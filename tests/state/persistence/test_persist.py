@@ -49,6 +49,7 @@ from nomadpy.fsm.commands import (
     SubnetClaim,
     UsageRecord,
     VariableLock,
+    WebCertificatesWrite,
 )
 from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
 from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule
@@ -72,6 +73,7 @@ from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, Vo
 from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import HostVolumeInfo
@@ -141,6 +143,8 @@ def full() -> Snapshot:
     _add_kv(m)
     _add_catalog(m)
     _add_cluster_network(m)
+    certificate = StoredCertificate(namespace="default", kind="acme", name="a.test", jobs=("web",))
+    m.run(WebCertificatesWrite(rows=[certificate]))
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 

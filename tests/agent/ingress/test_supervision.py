@@ -1,0 +1,166 @@
+"""HAProxy's life cycle, and how it shares the work with the built-in proxy."""
+
+import asyncio
+import os
+import signal
+import socket
+import ssl
+
+import psutil
+import pytest
+
+from nomadpy.models.nodes.proxy import ProxiedService
+from tests.support.agent.ingress_world import HOST, ingress_node, route, until
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+PLAIN, SECURE = f"http://{HOST}", f"https://{HOST}"
+PROBLEMS = "unique.ingress.problems"
+
+
+def service(name, *instances, **fields):
+    return ProxiedService(namespace="default", name=name, instances=list(instances), **fields)
+
+
+async def reported(node, text):
+    async def look():
+        return text in node.attributes.get(PROBLEMS, "")
+
+    await until(look)
+
+
+async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_path):
+    async with ingress_node(tmp_path) as node:
+        one, two = await node.instance("one"), await node.instance("two")
+        await node.serve(route("web", one))
+        await node.certify(HOST)
+        worker = await node.haproxy.api.worker()
+        assert psutil.Process(worker.pid).uids().effective != 0
+        files = [node.haproxy.directory / "bundles.json", *tmp_path.glob("ingress/files/*")]
+        assert {path.stat().st_mode & 0o777 for path in files} == {0o600}
+
+        await node.stop_agent()
+        assert (await node.get(SECURE)).seen["name"] == "one"
+        node.start_agent()
+        await node.serve(route("web", two))
+        assert (await node.get(SECURE)).seen["name"] == "two"
+        assert await node.haproxy.api.worker() == worker
+
+        async def saved():
+            return "server two:" in (node.haproxy.directory / "haproxy.cfg").read_text()
+
+        await until(saved)
+        await node.stop_agent()
+        os.kill(worker.pid, signal.SIGKILL)
+        node.start_agent()
+        await until(lambda: node.responds(SECURE))
+        assert (await node.get(SECURE)).seen["name"] == "two"
+
+        async def stopped():
+            return not await node.responds(PLAIN) and not any(path.exists() for path in files)
+
+        await node.serve()
+        await until(stopped)
+
+
+async def test_reloads_lose_no_request(tmp_path):
+    async with ingress_node(tmp_path) as node:
+        one = await node.instance("one")
+        web = route("web", one)
+        await node.serve(web)
+        await node.certify(HOST)
+
+        async def reload():
+            for name in "abcde":
+                await node.serve(web, route(name, one, prefixes=(f"{name}.test/",)))
+
+        reloading = asyncio.create_task(reload())
+        while not reloading.done():
+            loads = (node.names(url, 50, "-dx") for url in (PLAIN, SECURE))
+            assert await asyncio.gather(*loads) == [{"one": 50}] * 2
+        await reloading
+
+
+async def test_a_busy_port_is_reported_and_taken_once_it_is_free(tmp_path):
+    async with ingress_node(tmp_path) as node:
+        with socket.create_server(("127.0.0.1", node.http)):
+            await node.serve(route("web", await node.instance("one")))
+            await node.certify(HOST)
+            await reported(node, f"port {node.http}: Address already in use")
+        await until(lambda: node.responds(PLAIN))
+
+
+async def test_a_request_waits_for_the_first_instance_but_never_reaches_another_job(tmp_path):
+    async with ingress_node(tmp_path) as node:
+        one, private = await node.instance("one"), await node.instance("private")
+        await node.serve(route("web"), services=[service("web")])
+        waiting = asyncio.create_task(node.get(PLAIN))
+
+        async def arrived():
+            return "srv=builtin" in await node.haproxy.api.command("show sess")
+
+        await until(arrived)
+        await node.serve(route("web", one), services=[service("web", one)])
+        assert (await waiting).seen["name"] == "one"
+        await node.serve(route("web"), services=[service("web", wait_s=0.1)])
+        assert (await node.get(PLAIN)).status == 503
+        await node.serve(route("web"), services=[service("web", private)])
+        assert (await node.get(PLAIN)).status == 503
+
+
+async def test_host_names_are_routed_per_request_and_keep_their_restrictions(tmp_path):
+    async with ingress_node(tmp_path) as node:
+        (tmp_path / "web.pem").write_text(node.pem("*.example.org"))
+        one, two = await node.instance("one"), await node.instance("two")
+        services = [
+            service("a", one, host_names=[HOST], publish=True),
+            service("b", two, host_names=["b.example.org"]),
+            service("c", two, host_names=["c.example.org"], publish=True, allow=["shop"]),
+        ]
+        await node.serve(services=services, web_certificate=str(tmp_path / "web.pem"))
+        await until(lambda: node.responds(SECURE))
+        headers = (await node.get(SECURE, "--interface", "127.0.0.9")).seen["headers"]
+        assert (headers["x-forwarded-for"], headers["x-forwarded-proto"]) == (
+            ["127.0.0.9"],
+            ["https"],
+        )
+        both = await node.names("http://{a,b}.example.org:443/", 2)
+        assert both == {"one": 2, "two": 2}
+        assert (await node.get("https://c.example.org/")).status in (0, 502)
+        outside = f"http://127.0.0.7:{node.https}/"
+        assert (await node.get(outside, f"-HHost: {HOST}")).status == 200
+        assert (await node.get(outside, "-HHost: b.example.org")).status == 404
+
+
+@pytest.mark.parametrize("program", ["", "off"], ids=["haproxy", "built-in"])
+async def test_tls_passes_through_and_plain_http_can_be_rejected(tmp_path, program):
+    async with ingress_node(tmp_path, program=program) as node:
+        (tmp_path / "own.pem").write_text(node.pem(HOST))
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(tmp_path / "own.pem")
+        services = [
+            service("a", await node.instance("secure", tls=tls), host_names=[HOST]),
+            service("b", await node.instance("plain"), host_names=["b.example.org"]),
+        ]
+        plain = "http://b.example.org:443/"
+        await node.serve(services=services)
+        await until(lambda: node.responds(SECURE))
+        assert (await node.get(plain)).seen["name"] == "plain"
+        assert (await node.haproxy.api.worker() is None) == (program == "off")
+
+        async def rejected():
+            return await node.responds(plain) == 400
+
+        await node.serve(services=services, reject_plain_http=True)
+        await until(rejected, seconds=10)
+        assert (await node.get(SECURE)).seen["name"] == "secure"
+
+
+async def test_without_a_usable_haproxy_routes_are_reported_and_host_names_work(tmp_path):
+    async with ingress_node(tmp_path, program="/bin/true") as node:
+        named = service("a", await node.instance("one"), host_names=[HOST])
+        await node.serve(services=[named])
+        assert (await node.get(f"{PLAIN}:443/")).seen["name"] == "one"
+        await node.serve(route("web"), wait=False)
+        await reported(node, "/bin/true is not HAProxy 2.4 or later")
+        assert "ingress.haproxy.version" not in node.attributes
