@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from nomadpy.demo.client import until
-from nomadpy.demo.dockerd import Docker, make_image, start_private
+from nomadpy.demo.dockerd import Docker, _answers, make_image, start_private
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from tests.support.network_namespaces import Neighbour, own_network
 from tests.support.real_cluster import (
@@ -127,13 +127,15 @@ client {{
 # -- looking at it from outside --------------------------------------------------------------------------------
 
 
-def fetch(neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST) -> str:
+def fetch(
+    neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST, seconds: float = 30
+) -> str:
     """What a web server at a port of the node answers to the neighbour."""
 
     def look() -> str:
         return ask(neighbour, port, path, host=host)
 
-    return str(until(look, seconds=30, what=f"an answer from {host}:{port}"))
+    return str(until(look, seconds=seconds, what=f"an answer from {host}:{port}"))
 
 
 def ask(neighbour: Neighbour, port: int, path: str = "", *, host: str = HOST) -> str:
@@ -410,23 +412,31 @@ def test_after_a_restart_of_the_host_tasks_start_with_a_new_network(
 
 
 def test_after_a_restart_of_docker_its_tasks_are_back_in_the_same_network(
-    cluster: RealCluster, docker: Docker, image: str, neighbour: Neighbour
+    cluster: RealCluster, docker: Docker, image: str, neighbour: Neighbour, tmp_path: Path
 ) -> None:
     wanted = job("daemon", group(web(image), Networks=bridge("http"), RestartPolicy=RESTARTS))
     (alloc,) = cluster.run(wanted)
     before, port = address(cluster, alloc), ports(cluster, alloc)["http"]["Value"]
     assert fetch(neighbour, port, "ready")
-    restart(docker)
-    assert fetch(neighbour, port, "ready")
+    log = tmp_path / "dockerd.log"
+    restart(docker, log)
+    try:
+        assert fetch(neighbour, port, "ready", seconds=90)
+    except TimeoutError as error:
+        (state,) = cluster.alloc(alloc["ID"])["TaskStates"].values()
+        events = [event["DisplayMessage"] for event in state["Events"]]
+        pytest.fail(f"{error}\nTask events: {events}\ndockerd: {log.read_text()[-3000:]}")
     assert address(cluster, alloc) == before
     stop_without_traces(cluster, wanted, alloc)
 
 
-def restart(docker: Docker) -> None:
-    """End the daemon with its containers, and start it again."""
+def restart(docker: Docker, log: Path) -> None:
+    """Stop the daemon and its containers, start it again, and wait until it responds."""
     process = docker._process
     assert process is not None
     docker.close()
-    docker._process = subprocess.Popen(
-        process.args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
-    )
+    with log.open("wb") as output:
+        docker._process = subprocess.Popen(
+            process.args, stdout=output, stderr=output, start_new_session=True
+        )
+    until(lambda: _answers(docker.endpoint), seconds=120, what="dockerd to restart", every_s=0.2)

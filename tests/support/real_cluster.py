@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from docker.errors import APIError
+
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.cluster import Daemon, LocalCluster
 from nomadpy.demo.dockerd import Docker
@@ -257,7 +259,12 @@ def _remove_containers(docker: Docker, alloc_ids: set[str]) -> None:
     with contextlib.closing(docker.client()) as client:
         for container in client.containers.list(all=True, ignore_removed=True):
             if container.labels.get(LABEL) in alloc_ids:
-                container.remove(force=True, v=True)
+                try:
+                    container.remove(force=True, v=True)
+                except APIError as error:
+                    # Docker may still be carrying out the stopped agent's request to remove it.
+                    if error.status_code not in (404, 409):
+                        raise
 
 
 def processes_in(alloc_ids: set[str]) -> list[int]:
