@@ -6,6 +6,7 @@ Booleans, numbers and durations are parsed as in Go, and error messages match th
 from __future__ import annotations
 
 import asyncio
+import base64
 import hashlib
 import re
 from collections.abc import Iterable
@@ -27,6 +28,9 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 LARGE_BODY_BYTES = 64 << 10
 """A larger body is decoded in a thread: a job of this size takes about 10 ms."""
+
+MESOS_PATH = "/api/v1/scheduler"
+"""Mesos clients can send a token only as a password."""
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
@@ -108,6 +112,17 @@ def _request_id(request: Request, namespace: str) -> str:
 def token_of(request: Request) -> str:
     """X-Nomad-Token, else the bearer token of Authorization, else ""."""
     return _token(request)
+
+
+def basic_credentials(request: Request) -> tuple[str, str]:
+    """Return the user and password of HTTP basic authentication, or empty strings."""
+    scheme, _, value = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
+    try:
+        text = base64.b64decode(value).decode() if scheme.lower() == "basic" else ""
+    except ValueError:
+        return "", ""
+    user, _, password = text.partition(":")
+    return user, password
 
 
 def target_of(
@@ -267,6 +282,8 @@ def _token(request: Request) -> str:
     authorization = headers.get(hdrs.AUTHORIZATION)
     if not authorization:
         return ""
+    if request.rel_url.raw_path == MESOS_PATH and (secret := basic_credentials(request)[1]):
+        return _sendable(secret)
     scheme, _, value = authorization.partition(" ")
     return _sendable(value.strip()) if scheme.lower() == "bearer" else ""
 

@@ -9,10 +9,10 @@ from pathlib import Path
 HOME = Path(os.environ.get("NOMADPY_PARTNERS", Path(sys.prefix) / "partners"))
 
 
-def partner(name, package=""):
+def partner(name, package="", *, from_path=True):
     """Return the path of a program from PATH or `$NOMADPY_PARTNERS/NAME/bin`, installing it there if needed."""
     installed = HOME / name / "bin" / name
-    if found := shutil.which(name) or shutil.which(installed):
+    if found := (from_path and shutil.which(name)) or shutil.which(installed):
         return Path(found)
     assert shutil.which("micromamba"), f"put {name} on PATH, or install micromamba to download it"
     subprocess.run(

@@ -43,6 +43,7 @@ CALLS_ADDRESSES = (
 ENDLESS = (
     "/v1/event/stream",
     "/v1/framework/{id}/stream",
+    "/api/v1/scheduler",
     "/v1/agent/monitor",
     "/v1/agent/monitor/export",
     "/v1/client/allocation/{alloc}/exec",

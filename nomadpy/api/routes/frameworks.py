@@ -8,7 +8,7 @@ from aiohttp import web
 
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamHandler, StreamRoute
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import body_of, query_options, raw_body, write_options
+from nomadpy.api.request import MESOS_PATH, body_of, query_options, raw_body, write_options
 from nomadpy.api.response import write_response
 from nomadpy.api.routes.events import SERVER_SENT
 from nomadpy.api.rpc_handlers import read, write
@@ -99,7 +99,15 @@ def _stream(method: StreamMethod[calls.Read]) -> StreamHandler:
     return handle
 
 
+async def mesos_scheduler(api: Api, request: web.Request) -> web.StreamResponse:
+    """POST /api/v1/scheduler."""
+    from nomadpy.api.mesos import scheduler
+
+    return await scheduler.handle(api, request)
+
+
 ROUTES: list[AnyRoute] = [
+    StreamRoute("POST", MESOS_PATH, mesos_scheduler),
     Route("GET", "/v1/frameworks", _read(frameworks.LIST)),
     Route("PUT POST", "/v1/frameworks", register),
     Route("GET", "/v1/framework/{id}", _read(frameworks.GET)),

@@ -35,6 +35,8 @@ DEFAULT_DISK_MB = 300
 """As for a group without an ephemeral disk."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
+_TASK_ID = re.compile(r"(?:(?![/\\])[ -~]){1,255}")
+"""Any ASCII task ID that Mesos accepts."""
 _LONGEST_ID, _LONGEST_ROLE = 48, 128
 _WEIGHTS = (0.001, 1000)
 _LARGEST = Size(1 << 40, 1 << 40, 1 << 40)
@@ -66,7 +68,11 @@ def check_task_ids(task_ids: Sequence[str]) -> None:
     """Raise InvalidRequestError unless these may be the IDs of one launch."""
     check_range("the number of Tasks", len(task_ids), 1, TASKS_IN_ONE_CALL)
     for task_id in task_ids:
-        _check_name("task ID", task_id, _LONGEST_ID)
+        if not _TASK_ID.fullmatch(task_id):
+            raise InvalidRequestError(
+                f"invalid task ID {task_id[:256]!r}: use 1 to 255 printable ASCII characters other "
+                "than slashes"
+            )
         if task_ids.count(task_id) > 1:
             raise InvalidRequestError(f'duplicate task ID "{task_id}"')
 
@@ -156,7 +162,8 @@ def admit_tasks(framework: Framework, tasks: list[dict[str, Any]], core: Core) -
 
 
 def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launch:
-    parent_id, job_id = job_names(framework.id, sent["ID"], core.entropy.uuid()[:8])
+    name = re.sub(r"[^A-Za-z0-9_.-]", "-", sent["ID"][:_LONGEST_ID])
+    parent_id, job_id = job_names(framework.id, name, core.entropy.uuid()[:8])
     raw = {
         "ID": job_id,
         "Type": "batch",

@@ -458,6 +458,13 @@ ROWS = [
     # -- frameworks: our own; they ask for what jobs do. Only an executor's token finds an executor.
     Row("GET", "/v1/frameworks", "namespace:list-jobs", 200),
     Row("PUT POST", "/v1/frameworks", _SUBMIT, 400, body={"Weight": 0}),
+    Row(
+        "POST",
+        "/api/v1/scheduler",
+        "namespace:read-job",
+        200,
+        body={"type": "SUBSCRIBE", "subscribe": {"framework_info": {"id": {"value": "none"}}}},
+    ),
     Row("GET", "/v1/framework/none", "namespace:read-job", 404),
     Row("DELETE", "/v1/framework/none", _SUBMIT, 404),
     Row("GET", "/v1/framework/none/stream", _SUBMIT, 404),

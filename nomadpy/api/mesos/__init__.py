@@ -1,0 +1,1 @@
+"""Mesos' v1 scheduler HTTP API, as an adapter over offers."""
