@@ -242,13 +242,13 @@ class _Writer:
         """Return an expression for the value of the request's longest prefix."""
         # The longest prefix comes first, for versions that search the file in order.
         ordered = sorted(values, key=lambda prefix: (-len(prefix), prefix))
-        file = self._file(f"{prefix} {values[prefix]}" for prefix in ordered)
+        file = self._map({prefix: values[prefix] for prefix in ordered})
         return f"var(txn.site),concat(,txn.path,/),map_beg({file})"
 
     def _find_site(self) -> Iterator[str]:
         """Set txn.site to the host of the routes that apply: the exact name, else its wildcard, else ANY_HOST."""
         hosts = sorted({prefix.partition("/")[0] for prefix in self._targets})
-        known = self._file(f"{host} {host}" for host in hosts if host != ANY_HOST)
+        known = self._map({host: host for host in hosts if host != ANY_HOST})
         unmatched = "unless { var(txn.site) -m found }"
         yield "http-request set-var(txn.path) path"
         yield f"http-request set-var(txn.site) {_HOST},map_str({known})"
@@ -311,6 +311,10 @@ class _Writer:
         ):
             yield from (f"backend stage:{name}", "mode tcp")
             yield f"server next unix@{path} send-proxy"
+
+    def _map(self, values: dict[str, str]) -> str:
+        # The comment keeps an empty map from sharing its file with an empty list, which HAProxy rejects.
+        return self._file(["# map", *(f"{key} {value}" for key, value in values.items())])
 
     def _file(self, lines: Iterable[str]) -> str:
         text = "".join(f"{line}\n" for line in lines)

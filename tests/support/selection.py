@@ -40,6 +40,7 @@ EXTENDED = {
     "agent/overlay/test_three_hosts.py": "agent/overlay/test_kernel.py",
     "agent/policy/test_policy_on_three_hosts.py": "agent/policy/test_rules.py",
     "agent/ingress/test_supervision.py": "agent/ingress/test_requests.py",
+    "agent/ingress/test_real_cluster.py": "agent/ingress/test_requests.py",
     "e2e/test_devices.py": "agent/devices/test_external.py",
     "e2e/test_names.py": "agent/dns/test_name_server.py",
     "e2e/test_restore_into_new_servers.py": "simulation/test_restores.py",

@@ -61,13 +61,31 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
     if route.problem:
         return route
     groups = frozenset(claimed.groups)
+    exposing: dict[tuple[str, int], frozenset[str]] = {}
     found: list[ProxiedInstance] = []
     for one in direct_instances(reads, route.namespace, route.service):
         alloc = reads.alloc(one.alloc_id) if one.alloc_id else None
-        if alloc is not None and (alloc.job_id, alloc.task_group) in groups:
-            status = alloc.deployment_status
-            found.append(replace(one, canary=status is not None and status.canary))
+        if alloc is None or alloc.job is None or (alloc.job_id, alloc.task_group) not in groups:
+            continue
+        canary = alloc.deployment_status is not None and alloc.deployment_status.canary
+        if route.source != "ingress":
+            # An older version's instances may rely on a middleware that the current one has dropped.
+            version = (alloc.job_id, alloc.job.version)
+            if version not in exposing:
+                exposing[version] = _exposed_groups(alloc.job, route)
+            if alloc.task_group not in exposing[version] or (canary and route.canary_percent == 0):
+                continue
+        found.append(replace(one, canary=canary))
     return replace(route, instances=tuple(found))
+
+
+def _exposed_groups(job: Job, route: Route) -> frozenset[str]:
+    """Return the groups in which a version of a job has a working route to the same service."""
+    return frozenset(
+        group
+        for group, own in job_routes(job, [route.source])
+        if own.service == route.service and not own.problem
+    )
 
 
 def watched_by(claimed: list[Claimed], dialects: Sequence[str]) -> list[Key]:

@@ -93,6 +93,8 @@ def _router(
     for key in settings:
         if not _ROUTER_KEYS.fullmatch(key):
             raise _unsupported(f"traefik.http.routers.{name}.{key}")
+    if not settings.get("rule"):
+        raise TagError(f'the router "{name[:60]}" has no rule; add one with Host or PathPrefix')
     entries = _listed(settings.get("entrypoints", "").lower())
     for entry in entries:
         if entry not in _PLAIN | _SECURE:
@@ -100,7 +102,7 @@ def _router(
     tls = settings.get("tls", "false").lower() != "false" or any("tls." in key for key in settings)
     route = replace(
         base,
-        prefixes=tuple(prefixes_of(settings.get("rule", ""))),
+        prefixes=tuple(prefixes_of(settings["rule"])),
         redirect=tls or (bool(entries) and _PLAIN.isdisjoint(entries)),
     )
     for used in _listed(settings.get("middlewares", "").lower()):

@@ -36,6 +36,8 @@ log = logs.get(__name__)
 PAUSE_S = 0.5
 """The minimum time between two rounds."""
 RETRY_S = 5.0
+ANNOUNCE_S = 5.0
+"""How long clients get to start answering a new host name's challenges. A failed validation costs minutes of backoff."""
 BATCH = 50
 MAX_ORDERS = 4
 """Concurrent orders."""
@@ -63,6 +65,7 @@ class CertificateManager(Duty):
         self._wanted = wanted
         self._queue = orders.OrderQueue()
         self._ordering: set[CertificateKey] = set()
+        self._ready_ns: dict[tuple[str, str], int] = {}
         self._changed = asyncio.Event()
 
     def changed(self, changes: ChangeSet) -> None:
@@ -116,7 +119,12 @@ class CertificateManager(Duty):
             return None
         wait_s = (found.next_ns - now_ns) / SECOND
         due = [row for row in found.due if row.kind == "acme" and row.key not in self._ordering]
-        if not due or account is None or len(self._ordering) >= MAX_ORDERS:
+        if account is None:
+            return wait_s
+        delays_s = self._announcement_delays_s(stored.values(), account.issuer, now_ns)
+        wait_s = min([wait_s, *delays_s.values()])
+        due = [row for row in due if row.name not in delays_s]
+        if not due or len(self._ordering) >= MAX_ORDERS:
             return wait_s
         if paced_s := self._queue.wait_s(now_ns / SECOND):
             return min(wait_s, paced_s)
@@ -125,6 +133,19 @@ class CertificateManager(Duty):
         self._ordering.add(row.key)
         tasks.create_task(self._order(row, account_key), name=f"order {row.name}")
         return None
+
+    def _announcement_delays_s(
+        self, rows: Iterable[StoredCertificate], thumbprint: str, now_ns: int
+    ) -> dict[str, float]:
+        """Return the remaining wait of each host name that is new, or has a new account."""
+        keys = ((row.name, thumbprint) for row in rows if row.kind == "acme" and row.jobs)
+        first_ns = now_ns + int(ANNOUNCE_S * SECOND)
+        self._ready_ns = {key: self._ready_ns.get(key, first_ns) for key in keys}
+        return {
+            name: (at_ns - now_ns) / SECOND
+            for (name, _), at_ns in self._ready_ns.items()
+            if at_ns > now_ns
+        }
 
     def _issuers(self, snapshot: Snapshot) -> Issuers:
         acme, authority = self._core.settings.acme, snapshot.node_authority()

@@ -23,6 +23,8 @@ TENANTS = 4
 INGRESS_PORT = 443
 PORTS = (INGRESS_PORT, 7000)
 KINDS = ("static", "proxy", "host name")
+ROUTED = ("claim-2", "claim-3")
+"""The tenants that claim host names with an `ingress` block."""
 
 
 class ClaimUsers:
@@ -73,7 +75,8 @@ def _job(name: str, kind: str, port: int) -> dict[str, Any]:
     else:
         proxy = {"Port": port} if kind == "proxy" else {"HostNames": [f"{port}.example.org"]}
         group["Count"] = 0
-        group["Services"] = [{"Name": name, "PortLabel": "80", "Proxy": proxy}]
+        block = "Ingress" if kind == "host name" and name in ROUTED else "Proxy"
+        group["Services"] = [{"Name": name, "PortLabel": "80", block: proxy}]
     return {"ID": name, "Name": name, "Datacenters": ["dc1"], "TaskGroups": [group]}
 
 

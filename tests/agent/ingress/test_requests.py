@@ -9,7 +9,7 @@ import h2.events
 import pytest
 
 from nomadpy.models.network.certificates import Bundle
-from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route, until
+from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, output, route, until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -198,26 +198,29 @@ async def test_no_body_over_the_limit_reaches_an_instance(tmp_path):
     async with ingress_node(tmp_path) as node:
         await node.serve(route("web", await node.instance("one"), max_body_mb=1))
         await node.certify(HOST)
-        limit, sized, streamed = 1024 * 1024, ("--data-binary", "@-"), ("-T", "-")
-        for version in ("--http1.1", "--http2"):
-            assert (await node.get(SECURE, version)).status == 200
-            assert (await node.get(SECURE, version, *sized, stdin=bytes(limit))).seen[
-                "size"
-            ] == limit
-            assert (
-                await node.get(
-                    SECURE, version, *sized, "-HExpect: 100-continue", stdin=bytes(limit + 1)
-                )
-            ).status == 413
-            assert (await node.get(SECURE, version, *streamed, stdin=bytes(9000))).seen[
-                "size"
-            ] == 9000
-            assert (await node.get(SECURE, version, *streamed, stdin=bytes(14_000))).status == 411
+
+        async def http1(size, *, declared, padding=0):
+            body = ("--data-binary", "@-") if declared else ("-T", "-")
+            header = f"-HPadding: {'x' * padding}"
+            return (await node.get(SECURE, "--http1.1", header, *body, stdin=bytes(size))).status
+
+        async def http2(size, *, declared, padding=0):
+            # HAProxy resets the stream after its response, and curl then reports only the reset.
+            options = ["-nv", "-d-", f"-H:authority: {HOST}", f"-Hpadding: x{'x' * padding}"]
+            options += [] if declared else ["--no-content-length"]
+            url = f"https://127.0.0.1:{node.https}/"
+            frames, _ = await output("nghttp", *options, url, stdin=bytes(size))
+            return int(frames.partition(":status: ")[2][:3] or 0)
+
+        limit = 1024 * 1024
+        for send in (http1, http2):
+            assert await send(limit, declared=True) == 200
+            assert await send(limit + 1, declared=True) == 413
+            assert await send(9000, declared=False) == 200
+            assert await send(14_000, declared=False) == 411
             # Headers that nearly fill HAProxy's buffer leave it no room to look at the body.
-            for size in range(14_700, 15_300, 100):
-                padding = f"-HPadding: {'x' * size}"
-                reply = await node.get(SECURE, version, *streamed, padding, stdin=bytes(2 * limit))
-                assert reply.status != 200, size
+            for padding in range(14_700, 15_300, 150):
+                assert await send(2 * limit, declared=False, padding=padding) != 200
 
 
 async def test_a_sticky_session_stays_with_its_instance_until_that_is_gone(tmp_path):

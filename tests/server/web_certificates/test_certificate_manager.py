@@ -142,6 +142,18 @@ async def test_failures_back_off_and_show_in_the_jobs_health(ca):
         await world.obeyed([node], lambda: health(world).state == "healthy")
 
 
+async def test_clients_learn_of_a_challenge_before_it_is_validated(ca):
+    async with running(acme=ACME) as world:
+        ca.world, node = world, await world.node()
+        await world.register(site())
+        await world.until(lambda: row(world).jobs)
+        delivered, delivered_s = await bundles(world, node), asyncio.get_running_loop().time()
+        assert delivered.challenge_hosts == [HOST]
+        assert delivered.thumbprint
+        await world.until(lambda: ca.orders)
+        assert 5 <= ca.orders[0][0] - delivered_s < 8
+
+
 async def test_a_rate_limit_cannot_be_skipped(ca):
     async with running(acme=ACME) as world:
         ca.world, ca.error = world, OrderError("too many", wait_s=5 * HOUR_S)

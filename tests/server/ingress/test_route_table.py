@@ -1,0 +1,208 @@
+"""Who may claim a route, and which instances the nodes get for it."""
+
+import asyncio
+import re
+
+import pytest
+
+from nomadpy.models import calls
+from nomadpy.models.access.namespace import ClaimRules, Namespace
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.rpc.methods import deployments, jobs, namespaces, proxies, service_registrations
+from nomadpy.runtime.errors import ValidationError
+from nomadpy.server.ingress.route_table import wanted_certificates
+from tests.support.server.routed_jobs import routed_job, service_job, tagged_job
+from tests.support.server.server_world import SECOND, running
+
+HOST = "www.example.org"
+TAGS = ("traefik.enable=true", f"traefik.http.routers.web.rule=Host(`{HOST}`)")
+AUTH = "traefik.http.routers.web.middlewares=auth@file"
+BOTH = ("traefik", "fabio")
+
+
+async def table(world, node, mark=""):
+    options = QueryOptions(min_index=int(bool(mark)), wait_ns=60 * SECOND)
+    request = calls.ProxyTableRequest(
+        node_id=node.id, secret_id=node.node.secret_id, mark=mark, options=options
+    )
+    return await world.call(proxies.TABLE, request)
+
+
+async def register_instances(world, node, service="web"):
+    await world.settled()
+    await node.obey()
+    found = {
+        one.id: [ServiceRegistration(id=one.id, service_name=service, address="10.0.0.1", port=80)]
+        for one in node.wanted()
+    }
+    report = calls.ServiceReport(node_id=node.id, secret_id=node.node.secret_id, services=found)
+    await world.call(service_registrations.REPORT, report)
+
+
+async def create_namespace(world, name, **rules):
+    namespace = Namespace(name=name, host_name_configuration=ClaimRules(**rules) if rules else None)
+    await world.call(namespaces.UPSERT, calls.NamespaceWrite(namespace=namespace))
+
+
+async def rejected(world, job, reason):
+    with pytest.raises(ValidationError, match=re.escape(reason)):
+        await world.register(job, namespace=job.get("Namespace", "default"))
+
+
+async def test_invalid_blocks_are_rejected():
+    async with running() as world:
+        for block, reason in (
+            ({"HostNames": []}, "host_names is required"),
+            ({"HostNames": [f"{HOST}\n"]}, "in host_names must be a name"),
+            ({"HostNames": ["*.org"]}, "in host_names must be a name"),
+            ({"HostNames": [f"{n}.org" for n in range(501)]}, "more than 500 combinations"),
+            ({"Paths": ["/a b"]}, "in paths must be a prefix"),
+            ({"Paths": ["/a/../b"]}, "in paths must be a prefix"),
+            ({"Certificate": "../key"}, "certificate must be"),
+            ({"Protocol": "https"}, "protocol must be"),
+            ({"Timeout": 1}, "timeout must be between"),
+            ({"MaxBodyMB": 1, "Protocol": "grpc"}, "cannot limit gRPC"),
+            ({"CanaryPercent": 101}, "between 0 and 100"),
+        ):
+            await rejected(world, routed_job(**{"HostNames": [HOST], **block}), reason)
+        for service, reason in (
+            ({"Address": "10.0.0.1"}, "the job's own tasks"),
+            ({"Proxy": {"Port": 8080, "Allow": ["shop"]}}, "would open it to everyone"),
+        ):
+            job = service_job("web", {"Ingress": {"HostNames": [HOST]}, **service})
+            await rejected(world, job, reason)
+
+
+async def test_the_block_needs_a_finalized_upgrade():
+    async with running(log_formats=(1, 9)) as world:
+        await rejected(world, routed_job(HostNames=[HOST]), "ingress block requires log format 10")
+
+
+async def test_a_host_belongs_to_one_namespace_and_a_path_to_one_service():
+    async with running(ingress_tags=BOTH) as world:
+        await create_namespace(world, "other")
+        await world.register(routed_job(HostNames=[HOST]))
+        await world.register(routed_job("api", HostNames=[HOST], Paths=["/api"]))
+        await rejected(world, routed_job("b", HostNames=[HOST], Paths=["/api/"]), "both route")
+        await rejected(
+            world,
+            routed_job("b", HostNames=[HOST], Paths=["/b"], Certificate="mine"),
+            "different certificates",
+        )
+        await rejected(world, service_job("b", {"Proxy": {"HostNames": [HOST]}}), "only one kind")
+        for job in (
+            routed_job("b", "other", HostNames=[HOST.upper()], Paths=["/login"]),
+            routed_job("b", "other", HostNames=["*.example.org"]),
+            service_job("b", {"Proxy": {"HostNames": [HOST]}}, Namespace="other"),
+            tagged_job("b", f"urlprefix-{HOST}/login", namespace="other"),
+        ):
+            await rejected(world, job, "overlaps with a host name")
+        for name in ("web", "api"):
+            await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id=name))
+        await world.register(tagged_job("b", *TAGS, namespace="other"), namespace="other")
+        await rejected(world, routed_job(HostNames=[HOST]), "overlaps with a host name")
+
+
+async def test_of_namespaces_that_claim_a_host_at_the_same_time_one_gets_it():
+    async with running(3, ingress_tags=BOTH) as world:
+        node, names = await world.node(), ["a", "b", "c"]
+        for name in names:
+            await create_namespace(world, name)
+        claims = [routed_job("web", name, HostNames=["shop.test"]) for name in names]
+        claims += [tagged_job("tags", *TAGS, namespace=name) for name in names]
+        await asyncio.gather(
+            *(world.register(one, namespace=one["Namespace"]) for one in claims),
+            return_exceptions=True,
+        )
+        routes = (await table(world, node)).routes
+        assert sorted(one.prefixes for one in routes) == [("shop.test/",), (f"{HOST}/",)]
+
+
+async def test_namespace_rules_apply_to_blocks_wildcards_and_tags():
+    async with running(ingress_tags=BOTH) as world:
+        await create_namespace(world, "team", allowed=["*.team.org"], denied=["admin.team.org"])
+        for job in (
+            routed_job("web", "team", HostNames=[HOST]),
+            routed_job("web", "team", HostNames=["Admin.team.org"]),
+            routed_job("web", "team", HostNames=["*.team.org"]),
+            tagged_job("web", *TAGS, namespace="team"),
+            tagged_job("web", "urlprefix-/", namespace="team"),
+        ):
+            await rejected(world, job, 'is not allowed in namespace "team"')
+        allowed = routed_job("web", "team", HostNames=["a.team.org", "*.b.team.org"])
+        await world.register(allowed, namespace="team")
+
+
+async def test_routes_reserve_ports_80_and_443():
+    ports = {"unique.agent.ports": "ingress=0.0.0.0:443,ingress-http=0.0.0.0:80"}
+    async with running() as world:
+        node = await world.node()
+        await node.register(attributes={**node.node.attributes, **ports})
+        group = {"Networks": [{"ReservedPorts": [{"Label": "http", "Value": 80}]}]}
+        await world.register(service_job("own", {}, group=group))
+        await rejected(world, routed_job(HostNames=[HOST]), "need the ingress port 80")
+        await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="own"))
+        await world.obeyed(
+            [node], lambda: all(a.client_status == "complete" for a in node.allocs())
+        )
+        reply = await world.register(routed_job(HostNames=[HOST]))
+        assert "1 of 1 nodes do not serve ingress routes: install HAProxy" in reply["Warnings"]
+        await rejected(world, service_job("own", {}, group=group), "static port 80 is used")
+
+
+async def test_tags_create_no_route_unless_the_operator_enables_them():
+    async with running(ingress_tags=("fabio",)) as world:
+        node = await world.node()
+        await world.register(tagged_job("web", *TAGS))
+        await world.register(tagged_job("app", "urlprefix-/${NOMAD_JOB_NAME}"))
+        assert [one.prefixes for one in (await table(world, node)).routes] == [("*/app",)]
+        assert not list(wanted_certificates(world.state, ("fabio",)))
+
+
+async def test_instances_that_rely_on_a_middleware_are_never_exposed():
+    async with running(ingress_tags=BOTH) as world:
+        node = await world.node()
+        reply = await world.register(tagged_job("web", *TAGS, AUTH, "urlprefix-/web"))
+        assert 'create no route: the middleware "auth@file" is not supported' in reply["Warnings"]
+        await register_instances(world, node)
+        assert (await table(world, node)).routes == []
+        assert {one["Status"] for one in await world.get(proxies.ROUTES)} == {"blocked"}
+
+        (old,) = node.wanted()
+        update = tagged_job("web", *TAGS) | {"Update": {"MaxParallel": 1, "Canary": 1}}
+        update["TaskGroups"][0]["Tasks"][0]["Env"] = {"LOGIN": "built-in"}
+        await world.register(update)
+        await register_instances(world, node)
+        (route,) = (await table(world, node)).routes
+        assert old.id in {one.id for one in node.wanted()}
+        assert [one.canary for one in route.instances] == [True]
+
+
+async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
+    def version(number):
+        job = routed_job(HostNames=[HOST], CanaryPercent=10)
+        job["TaskGroups"][0]["Tasks"][0]["Env"] = {"VERSION": str(number)}
+        return job | {"Update": {"MaxParallel": 1, "Canary": 1}}
+
+    async with running() as world:
+        node = await world.node()
+        await world.register(service_job("private", {"Name": "web"}))
+        for number in (1, 2):
+            await world.register(version(number))
+            await register_instances(world, node)
+        before = await table(world, node)
+        (route,) = before.routes
+        assert sorted((one.job, one.canary) for one in route.instances) == [
+            ("web", False),
+            ("web", True),
+        ]
+        (canary,) = [one for one in node.wanted() if one.job.version == 1]
+        waiting = asyncio.create_task(table(world, node, before.mark))
+        await asyncio.sleep(1)
+        await world.call(
+            deployments.PROMOTE,
+            calls.DeploymentPromoteWrite(deployment_id=canary.deployment_id, all=True),
+        )
+        (route,) = (await asyncio.wait_for(waiting, 5)).routes
+        assert not any(one.canary for one in route.instances)
