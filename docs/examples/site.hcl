@@ -1,4 +1,4 @@
-# A registered web service with a health check.
+# Two web servers at https://www.example.org on every node.
 job "site" {
   type = "service"
 
@@ -12,29 +12,26 @@ job "site" {
     service {
       name = "site"
       port = "http"
-      tags = ["v1"]
+
+      ingress {
+        host_names = ["www.example.org"]
+      }
 
       check {
         type     = "http"
         path     = "/"
-        interval = "5s"
-        timeout  = "2s"
-
-        check_restart {
-          limit = 3
-          grace = "30s"
-        }
+        interval = "1s"
+        timeout  = "1s"
       }
     }
 
     update {
-      min_healthy_time = "2s"
+      min_healthy_time = "1s"
       health_check     = "checks"
     }
 
     task "httpd" {
-      driver         = "raw_exec"
-      shutdown_delay = "1s"
+      driver = "raw_exec"
 
       config {
         command = "/usr/bin/env"

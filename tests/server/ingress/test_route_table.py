@@ -202,7 +202,7 @@ async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
         await asyncio.sleep(1)
         await world.call(
             deployments.PROMOTE,
-            calls.DeploymentPromoteWrite(deployment_id=canary.deployment_id, all=True),
+            calls.DeploymentPromoteWrite(deployment_id=canary.deployment_id, groups=["group"]),
         )
         (route,) = (await asyncio.wait_for(waiting, 5)).routes
         assert not any(one.canary for one in route.instances)

@@ -1,0 +1,185 @@
+"""The ingress, next to a hand-configured HAProxy with the same certificate and backends.
+
+    ./run bench ingress [--seconds 1] [--rounds 15] [--routes 100]
+
+The hand-written configuration is what an operator would write for one site: routing by host name, X-Forwarded-For and
+X-Forwarded-Proto, and `option httplog` to a file. The ingress runs its generated configuration, with `--routes` routes and its access log.
+`h2load` sends small requests to each in turn. The ratio is the median of the rounds' ratios, which cancels most of the noise
+from other work on the machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+import shlex
+import statistics
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from bench.proxy import HOST, started
+from nomadpy.agent.ingress.configuration import Site, configuration
+from nomadpy.agent.ingress.haproxy import Haproxy, Program, find_program
+from nomadpy.agent.ingress.settings import IngressSettings
+from nomadpy.demo.client import until
+from nomadpy.demo.cluster import free_ports, is_free
+from nomadpy.demo.leftovers import end_processes_of
+from nomadpy.models.network.certificates import Bundle, Bundles
+from nomadpy.models.network.ingress import Route
+from nomadpy.models.nodes.proxy import ProxiedInstance
+from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.web import issue_from_ca
+from nomadpy.runtime.clock import SystemClock
+
+NAME = "site0.example.org"
+_DEFAULTS = """defaults
+  mode http
+  timeout connect 5s
+  timeout client 60s
+  timeout server 60s
+"""
+_BACKENDS = """global
+  nbthread 1
+{defaults}frontend app
+  bind {host}:{first}
+  bind {host}:{second}
+  http-request return status 200 content-type text/plain string "hello world"
+"""
+_BY_HAND = """global
+  log stdout format raw local0
+{defaults}frontend web
+  bind {host}:{http}
+  bind {host}:{https} ssl crt {pem} alpn h2,http/1.1
+  log global
+  option httplog
+  option forwardfor
+  http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
+  use_backend site if {{ hdr(host) -i {name} }}
+backend site
+  balance roundrobin
+  server first {host}:{first} check
+  server second {host}:{second} check
+"""
+
+
+class Proxy(NamedTuple):
+    """A running HAProxy's ports and worker process."""
+
+    http: int
+    https: int
+    pid: int
+
+
+def load(proxy: Proxy, *, secure: bool, seconds: int) -> tuple[float, float]:
+    """Run h2load once. Returns requests per second, and the proxy's CPU time per request in microseconds."""
+    command = (
+        ["h2load", f"-D{seconds}", "-c16", "-m4"]
+        if secure
+        else ["h2load", f"-D{seconds}", "-c64", "--h1"]
+    )
+    command += [f"--connect-to={HOST}:{proxy.https if secure else proxy.http}"]
+    process = psutil.Process(proxy.pid)
+    before_s = sum(process.cpu_times()[:2])
+    report = subprocess.check_output([*command, f"http{'s' * secure}://{NAME}/"], text=True)
+    found = re.search(r"status codes: (\d+) 2xx, 0 3xx, 0 4xx, 0 5xx", report)
+    if found is None or not int(found[1]):
+        raise RuntimeError(f"requests failed:\n{report}")
+    count = int(found[1])
+    return count / seconds, (sum(process.cpu_times()[:2]) - before_s) / count * 1e6
+
+
+async def start_ingress(
+    folder: Path, program: Program, pem: str, backends: list[int], count: int
+) -> Proxy:
+    """Start HAProxy as the agent does."""
+    http, https = free_ports(2)
+    instances = tuple(
+        ProxiedInstance(id="", alloc_id=str(port), address=HOST, port=port) for port in backends
+    )
+    routes = [
+        Route(
+            namespace="default",
+            service=f"site{number}",
+            prefixes=(f"site{number}.example.org/",),
+            instances=instances,
+        )
+        for number in range(count)
+    ]
+    site = Site(
+        routes=routes,
+        bundles=Bundles(
+            bundles=[Bundle(host_names=[NAME], pem=pem)], challenge_hosts=[NAME], thumbprint="x"
+        ),
+        http=[(HOST, http)],
+        https=[(HOST, https)],
+    )
+    haproxy = Haproxy(folder / "ingress")
+    haproxy.install(program, configuration(site, IngressSettings(), program.host), check=True)
+    await haproxy.start(program)
+    worker = await haproxy.api.worker()
+    assert worker is not None
+    return Proxy(http, https, worker.pid)
+
+
+def measure(options: argparse.Namespace, ingress: Proxy, by_hand: Proxy) -> None:
+    """Print the table."""
+    print("| Requests | Ingress, per second | By hand | Ratio | Ingress, CPU µs | By hand |")
+    print("|---|---|---|---|---|---|")
+    for title, secure in (("HTTP/2 with TLS", True), ("HTTP/1.1", False)):
+        rounds = []
+        for number in range(options.rounds):
+            order = (ingress, by_hand) if number % 2 else (by_hand, ingress)
+            found = {one: load(one, secure=secure, seconds=options.seconds) for one in order}
+            rounds.append((*found[ingress], *found[by_hand], found[ingress][0] / found[by_hand][0]))
+        rate, cpu, hand_rate, hand_cpu, ratio = map(statistics.median, zip(*rounds, strict=True))
+        print(
+            f"| {title} | {rate:,.0f} | {hand_rate:,.0f} | {ratio:.0%} | {cpu:.1f} | {hand_cpu:.1f} |",
+            flush=True,
+        )
+
+
+def compare(options: argparse.Namespace, folder: Path, program: Program) -> None:
+    """Start the backends and both proxies, and measure."""
+    now_ns = SystemClock().now_ns()
+    pair = issue_from_ca(*create_ca("bench", 365, now_ns=now_ns), NAME, now_ns=now_ns)
+    pem = pair.chain_pem + pair.key_pem.decode()
+    (folder / "site.pem").write_text(pem)
+    ports = dict(zip(("first", "second", "http", "https"), free_ports(4), strict=True))
+    values = {"defaults": _DEFAULTS, "host": HOST, "name": NAME, "pem": folder / "site.pem"}
+    for name, text in (("backends", _BACKENDS), ("by-hand", _BY_HAND)):
+        (folder / f"{name}.cfg").write_text(text.format(**values, **ports))
+    by_hand = shlex.join([program.path, "-db", "-f", f"{folder}/by-hand.cfg"])
+    with (
+        started(program.path, "-db", "-f", f"{folder}/backends.cfg"),
+        started("sh", "-c", f"exec {by_hand} >> {shlex.quote(f'{folder}/by-hand.log')}") as pid,
+    ):
+        until(lambda: not any(map(is_free, ports.values())), seconds=20, what="the listeners")
+        backends = [ports["first"], ports["second"]]
+        ingress = asyncio.run(start_ingress(folder, program, pem, backends, options.routes))
+        measure(options, ingress, Proxy(ports["http"], ports["https"], pid))
+
+
+def main() -> None:
+    """See the module."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--routes", type=int, default=100)
+    options = parser.parse_args()
+    program = find_program("")
+    if program is None:
+        parser.error("HAProxy is not installed")
+    with tempfile.TemporaryDirectory(prefix="nomadpy-bench-ingress-") as name:
+        try:
+            compare(options, Path(name), program)
+        finally:
+            end_processes_of(Path(name))
+
+
+if __name__ == "__main__":
+    main()
