@@ -1,4 +1,4 @@
-"""The proxy's per-service counters."""
+"""The per-service counters of the proxy and ingress."""
 
 from __future__ import annotations
 
@@ -30,3 +30,21 @@ class ServiceFigures(ServiceStats, kw_only=True):
 
     namespace: str
     name: str
+
+
+class RouteCounts(msgspec.Struct, kw_only=True):
+    """A service's ingress traffic in one interval.
+
+    errors: 5xx responses. latency_ms: the sum over all requests. concurrency: the most requests in
+    progress at once. canaries: requests and errors by allocation ID.
+    """
+
+    namespace: str
+    service: str
+    requests: int = 0
+    errors: int = 0
+    latency_ms: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    concurrency: int = 0
+    canaries: dict[str, tuple[int, int]] = {}

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy.agent.proxy.stats import ServiceFigures
+from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures
 
 KIB = 1024
 
@@ -35,6 +35,7 @@ class Totals(msgspec.Struct, gc=False):
 
     CPU is in MHz-milliseconds and memory in KiB-milliseconds. `task_ms` is how long tasks held a
     reservation. `observed_ms` is how long the client was sampling, and is set only for the node.
+    `ingress_latency_ms` is the sum over all requests. New fields go at the end.
     """
 
     observed_ms: int = 0
@@ -51,6 +52,9 @@ class Totals(msgspec.Struct, gc=False):
     failures: int = 0
     bytes_in: int = 0
     bytes_out: int = 0
+    ingress_requests: int = 0
+    ingress_errors: int = 0
+    ingress_latency_ms: int = 0
 
 
 class Meter:
@@ -128,11 +132,12 @@ def node_totals(host: Totals, tasks: list[Totals]) -> Totals:
 
 
 class TrafficMeter:
-    """Accumulates the increases of the service proxy's counters."""
+    """Accumulates the traffic of the service proxy and ingress."""
 
     def __init__(self) -> None:
         self._last: dict[tuple[str, str], tuple[int, ...]] | None = None
         self._increases: dict[tuple[str, str], list[int]] = {}
+        self._ingress: list[tuple[Source, Totals]] = []
 
     def update(self, services: Iterable[ServiceFigures]) -> None:
         """Take the proxy's counters. The first call is a baseline, because the proxy outlives agents."""
@@ -160,8 +165,27 @@ class TrafficMeter:
             for index, (new, old) in enumerate(zip(counts, before, strict=True)):
                 increases[index] += new - old
 
+    def add_ingress(self, services: Iterable[RouteCounts]) -> None:
+        """Take what HAProxy has counted since the last call."""
+        self._ingress += (
+            (
+                Source("service", one.namespace, name=one.service),
+                Totals(
+                    bytes_in=one.bytes_in,
+                    bytes_out=one.bytes_out,
+                    ingress_requests=one.requests,
+                    ingress_errors=one.errors,
+                    ingress_latency_ms=one.latency_ms,
+                ),
+            )
+            for one in services
+            if one.requests
+        )
+
     def take(self) -> Iterator[tuple[Source, Totals]]:
-        """Yield the services that had traffic since the last call."""
+        """Yield the services that had traffic since the last call. The store adds up repeated ones."""
+        ingress, self._ingress = self._ingress, []
+        yield from ingress
         increases, self._increases = self._increases, {}
         for (namespace, name), counts in increases.items():
             connections, requests, failures, bytes_in, bytes_out = counts

@@ -35,6 +35,9 @@ _AGGREGATES = {
     "Failures": "total(failures)",
     "BytesIn": "total(bytes_in)",
     "BytesOut": "total(bytes_out)",
+    "IngressRequests": "total(ingress_requests)",
+    "IngressErrors": "total(ingress_errors)",
+    "IngressLatencyMS": "total(ingress_latency_ms)",
 }
 _IN_WINDOW = "coarse IN (0, 1) AND time >= :start AND time < :end"
 _SOURCES = f"""

@@ -145,6 +145,10 @@ class UsageStore:
             {_SCHEMA}
             """
         )
+        existing = {row[1] for row in database.execute("PRAGMA table_info(points)")}
+        for name in _COLUMNS:
+            if name not in existing:
+                database.execute(f"ALTER TABLE points ADD COLUMN {name} INTEGER DEFAULT 0")
         if self._pragma(database, "page_count") > self._max_pages:
             # The operator lowered the limit.
             self._evict(database)

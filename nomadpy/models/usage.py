@@ -37,6 +37,9 @@ TRAFFIC_METRICS: dict[str, Combine] = {
     "Failures": "count",
     "BytesIn": "count",
     "BytesOut": "count",
+    "IngressRequests": "count",
+    "IngressErrors": "count",
+    "IngressLatencyMS": "count",
 }
 METRICS = RESOURCE_METRICS | TRAFFIC_METRICS
 GROUPINGS = ("task", "job", "namespace", "node", "service")

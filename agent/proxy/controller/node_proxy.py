@@ -14,17 +14,19 @@ import msgspec
 
 from nomadpy.agent.dns.feed import NameFeed
 from nomadpy.agent.ingress.controller import IngressController
+from nomadpy.agent.ingress.meter import measure
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
 from nomadpy.agent.proxy.listen_addresses import Names
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
-from nomadpy.agent.proxy.stats import ServiceFigures
+from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ProxyTable
+from nomadpy.models.calls.services import ServiceTraffic
 from nomadpy.models.network.ingress import reachable_route
 from nomadpy.models.nodes.proxy import ProxiedService, reachable
 from nomadpy.pki.workload import job_identity
@@ -64,6 +66,7 @@ class NodeProxy:
         settings: Table,
         errors_changed: Callable[[list[ListenerError]], None],
         ingress: IngressController | None = None,
+        on_ingress_counts: Callable[[list[RouteCounts]], None] = lambda _: None,
         end_with_agent: bool = False,
         in_cluster_network: Callable[[], bool] = lambda: False,
         on_stats: Callable[[list[ServiceFigures]], None] = lambda _: None,
@@ -90,6 +93,8 @@ class NodeProxy:
         self._end_with_agent = end_with_agent
         self._on_stats = on_stats
         self.ingress = ingress
+        self._on_ingress_counts = on_ingress_counts
+        self._has_routes = asyncio.Event()
         self._traffic = TrafficReports(caller, proof)
         self._known: ProxyTable | None = None
         self._names = Names()
@@ -114,6 +119,8 @@ class NodeProxy:
                 group.create_task(self._traffic.run(), name="proxy-traffic")
                 if self.ingress is not None:
                     group.create_task(self.ingress.run(), name="ingress")
+                    meter = measure(self.ingress.haproxy.api, self._has_routes, self._measured)
+                    group.create_task(meter, name="ingress-meter")
         finally:
             if self._end_with_agent and self._runs:
                 try:
@@ -185,6 +192,10 @@ class NodeProxy:
         if self.ingress is not None:
             routes = [reachable_route(one, *here) for one in known.routes]
             table = await self.ingress.take(routes, table)
+            if routes and table.haproxy_sockets:
+                self._has_routes.set()
+            else:
+                self._has_routes.clear()
         wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
         if not wanted and not self._runs and not await self._is_there():
             self._residents.served(residents, [])
@@ -231,6 +242,10 @@ class NodeProxy:
             alarms = status.alarms
             self._take(status)
             self._traffic.put(status.services, asyncio.get_running_loop().time())
+
+    def _measured(self, counts: list[RouteCounts], rates: list[ServiceTraffic]) -> None:
+        self._on_ingress_counts(counts)
+        self._traffic.put_ingress(rates)
 
     def _take(self, status: Status) -> None:
         self.figures = status.services

@@ -1,9 +1,11 @@
-"""Report the proxy's traffic to the servers, for autoscaling."""
+"""Report the traffic of the proxy and ingress to the servers, for autoscaling and canary analysis."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn
+
+import msgspec
 
 from nomadpy.agent.proxy.stats import ServiceFigures
 from nomadpy.agent.proxy.table import ServiceKey
@@ -36,6 +38,8 @@ class TrafficReports:
         self._changes = ChangeNotifier()
         self._counted: tuple[float, dict[ServiceKey, int]] | None = None
         self._rates: Rates = {}
+        self._proxied: list[ServiceTraffic] = []
+        self._ingress: Sequence[ServiceTraffic] = ()
         self._traffic: list[ServiceTraffic] = []
 
     def put(self, figures: Sequence[ServiceFigures], now_s: float) -> None:
@@ -47,7 +51,16 @@ class TrafficReports:
         if now_s - before_s >= MIN_S:
             self._rates = rates(before, counts, now_s - before_s)
             self._counted = (now_s, counts)
-        previous, self._traffic = self._traffic, traffic(figures, self._rates)
+        self._proxied = traffic(figures, self._rates)
+        self._publish()
+
+    def put_ingress(self, services: Sequence[ServiceTraffic]) -> None:
+        """Take HAProxy's latest measurement."""
+        self._ingress = services
+        self._publish()
+
+    def _publish(self) -> None:
+        previous, self._traffic = self._traffic, merged(self._proxied, self._ingress)
         # One empty report says that the traffic has ended.
         if previous or self._traffic:
             self._changes.beat()
@@ -92,3 +105,19 @@ def traffic(figures: Sequence[ServiceFigures], known: Rates) -> list[ServiceTraf
     ]
     busy = [one for one in found if one.requests_per_s or one.connections]
     return sorted(busy, key=lambda one: -one.waiting)[:MAX_SERVICES]
+
+
+def merged(
+    proxied: Sequence[ServiceTraffic], ingress: Sequence[ServiceTraffic]
+) -> list[ServiceTraffic]:
+    """Return one row per service, in the order of `proxied`."""
+    rows = {(one.namespace, one.service): one for one in proxied}
+    for one in ingress:
+        other = rows.get((one.namespace, one.service)) or ServiceTraffic(namespace="", service="")
+        rows[one.namespace, one.service] = msgspec.structs.replace(
+            one,
+            requests_per_s=one.requests_per_s + other.requests_per_s,
+            connections=one.connections + other.connections,
+            waiting=other.waiting,
+        )
+    return list(rows.values())[:MAX_SERVICES]

@@ -51,6 +51,11 @@ _TRAFFIC: Columns = {
     "Received": ("BytesIn", size),
     "Sent": ("BytesOut", size),
 }
+_INGRESS: Columns = {
+    "Ingress Requests": ("IngressRequests", _count),
+    "Error Rate": ("ErrorRate", lambda value: f"{value:.1%}"),
+    "Latency": ("Latency", lambda value: f"{value:.0f} ms"),
+}
 
 
 @command(
@@ -101,7 +106,8 @@ def node_usage(call: Call) -> int:
 
 @command(
     "service usage [options] <service>",
-    "Show a service's traffic over time, for up to a week. Only traffic through the service proxy is counted.",
+    "Show a service's traffic over time, for up to a week. Only traffic through the service proxy or ingress "
+    "is counted. For ingress, errors are 5xx responses, and latency is the mean time until the response starts.",
     flags=_FLAGS,
     operands=(1, 1),
     examples=("nomadpy service usage -since 1d web",),
@@ -115,8 +121,26 @@ def service_usage(call: Call) -> int:
     ):
         for series in history["Series"]:
             _heading(history, series, ("Service", name), ("Namespace", series["Namespace"]))
-            section("History", _history_table(history, series, _TRAFFIC))
+            section("History", _traffic_table(history, series))
     return 0
+
+
+def _traffic_table(history: Json, series: Json) -> str:
+    """Show the proxy's and ingress's columns only if the service has such traffic."""
+    metrics = series["Metrics"]
+    requests = metrics["IngressRequests"]
+    if not any(requests):
+        return _history_table(history, series, _TRAFFIC)
+
+    def per_request(name: str) -> list[float]:
+        return [value / (count or 1) for value, count in zip(metrics[name], requests, strict=True)]
+
+    means = {"ErrorRate": per_request("IngressErrors"), "Latency": per_request("IngressLatencyMS")}
+    proxied = any(metrics["Connections"]) or any(metrics["Failures"])
+    columns = _INGRESS | {
+        title: column for title, column in _TRAFFIC.items() if proxied or column[1] is size
+    }
+    return _history_table(history, {"Metrics": metrics | means}, columns)
 
 
 def warn_of_unreachable(nodes: list[Json]) -> None:

@@ -280,6 +280,7 @@ class ClientParts:
             ),
             end_with_agent=settings.destroy_on_exit,
             on_stats=(lambda _: None) if usage is None else usage.traffic.update,
+            on_ingress_counts=(lambda _: None) if usage is None else usage.traffic.add_ingress,
         )
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(self.pool, self.servers, agent.credentials)

@@ -40,6 +40,7 @@ BLOCKS = {
         sticky Sticky bool
         protocol Protocol string
         canary_percent CanaryPercent int?
+        canary_max_error_percent CanaryMaxErrorPercent int?
     """,
     "ServiceProxy": """
         port Port int

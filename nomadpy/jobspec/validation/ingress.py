@@ -76,3 +76,5 @@ def _setting_errors(block: Ingress) -> Iterator[str]:
         yield "max_body_mb cannot limit gRPC streams; set a message size limit in the server instead"
     if not 0 <= (block.canary_percent or 0) <= 100:
         yield "canary_percent must be between 0 and 100"
+    if not 0 <= (block.canary_max_error_percent or 0) < 100:
+        yield "canary_max_error_percent must be between 0 and 99"

@@ -24,8 +24,25 @@ class ServiceReported(Call, frozen=True, kw_only=True, omit_defaults=True):
     mark: str = ""
 
 
+class CanaryTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A canary's most recent ingress requests at one node, and how many of them failed."""
+
+    alloc_id: str
+    requests: int = 0
+    errors: int = 0
+
+
+class IngressTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The part of a service's traffic that came through ingress. `latency_ms` is a mean."""
+
+    requests_per_s: float = 0.0
+    errors_per_s: float = 0.0
+    latency_ms: float = 0.0
+    canaries: tuple[CanaryTraffic, ...] = ()
+
+
 class ServiceTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A service's traffic at one node's proxy since the last report.
+    """A service's traffic at one node's proxy and ingress since the last report.
 
     `connections` counts open connections, including those that are `waiting` for an instance.
     """
@@ -35,6 +52,7 @@ class ServiceTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
     requests_per_s: float = 0.0
     connections: int = 0
     waiting: int = 0
+    ingress: IngressTraffic = IngressTraffic()
 
 
 class TrafficReport(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -35,6 +35,7 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     - timeout: how long a request may go without data. idle_timeout: the same for WebSockets.
     - protocol: what the instances speak: http, http2 or grpc, all without TLS.
     - canary_percent: the canaries' share of requests. None treats them like other instances.
+    - canary_max_error_percent: fail the deployment if more of the canaries' requests fail.
     """
 
     host_names: list[str] | None = None
@@ -48,6 +49,7 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     sticky: bool = False
     protocol: str = ""
     canary_percent: int | None = None
+    canary_max_error_percent: int | None = None
 
     @property
     def hosts(self) -> list[str]:

@@ -14,6 +14,8 @@ from nomadpy.scheduler.scaling.strategies import Measurement
 
 PROMETHEUS = "prometheus"
 """Its queries are in a language of their own."""
+PER_REQUEST = ("latency", "error-percent")
+"""Ingress metrics that are means over requests, and so have no total."""
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -32,7 +34,7 @@ KINDS: dict[str, Kind] = {
     "nomad-apm": Kind(
         ("cpu", "cpu-allocated", "memory", "memory-allocated"), ("avg", "min", "max", "sum")
     ),
-    "proxy": Kind(("requests", "connections"), name="SERVICE"),
+    "proxy": Kind(("requests", "connections", *PER_REQUEST), name="SERVICE"),
     "dispatch": Kind(("pending",), name="JOB", needed=True),
     "url": Kind(("value",), name="PATH"),
 }
@@ -61,6 +63,8 @@ def read_query(driver: str, text: str) -> Query:
         or bool(name) > bool(kind.name)
     ):
         raise ValueError(f'the query "{text[:80]}" is not one of {_forms(kind)}')
+    if metric in PER_REQUEST and operation != "avg":
+        raise ValueError(f'the query "{text[:80]}" cannot be added up; use avg_{metric}')
     if kind.needed and not name:
         raise ValueError(f'the query "{text[:80]}" requires a name: {_forms(kind)}')
     return Query(operation, metric, name)

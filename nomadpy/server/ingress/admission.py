@@ -9,6 +9,7 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE
 from nomadpy.models.nodes.host_ports import host_names
+from nomadpy.server.deployments.canary_errors import unused_limits
 from nomadpy.server.ingress.job_routes import job_routes
 from nomadpy.server.ingress.route_table import claimed_routes
 from nomadpy.state.reads import Reads
@@ -54,7 +55,9 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
         for route in routes
         if route.problem
     ]
-    return found + missing_haproxy(reads) if len(found) < len(routes) else found
+    if len(found) < len(routes):
+        found += missing_haproxy(reads)
+    return [*found, *unused_limits(job)]
 
 
 def missing_haproxy(reads: Reads) -> list[str]:

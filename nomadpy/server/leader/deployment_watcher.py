@@ -9,6 +9,7 @@ watcher.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 
 import msgspec
 
@@ -19,6 +20,7 @@ from nomadpy.fsm.commands import (
     EvalUpsert,
 )
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
+from nomadpy.models.calls.services import CanaryTraffic
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -26,6 +28,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.core import Core
+from nomadpy.server.deployments.canary_errors import failing_canaries
 from nomadpy.server.deployments.progress import (
     Review,
     failed_allocs,
@@ -35,6 +38,7 @@ from nomadpy.server.deployments.progress import (
     tally,
 )
 from nomadpy.server.deployments.rollback import rollback
+from nomadpy.server.leader.autoscaling.traffic import Traffic
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling import new_evaluations
@@ -57,8 +61,10 @@ class DeploymentWatcher(Duty):
 
     name = "deployment-watcher"
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, traffic: Traffic | None = None) -> None:
         self._core = core
+        self._traffic = traffic or Traffic()
+        self._traffic.on_canary_errors = self._review_canaries
         self._dirty: set[str] = set()
         self._seen: dict[str, tuple[int, int]] = {}
         self._deadline: dict[str, int] = {}
@@ -81,6 +87,16 @@ class DeploymentWatcher(Duty):
                 self._review_again(after.id)
             elif change.table == "allocs" and after.deployment_id and after != change.before:
                 self._review_again(after.deployment_id)
+
+    def _review_canaries(self, alloc_ids: list[str]) -> None:
+        snapshot = self._core.snapshot()
+        for alloc_id in alloc_ids:
+            if (alloc := snapshot.alloc(alloc_id)) is not None and alloc.deployment_id:
+                self._review_again(alloc.deployment_id)
+
+    def _canary_traffic(self, namespace: str, service: str) -> Iterable[CanaryTraffic]:
+        now_s = self._core.clock.monotonic()
+        return self._traffic.total((namespace, service), now_s=now_s).ingress.canaries
 
     def _review_again(self, deployment_id: str) -> None:
         self._dirty.add(deployment_id)
@@ -167,7 +183,9 @@ class DeploymentWatcher(Duty):
             return
         allocs = snapshot.allocs_by_deployment(deployment_id)
         failed = failed_allocs(allocs) if deployment.status != "paused" else []
-        verdict = hopeless(deployment, failed)
+        verdict = hopeless(deployment, failed) or failing_canaries(
+            deployment, allocs, self._canary_traffic
+        )
         if verdict is None and await self._allow_replacements(snapshot, deployment, failed):
             return
         now_ns = core.clock.now_ns()

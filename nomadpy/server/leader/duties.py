@@ -74,7 +74,7 @@ class LeaderDuties:
             NewCluster(core, self.keys),
             self.applier,
             silent_nodes,
-            DeploymentWatcher(core),
+            DeploymentWatcher(core, self.traffic),
             TemplateDeployments(core),
             Drainer(core),
             self.health_recorder,

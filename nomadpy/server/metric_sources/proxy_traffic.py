@@ -1,4 +1,4 @@
-"""`proxy`: request and connection counts for a group's services, as reported by the nodes' proxies."""
+"""`proxy`: the requests, connections, latency and errors of a group's services, as nodes report them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.scaling.decide import Use
 from nomadpy.scheduler.scaling.policy import Check
-from nomadpy.scheduler.scaling.queries import Query, per_allocation
+from nomadpy.scheduler.scaling.queries import PER_REQUEST, Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
-from nomadpy.server.leader.autoscaling.traffic import REPORT_INTERVAL_S, Traffic
+from nomadpy.server.leader.autoscaling.traffic import REPORT_INTERVAL_S, Traffic, combined
 from nomadpy.server.metric_sources.source import Group, services_of
 
 
@@ -40,6 +40,11 @@ class ProxyTraffic:
         if not self._complete:
             return Measurement(points=())
         found = self._totals(group.job.namespace, [query.name] if query.name else names)
+        if query.metric in PER_REQUEST:
+            web = combined([one.ingress for one in found])
+            percent = 100 * web.errors_per_s / web.requests_per_s if web.requests_per_s else 0.0
+            value = web.latency_ms if query.metric == "latency" else percent
+            return Measurement(points=(value,), of=len(group.running) or None)
         total = sum(
             one.requests_per_s if query.metric == "requests" else one.connections for one in found
         )

@@ -1,5 +1,8 @@
 """The usage store: downsampling, retention, its size limit, clock jumps and corruption."""
 
+import contextlib
+import sqlite3
+
 import pytest
 
 from nomadpy.agent.usage.meters import NODE, Source, Totals
@@ -143,3 +146,12 @@ def test_a_query_that_matches_too_much_is_rejected(store):
     with pytest.raises(InvalidRequestError, match="more than 1,000,000 values"):
         query(store, (START, 600, 1000), by="task")
     assert query(store, (START, 600, 1000)) == {"web": [100_100]}
+
+
+def test_a_file_without_the_newest_columns_keeps_its_history(store, tmp_path):
+    record(store, START, [task()])
+    store.close()
+    with contextlib.closing(sqlite3.connect(tmp_path / "usage.db")) as database:
+        database.execute("ALTER TABLE points DROP COLUMN ingress_latency_ms")
+    record(store, START + 15, [task()], mhz=200)
+    assert query(store, (START, 15, 2)) == {"web": [100, 200]}

@@ -46,7 +46,12 @@ SECOND = 1_000_000_000
     [
         ("nomad-apm", "avg_cpus", r"avg\|min\|max\|sum_cpu"),
         ("nomad-apm", "avg_cpu/web", "is not one of"),
-        ("proxy", "max_requests", r"avg\|sum_requests\|connections\[/SERVICE\]"),
+        (
+            "proxy",
+            "max_requests",
+            r"avg\|sum_requests\|connections\|latency\|error-percent\[/SERVICE\]",
+        ),
+        ("proxy", "sum_latency", "use avg_latency"),
         ("dispatch", "sum_pending", "requires a name: avg|sum_pending/JOB"),
         ("url", "value", "is not one of"),
     ],

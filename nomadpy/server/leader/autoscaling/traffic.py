@@ -5,11 +5,11 @@ current.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 
-from nomadpy.models.calls import ServiceTraffic
+from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.runtime.errors import InvalidRequestError
 
 REPORT_INTERVAL_S = 5.0
@@ -20,7 +20,11 @@ MAX_SERVICES = 1000
 """The limit per report."""
 MAX_ROWS = 200_000
 """The limit across all nodes."""
+MAX_CANARIES = 10_000
+"""The limit per report."""
 MAX_NAME = 256
+_MAX_VALUE = 1e15
+"""Keeps sums and products finite."""
 
 ServiceKey = tuple[str, str]
 """Namespace and name of a service."""
@@ -40,6 +44,8 @@ class Traffic:
         self._rows = 0
         self.on_waiting: Callable[[list[ServiceKey]], None] = lambda _services: None
         """Called with the services of a report for which connections wait."""
+        self.on_canary_errors: Callable[[list[str]], None] = lambda _alloc_ids: None
+        """Called with the canaries of a report that have failed requests."""
 
     def report(self, node_id: str, services: list[ServiceTraffic], *, now_s: float) -> None:
         """Replace what the node reported before. Raises InvalidRequestError for a report that is too large or senseless."""
@@ -59,6 +65,9 @@ class Traffic:
             self._by_service.setdefault((one.namespace, one.service), {})[node_id] = one
         if waited := [(one.namespace, one.service) for one in services if one.waiting]:
             self.on_waiting(waited)
+        canaries = (canary for one in services for canary in one.ingress.canaries)
+        if failing := [canary.alloc_id for canary in canaries if canary.errors]:
+            self.on_canary_errors(failing)
 
     def total(self, key: ServiceKey, *, now_s: float) -> ServiceTraffic:
         """What all nodes together measured of a service."""
@@ -70,6 +79,7 @@ class Traffic:
             requests_per_s=math.fsum(one.requests_per_s for one in found),
             connections=sum(one.connections for one in found),
             waiting=sum(one.waiting for one in found),
+            ingress=combined([one.ingress for one in found]),
         )
 
     def _drop_old(self, now_s: float) -> None:
@@ -92,22 +102,37 @@ class Traffic:
                 self._by_service.pop(key, None)
 
 
+def combined(parts: Sequence[IngressTraffic]) -> IngressTraffic:
+    """Add up ingress traffic. A canary is listed once for each part that has it."""
+    requests_per_s = math.fsum(one.requests_per_s for one in parts)
+    weighted_ms = math.fsum(one.latency_ms * one.requests_per_s for one in parts)
+    return IngressTraffic(
+        requests_per_s=requests_per_s,
+        errors_per_s=math.fsum(one.errors_per_s for one in parts),
+        latency_ms=weighted_ms / requests_per_s if requests_per_s else 0.0,
+        canaries=tuple(canary for one in parts for canary in one.canaries),
+    )
+
+
 def _check(services: list[ServiceTraffic]) -> None:
     if len(services) > MAX_SERVICES:
         raise InvalidRequestError(
             f"the traffic report has {len(services)} services, but the limit is {MAX_SERVICES}; "
             "omit idle services"
         )
+    if sum(len(one.ingress.canaries) for one in services) > MAX_CANARIES:
+        raise InvalidRequestError(f"the traffic report has more than {MAX_CANARIES} canaries")
     for one in services:
         if not one.service or max(len(one.service), len(one.namespace)) > MAX_NAME:
             raise InvalidRequestError(
                 f"service names in a traffic report must be 1 to {MAX_NAME} characters: "
                 f"{one.service[:80]!r}"
             )
-        if (
-            not math.isfinite(one.requests_per_s)
-            or min(one.requests_per_s, one.connections, one.waiting) < 0
-        ):
+        web = one.ingress
+        values = [one.requests_per_s, one.connections, one.waiting]
+        values += [web.requests_per_s, web.errors_per_s, web.latency_ms]
+        values += [count for canary in web.canaries for count in (canary.requests, canary.errors)]
+        if not all(0 <= value <= _MAX_VALUE for value in values):
             raise InvalidRequestError(
                 f"traffic values for service {one.service!r} must be non-negative numbers"
             )

@@ -8,7 +8,7 @@ import { MissingNodes } from "./missing-nodes.tsx";
 import { Box, Segments } from "./page.tsx";
 import { Loaded } from "./states.tsx";
 
-const PERIODS = ["10m", "1h", "24h", "7d"].map((period) => [period, period] as const);
+export const PERIODS = ["10m", "1h", "24h", "7d"].map((period) => [period, period] as const);
 const METRICS = ["CPUMHz", "CPUReservedMHz", "MemoryBytes", "MemoryReservedBytes", "Restarts", "OOMKills"];
 
 interface UsageProps {

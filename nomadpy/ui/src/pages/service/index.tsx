@@ -1,4 +1,4 @@
-/** The service page: instances, checks, addresses and allowed callers. */
+/** The service page: instances, checks, traffic, addresses and allowed callers. */
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -13,6 +13,7 @@ import { EVERY, session } from "../../session.ts";
 import { toneOf } from "../../status.ts";
 import { allowed, allState, blocksOf, dnsName, instanceState } from "../services/state.ts";
 import type { JobWithServices, Registration, ServiceBlock } from "../services/types.ts";
+import { TrafficCharts } from "./traffic.tsx";
 
 export default function ServicePage({ params }: PageProps) {
   const said = splitNamespace(params["name"] ?? "");
@@ -34,6 +35,7 @@ export default function ServicePage({ params }: PageProps) {
             <Box title="Instances">
               <Instances instances={found} />
             </Box>
+            <TrafficCharts service={said.name} namespace={namespace} />
             {jobs.map((job) => (
               <Reach key={job} job={job} namespace={namespace} service={said.name} />
             ))}

@@ -1,0 +1,99 @@
+"""Requests through a real HAProxy reach usage history, the autoscaler and a deployment's verdict."""
+
+import http.client
+import sys
+
+import pytest
+
+from nomadpy.demo.client import until
+from nomadpy.demo.cluster import free_ports
+from tests.support.real_cluster import SECOND, group, job, real_cluster, shell
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+SERVER = """
+import http.server, os, time
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        time.sleep(0.05)
+        self.send_response(int(os.environ["STATUS"]))
+        self.end_headers()
+http.server.ThreadingHTTPServer(("", int(os.environ["NOMAD_PORT_http"])), Handler).serve_forever()
+"""
+
+
+def site(status):
+    ingress = {"HostNames": ["a.example.org"], "Redirect": False, "CanaryMaxErrorPercent": 10}
+    check = {"Type": "tcp", "Interval": SECOND, "Timeout": SECOND}
+    service = {"Name": "web", "PortLabel": "http", "Ingress": ingress, "Checks": [check]}
+    latency = {
+        "source": "proxy",
+        "query": "avg_latency",
+        "strategy": [{"target-value": [{"target": 100}]}],
+    }
+    policy = {"evaluation_interval": "2s", "check": [{"latency": [latency]}]}
+    task = shell(f'exec {sys.executable} -c "$CODE"', Env={"CODE": SERVER, "STATUS": str(status)})
+    return job(
+        "site",
+        group(
+            task,
+            Networks=[{"DynamicPorts": [{"Label": "http"}]}],
+            Services=[{**service, "Provider": "nomad"}],
+            Update={"Canary": 1, "AutoRevert": True, "MinHealthyTime": SECOND // 2},
+            Scaling={"Min": 1, "Max": 1, "Enabled": True, "Policy": policy},
+        ),
+    )
+
+
+def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
+    plain, tls = free_ports(2)
+    options = f'"proxy.web_port" = "{tls}"\n"ingress.http_port" = "{plain}"'
+    statuses = []
+
+    def request():
+        connection = http.client.HTTPConnection("127.0.0.1", plain, timeout=20)
+        try:
+            connection.request("GET", "/", headers={"Host": "a.example.org"})
+            statuses.append(connection.getresponse().status)
+        except ConnectionRefusedError:
+            return None
+        finally:
+            connection.close()
+        return statuses[-1]
+
+    extra = f"client {{\noptions {{\n{options}\n}}\n}}\n"
+    with real_cluster(servers=1, clients=1, client_extra=extra) as cluster:
+        api = cluster.any_api
+
+        def deployment(version):
+            return next(
+                d for d in api.get("/v1/job/site/deployments") if d["JobVersion"] == version
+            )
+
+        def measured_latency():
+            request()
+            (policy,) = api.get("/v1/scaling/policies")
+            evaluation = api.get(f"/v1/scaling/policy/{policy['ID']}").get("LastEvaluation")
+            return evaluation and evaluation["Checks"] and evaluation["Checks"][0]["Value"]
+
+        def history():
+            found = api.get("/v1/usage?by=service")["Series"]
+            totals = {name: sum(values) for one in found for name, values in one["Metrics"].items()}
+            return totals.get("IngressErrors", 0) >= statuses.count(500) and totals
+
+        cluster.run(site(200))
+        until(lambda: deployment(0)["Status"] == "successful", seconds=60, what="version 0")
+        assert until(measured_latency, seconds=60, what="a latency") >= 45
+        cluster.run(site(500), count=2)
+        until(
+            lambda: request() and deployment(1)["Status"] == "failed", seconds=60, what="a verdict"
+        )
+        description = deployment(1)["StatusDescription"]
+        assert description.startswith("Failed due to canary errors: ")
+        assert description.endswith('"web" failed (limit: 10%) - rolling back to job version 0')
+        cluster.wait_allocs("site", "running", 1)
+        assert request() == 200
+        totals = until(history, seconds=90, what="the usage history")
+        assert totals["IngressErrors"] == statuses.count(500) >= 20
+        assert totals["IngressLatencyMS"] / totals["IngressRequests"] >= 45
+        assert "Error Rate" in cluster.command(cluster.servers[0], "service", "usage", "web")
