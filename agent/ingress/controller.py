@@ -14,7 +14,7 @@ import msgspec
 
 from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.configuration import Configuration, Place, Site, configuration
-from nomadpy.agent.ingress.haproxy import SOCKETS, Haproxy, Program, find_program
+from nomadpy.agent.ingress.haproxy import SOCKETS, STOP_S, Haproxy, Program, find_program
 from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
 from nomadpy.agent.ingress.settings import OFF, IngressSettings
 from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
@@ -94,6 +94,8 @@ class IngressController:
         if wanted != self._wanted:
             self._wanted = wanted
             self._changed.set()
+        if self._program is None:
+            await self._until_stopped()
         if self._program is None or not (routes or named):
             return table
         with contextlib.suppress(OSError):
@@ -117,6 +119,13 @@ class IngressController:
                     await self.haproxy.stop(gracefully=False)
                 except (HaproxyError, OSError) as error:
                     log.warning("failed to stop HAProxy", error=str(error))
+
+    async def _until_stopped(self) -> None:
+        """Wait for an earlier agent's HAProxy to release the port, which the built-in proxy tries only once per table."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STOP_S):
+                while self.haproxy.is_configured:  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
 
     async def _search(self) -> None:
         while self._settings.program != OFF:

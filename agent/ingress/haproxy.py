@@ -22,12 +22,16 @@ from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
 
 OLDEST = (2, 4)
 MAX_CONNECTIONS = 50_000
-START_S = 30.0
+START_S, STOP_S = 30.0, 5.0
+RESIGNAL_S = 2.0
+"""When to repeat a reload request that an idle master has not acted on."""
 CONFIG, ACCESS_LOG, OUTPUT, SOCKETS = "haproxy.cfg", "access.log", "haproxy.log", "sockets"
 MAX_LOG_BYTES = 20 * 1024 * 1024
 KEPT_LOGS = 4
 _SYSTEM_PATH = "/usr/local/sbin:/usr/sbin:/sbin"
 _NOBODY = 65534
+_POLL_S = 0.02
+_LOAD_FAILED = re.compile("Loading failure|Failed to load worker")
 
 
 class Program(NamedTuple):
@@ -108,13 +112,11 @@ class Haproxy:
     async def reload(self, worker: Worker) -> None:
         """Start a new worker, which takes over the listeners. The old one finishes its requests."""
         (self.directory / OUTPUT).write_bytes(b"")
-        _signal_master(worker, signal.SIGUSR2)
         await self._until_replaced(worker)
 
     async def stop(self, *, gracefully: bool) -> None:
         """Close the listeners, and delete the configuration and the keys."""
-        if (worker := await self.api.worker()) is not None:
-            _signal_master(worker, signal.SIGUSR1 if gracefully else signal.SIGTERM)
+        await self._until_closed(signal.SIGUSR1 if gracefully else signal.SIGTERM)
         (self.directory / CONFIG).unlink(missing_ok=True)
         shutil.rmtree(self.directory / FILES, ignore_errors=True)
 
@@ -153,18 +155,34 @@ class Haproxy:
             )
 
     async def _until_replaced(self, old: Worker | None) -> None:
-        deadline_s = asyncio.get_running_loop().time() + START_S
-        while asyncio.get_running_loop().time() < deadline_s:
-            await asyncio.sleep(0.02)
+        """Wait for a new worker. With an `old` one, request it first."""
+        now = asyncio.get_running_loop().time
+        deadline_s, signal_s = now() + START_S, now()
+        while now() < deadline_s:
             with contextlib.suppress(HaproxyError):
                 worker = await self.api.worker()
                 if worker is not None and worker != old:
                     await asyncio.to_thread(_leave_service, worker)
                     return
             exited = old is None and self._child is not None and self._child.poll() is not None
-            if exited or "Loading failure" in self._output():
+            if exited or _LOAD_FAILED.search(self._output()):
                 break
+            if old is not None and now() >= signal_s and _signal_master(old, signal.SIGUSR2):
+                signal_s = now() + RESIGNAL_S
+            await asyncio.sleep(_POLL_S)
         raise HaproxyError(f"HAProxy failed to load its configuration: {_alerts(self._output())}")
+
+    async def _until_closed(self, number: signal.Signals) -> None:
+        now = asyncio.get_running_loop().time
+        deadline_s = now() + STOP_S
+        while now() < deadline_s:
+            # A worker that is exiting drops the connection.
+            with contextlib.suppress(HaproxyError):
+                if (worker := await self.api.worker()) is None:
+                    return
+                _signal_master(worker, number)
+            await asyncio.sleep(_POLL_S)
+        raise HaproxyError(f"HAProxy did not stop within {STOP_S:g}s")
 
     def _output(self) -> str:
         return (self.directory / OUTPUT).read_text(errors="replace")
@@ -178,14 +196,20 @@ def write_private(path: Path, data: bytes) -> None:
     temporary.replace(path)
 
 
-def _signal_master(worker: Worker, number: signal.Signals) -> None:
+def _signal_master(worker: Worker, number: signal.Signals) -> bool:
+    """Return whether the signal was sent. A master that is still loading would ignore it."""
     try:
         master = psutil.Process(worker.pid).parent()
         if master is None or f"../{CONFIG}" not in master.cmdline():
             raise HaproxyError(f"HAProxy's worker {worker.pid} has no master process; stop it")
+        if master.status() != psutil.STATUS_SLEEPING:
+            return False
         master.send_signal(number)
+    except psutil.NoSuchProcess:
+        return False
     except psutil.Error as error:
         raise HaproxyError(f"failed to signal HAProxy: {error}") from error
+    return True
 
 
 def _leave_service(worker: Worker) -> None:

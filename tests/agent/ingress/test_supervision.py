@@ -156,6 +156,21 @@ async def test_tls_passes_through_and_plain_http_can_be_rejected(tmp_path, progr
         assert (await node.get(SECURE)).seen["name"] == "secure"
 
 
+async def test_the_port_passes_between_haproxy_and_the_built_in_proxy(tmp_path):
+    async with ingress_node(tmp_path, program="off") as node:
+        named = service("a", await node.instance("one"), host_names=[HOST])
+        for program in ("off", "", "off"):
+            await node.stop_agent()
+            node.start_agent(program=program)
+            await node.serve(services=[named])
+
+            async def served(by_haproxy=not program):
+                reply = await node.get(f"{PLAIN}:443/")
+                return reply.status == 200 and ("x-forwarded-for" in reply.text) == by_haproxy
+
+            await until(served, seconds=10)
+
+
 async def test_without_a_usable_haproxy_routes_are_reported_and_host_names_work(tmp_path):
     async with ingress_node(tmp_path, program="/bin/true") as node:
         named = service("a", await node.instance("one"), host_names=[HOST])

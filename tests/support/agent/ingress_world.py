@@ -91,7 +91,7 @@ class IngressNode:
         self.haproxy = Haproxy(folder / "ingress")
         self._proxy = ProxyClient(str(folder / "proxy"))
 
-    def start_agent(self):
+    def start_agent(self, **settings):
         async def call(*_, **__):
             return await self.bundles.get()
 
@@ -102,7 +102,7 @@ class IngressNode:
         self.controller = IngressController(
             self.haproxy,
             certificates,
-            self._settings,
+            replace(self._settings, **settings),
             publish=lambda found: setattr(self, "attributes", found),
         )
         self._task = asyncio.create_task(self.controller.run())
