@@ -15,7 +15,10 @@ from nomadpy.jobspec.parsing.suggestions import likely_key
 SCHEMAS = {
     "docker": ("nomadpy.agent.drivers.docker.policy", "DockerTaskConfig"),
     "exec": ("nomadpy.agent.drivers.exec_config", "ExecTaskConfig"),
+    "java": ("nomadpy.agent.drivers.java.config", "JavaTaskConfig"),
     "mock_driver": ("nomadpy.agent.drivers.mock", "MockTaskConfig"),
+    "podman": ("nomadpy.agent.drivers.podman.config", "PodmanTaskConfig"),
+    "qemu": ("nomadpy.agent.drivers.qemu.config", "QemuTaskConfig"),
     "raw_exec": ("nomadpy.agent.drivers.raw_exec_config", "RawExecTaskConfig"),
 }
 """Module and class by driver. A module is loaded only for a job that uses its driver."""
@@ -44,7 +47,7 @@ def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
     schema = schema_of(driver)
     if schema is None:
         return
-    known = schema.__struct_fields__
+    known = schema.__struct_encode_fields__
     for key in [key for key in config if key not in known and "${" not in key][:_MAX_KEYS]:
         close = likely_key(key[:64], known)
         fix = f'did you mean "{close}"?' if close else "remove it"

@@ -24,15 +24,15 @@ def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
     hints = _hints(schema)
     found = [f"unknown key {key!r}" for key in sorted(config) if key not in hints]
     for field in _fields(schema):
-        value = config.get(field.name)
+        value = config.get(field.encode_name)
         if value is None:
             if field.required:
-                found.append(f"{field.name} is required")
+                found.append(f"{field.encode_name} is required")
             continue
         try:
-            _convert(value, hints[field.name])
+            _convert(value, hints[field.encode_name])
         except msgspec.ValidationError as error:
-            found.append(f"{field.name}: {_sentence(str(error))}")
+            found.append(f"{field.encode_name}: {_sentence(str(error))}")
     return found
 
 
@@ -41,7 +41,8 @@ def decode(config: dict[str, Any], schema: type[T]) -> T:
     if found := problems(config, schema):
         raise ValueError("; ".join(found))
     hints = _hints(schema)
-    return schema(**{k: _convert(v, hints[k]) for k, v in config.items() if v is not None})
+    names = {field.encode_name: field.name for field in _fields(schema)}
+    return schema(**{names[k]: _convert(v, hints[k]) for k, v in config.items() if v is not None})
 
 
 def seconds(duration: str | float, what: str) -> float:
@@ -56,7 +57,9 @@ def seconds(duration: str | float, what: str) -> float:
 
 @functools.cache
 def _hints(schema: type[msgspec.Struct]) -> dict[str, Any]:
-    return get_type_hints(schema)
+    """Types by config key, which differs from the field's name where that would be a Python keyword."""
+    hints = get_type_hints(schema)
+    return {field.encode_name: hints[field.name] for field in _fields(schema)}
 
 
 @functools.cache

@@ -100,6 +100,11 @@ class ExecDriver(SupervisedDriver):
         self._runtime = ""
         self._probing = asyncio.Lock()
 
+    @property
+    def policy(self) -> ExecPolicy:
+        """The operator's settings."""
+        return self._policy
+
     def seen(self, paths: TaskPaths) -> TaskPaths:  # noqa: ARG002
         """See HasOwnFiles."""
         return SEEN
@@ -126,7 +131,7 @@ class ExecDriver(SupervisedDriver):
     async def fingerprint(self) -> DriverFingerprint:
         """Report the driver as detected once a runtime has run a test container. Retries until then."""
         try:
-            runtime = await self._found_runtime()
+            runtime = await self.found_runtime()
         except oci_runtime.NoRuntimeError as cause:
             return DriverFingerprint(detected=False, healthy=False, description=str(cause))
         name = os.path.basename(runtime)
@@ -139,6 +144,9 @@ class ExecDriver(SupervisedDriver):
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
+        return self._exec_errors(config)
+
+    def _exec_errors(self, config: dict[str, Any]) -> list[str]:
         found = problems(config, ExecTaskConfig)
         if found:
             return found
@@ -162,12 +170,12 @@ class ExecDriver(SupervisedDriver):
 
     async def start(self, task: TaskConfig) -> Started:
         """Start the container under the allocation's supervisor. Raises DriverError."""
-        if found := self.validate(task.config):
+        if found := self._exec_errors(task.config):
             raise DriverError(f"failed to parse config: {'; '.join(found)}")
         try:
-            runtime = await self._found_runtime()
+            runtime = await self.found_runtime()
         except oci_runtime.NoRuntimeError as cause:
-            raise DriverError(f"exec is not available on this node: {cause}") from cause
+            raise DriverError(f"{self.name} is not available on this node: {cause}") from cause
         stage = MountStage(task.paths.task)
         try:
             request, warnings = await asyncio.to_thread(self._request, task, runtime, stage)
@@ -198,22 +206,31 @@ class ExecDriver(SupervisedDriver):
             raise DriverError("a command is required")
         if not self._runtime:
             raise DriverError(
-                "exec is not available on this node yet: no OCI runtime has been detected"
+                f"{self.name} is not available on this node yet: no OCI runtime has been detected"
             )
         env = ("--env", "TERM=xterm", "--tty") if tty else ()
         state = f"{_bundle_of(task.config)}/state"
         argv = [self._runtime, "--root", state, "exec", *env, _CONTAINER, *command]
         return self._beside(task, argv, self._runtime, {}, tty=tty, inputs=inputs)
 
-    # -- inside --------------------------------------------------------------------------------
-
-    async def _found_runtime(self) -> str:
+    async def found_runtime(self) -> str:
+        """Return the OCI runtime's path, probing for one until it is found. Raises NoRuntimeError."""
         async with self._probing:
             if not self._runtime:
                 self._runtime = await oci_runtime.find_runtime(
                     self._cgroup_parent, no_pivot=self._policy.no_pivot_root
                 )
             return self._runtime
+
+    # -- inside --------------------------------------------------------------------------------
+
+    def _host_directories(self, task: TaskConfig) -> Mapping[str, str]:  # noqa: ARG002
+        """The host paths in the task's root, each with its path there. May block."""
+        return self._chroot
+
+    def _container(self, container: container_spec.Container) -> container_spec.Container:
+        """Let a driver that is built on this one adjust the container."""
+        return container
 
     def _denied_mode(self, kind: str, mode: str) -> list[str]:
         allowed = self._policy.allowed_modes
@@ -277,7 +294,7 @@ class ExecDriver(SupervisedDriver):
         """Stage the container's mounts; return them and warnings. Raises DriverError."""
         private = self._private.resolved()
         try:
-            root = ExecRoot(self._chroot, task.paths.task, stage, private)
+            root = ExecRoot(self._host_directories(task), task.paths.task, stage, private)
             on_top = _binds(task, stage, private)
             if uid := self._users.leased(task.paths):
                 entries = dynamic_users.account_entries(uid).items()
@@ -318,7 +335,7 @@ class ExecDriver(SupervisedDriver):
             limits=_limits(task, self._pids_limit(task)),
         )
         try:
-            described = container_spec.bundle_config(container)
+            described = container_spec.bundle_config(self._container(container))
         except OSError as cause:
             raise DriverError(f"device {cause.filename}: {cause.strerror}") from cause
         pivot = ["--no-pivot"] if self._policy.no_pivot_root else []
@@ -350,7 +367,9 @@ class ExecDriver(SupervisedDriver):
         return f"/{self._cgroup_parent.strip('/')}/{name}"
 
     def _pids_limit(self, task: TaskConfig) -> int:
-        return decode(task.config, ExecTaskConfig).pids_limit or self._policy.pids_limit
+        # A recovered task of a driver that is built on this one has that driver's config.
+        own = {"command": "", "pids_limit": task.config.get("pids_limit")}
+        return decode(own, ExecTaskConfig).pids_limit or self._policy.pids_limit
 
     def _result(self, task: SupervisedTask, record: dict[str, Any]) -> ExitResult:
         result = super()._result(task, record)

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
-from nomadpy.agent.drivers import third_party
+from nomadpy.agent.drivers import optional, third_party
 from nomadpy.agent.drivers.base import PROBE_TIMED_OUT, Driver, DriverFingerprint
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.driver import DockerDriver
@@ -30,6 +30,7 @@ log = logs.get(__name__)
 FINGERPRINT_TIMEOUT_S = 5.0
 """For the first fingerprint, which the agent's startup waits for."""
 LATER_FINGERPRINT_TIMEOUT_S = 90.0
+D = TypeVar("D", bound=Driver)
 P = TypeVar("P", bound=msgspec.Struct)
 
 
@@ -96,6 +97,20 @@ def build(
         docker["volumes"] = {"enabled": old["docker.volumes.enabled"]}
     fork_server = ForkServer()
     cpu = CpuControl()
+    shared: dict[str, Any] = {
+        "core_mhz": core_mhz,
+        "cgroup_parent": cgroup_parent,
+        "cpu": cpu,
+        "private": private,
+    }
+    for_exec = shared | {
+        "chroot": chroot,
+        "users": DynamicUsers(dynamic_ids, alloc_dir),
+        "fork_server": fork_server,
+    }
+    for_containers = shared | {"state_dir": state_dir, "alloc_dir": alloc_dir}
+    exec_policy = _policy("exec", plugins.get("exec", {}), ExecPolicy)
+    sandbox = _checked("exec", lambda: ExecDriver(clock, exec_policy, **for_exec))
     drivers: dict[str, Driver] = {
         "raw_exec": _checked(
             "raw_exec",
@@ -108,42 +123,27 @@ def build(
                 cpu=cpu,
             ),
         ),
-        "exec": _checked(
-            "exec",
-            lambda: ExecDriver(
-                clock,
-                _policy("exec", plugins.get("exec", {}), ExecPolicy),
-                chroot=chroot,
-                private=private,
-                users=DynamicUsers(dynamic_ids, alloc_dir),
-                core_mhz=core_mhz,
-                cgroup_parent=cgroup_parent,
-                fork_server=fork_server,
-                cpu=cpu,
-            ),
-        ),
+        "exec": sandbox,
         "docker": _checked(
             "docker",
-            lambda: DockerDriver(
-                clock,
-                _policy("docker", docker, DockerPolicy),
-                core_mhz=core_mhz,
-                state_dir=state_dir,
-                alloc_dir=alloc_dir,
-                cgroup_parent=cgroup_parent,
-                cpu=cpu,
-                private=private,
-            ),
+            lambda: DockerDriver(clock, _policy("docker", docker, DockerPolicy), **for_containers),
         ),
     }
     if mock:
         drivers["mock_driver"] = MockDriver(clock)
     drivers |= third_party.load(plugins, drivers)
+    # A package may have provided one of these before it was built in, and may have running tasks.
+    drivers |= optional.build(
+        plugins, clock, drivers, sandbox=sandbox, for_exec=for_exec, for_containers=for_containers
+    )
     for name in plugins:
-        if name not in drivers:
+        if name not in drivers and name != optional.PODMAN_PLUGIN:
             log.warning("plugin block refers to an unknown driver", driver=name)
     allowed = _names(old.get("driver.allowlist", ""))
     denied = _names(old.get("driver.denylist", ""))
+    if "exec" in denied and not allowed:
+        # These can run any command in the same sandbox.
+        denied |= {"java", "qemu"}
     return Drivers(
         {
             name: driver
@@ -167,7 +167,7 @@ async def _fingerprint(driver: Driver, timeout_s: float) -> DriverFingerprint:
         return DriverFingerprint(detected=False, healthy=False, description=reason)
 
 
-def _checked(name: str, make: Callable[[], Driver]) -> Driver:
+def _checked(name: str, make: Callable[[], D]) -> D:
     try:
         return make()
     except ValueError as error:

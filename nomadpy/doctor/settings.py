@@ -58,6 +58,9 @@ def check_security(config: Config) -> list[Finding]:
     if config.client.enabled:
         docker = config.plugins.get("docker", {})
         volumes = docker.get("volumes")
+        podman_name = "podman" if "podman" in config.plugins else "nomad-driver-podman"
+        podman = config.plugins.get(podman_name, {})
+        podman_volumes = podman.get("volumes")
         for enabled, plugin, risk, safe in (
             (
                 config.plugins.get("raw_exec", {}).get("enabled"),
@@ -74,6 +77,18 @@ def check_security(config: Config) -> list[Finding]:
             (
                 isinstance(volumes, dict) and volumes.get("enabled"),
                 "docker",
+                "volumes.enabled: jobs can mount host directories",
+                "volumes { enabled = false }",
+            ),
+            (
+                podman.get("allow_privileged"),
+                podman_name,
+                "allow_privileged: jobs can become root on this host",
+                "allow_privileged = false",
+            ),
+            (
+                isinstance(podman_volumes, dict) and podman_volumes.get("enabled"),
+                podman_name,
                 "volumes.enabled: jobs can mount host directories",
                 "volumes { enabled = false }",
             ),

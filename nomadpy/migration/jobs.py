@@ -19,7 +19,6 @@ _ADDED_BY_NOMAD = frozenset(
     )
 )
 """The targets of the constraints that Nomad adds to groups with Consul services."""
-_MISSING_DRIVERS = ("java", "qemu")
 
 
 class Jobs(Kind):
@@ -51,11 +50,6 @@ class Jobs(Kind):
             _refuse_unsupported(group)
             _forget_policy_ids(group)
             item.notes += self._without_consul(group)
-            item.notes += [
-                f'task "{task["Name"]}" will not run until a plugin provides the {task["Driver"]} driver'
-                for task in group["Tasks"]
-                if task["Driver"] in _MISSING_DRIVERS
-            ]
         if reason := self._why_stopped(job):
             job["Stop"] = True
             item.notes.append(f"not started: {reason}")

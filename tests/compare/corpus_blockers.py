@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from tests.compare.corpus_probe import functions_of, tasks_of
 
-DRIVERS = {"docker", "exec", "raw_exec"}
+DRIVERS = {"docker", "exec", "java", "podman", "qemu", "raw_exec"}
 CONNECT_FUNCTIONS = {"caLeaf", "caRoots", "connect"}
 _IN_TEXT = {
     "Consul DNS outside the built-in zones": (

@@ -39,9 +39,9 @@ def test_a_probe_has_only_the_allowed_fields():
 
 
 def test_a_blocker_counts_as_named_only_when_the_output_names_that_feature():
-    blocked = job(Driver="podman", Env={"DB": "db.query.consul"})
-    assert "blocked and silent" in corpus.judge(blocked, RUNS, RUNS, True, 'driver "podman"')
-    output = 'driver "podman", Consul DNS name for'
+    blocked = job(Driver="lxc", Env={"DB": "db.query.consul"})
+    assert "blocked and silent" in corpus.judge(blocked, RUNS, RUNS, True, 'driver "lxc"')
+    output = 'driver "lxc", Consul DNS name for'
     assert list(corpus.judge(blocked, RUNS, RUNS, True, output)) == ["blocked and named"]
 
 
@@ -59,11 +59,11 @@ def test_the_probe_decides_about_a_file_without_known_blockers():
 
 
 def test_job_files_are_found_by_content_and_validated_without_an_agent(tmp_path):
-    (tmp_path / "a.job").write_text('job "a" {\n  task "t" {\n    driver = "qemu"\n  }\n}\n')
+    (tmp_path / "a.job").write_text('job "a" {\n  task "t" {\n    driver = "lxc"\n  }\n}\n')
     (tmp_path / "agent.hcl").write_text("client {}\n")
     (tmp_path / "link.hcl").symlink_to("a.job")
     files = corpus.job_files(tmp_path)
     assert list(files) == ["a.job"]
     is_valid, output = corpus.validate(files["a.job"], "")
     assert is_valid
-    assert 'a.job:3: group "t": task "t": driver "qemu"' in output
+    assert 'a.job:3: group "t": task "t": driver "lxc"' in output

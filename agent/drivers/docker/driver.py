@@ -32,7 +32,7 @@ from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSourc
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
 from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
 from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN
-from nomadpy.agent.drivers.docker.container_config.request import container_spec, joins_network
+from nomadpy.agent.drivers.docker.container_config.request import ContainerSpec, container_spec, joins_network
 from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.container_config.validation import config_errors
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers
@@ -121,11 +121,12 @@ class DockerDriver:
         cgroup_parent: str = cgroups.DEFAULT_PARENT,
         cpu: CpuControl | None = None,
         private: PrivatePaths | None = None,
+        engine: DockerEngine | None = None,
     ) -> None:
         """Raises ValueError for an invalid policy.
 
         state_dir: for what must outlive the agent, "" for nowhere. alloc_dir: where allocations are kept.
-        cgroup_parent, cpu: shared with the other drivers.
+        cgroup_parent, cpu: shared with the other drivers. engine: None for the policy's endpoint.
         """
         self._cgroup_parent = cgroup_parent
         self._cpu = cpu or CpuControl()
@@ -135,7 +136,7 @@ class DockerDriver:
         self._policy = policy or DockerPolicy()
         self._private = private or PrivatePaths()
         self._core_mhz = core_mhz
-        self._engine = DockerEngine(self._policy.endpoint, self._policy.tls)
+        self._engine = engine or DockerEngine(self._policy.endpoint, self._policy.tls)
         self._tasks: dict[str, _Task] = {}
         self._images = Images(self._engine, self._policy, clock, state_dir)
         self._dangling = DanglingContainers(
@@ -144,8 +145,8 @@ class DockerDriver:
 
     @property
     def name(self) -> str:
-        """`docker`."""
-        return "docker"
+        """`docker`, unless a subclass runs another engine."""
+        return self._policy.plugin
 
     def seen(self, paths: TaskPaths) -> TaskPaths:  # noqa: ARG002
         """See HasOwnFiles."""
@@ -168,9 +169,7 @@ class DockerDriver:
                 detected=False, healthy=False, description=f"Failed to connect to docker: {error}"
             )
         self._info = info
-        await self._cpu.refresh()
-        await self._images.watch()
-        self._dangling.watch()
+        await self._maintain()
         attributes = {
             "driver.docker.version": str(version.get("Version", "")),
             "driver.docker.os_type": str(info.get("OSType", version.get("Os", ""))),
@@ -228,9 +227,7 @@ class DockerDriver:
         except OSError as cause:
             message = f"failed to read the group's DNS settings: {cause}"
             raise DriverError(message, recoverable=True) from cause
-        container_spec(
-            task, self._policy, image="", core_mhz=self._core_mhz, resolve=os.path.realpath
-        )
+        self._spec(task, "", "")
         return task, decode(task.config, DockerTaskConfig)
 
     async def _start(self, task: TaskConfig, config: DockerTaskConfig, image: str) -> Started:
@@ -243,10 +240,20 @@ class DockerDriver:
             await self._remove_quietly(helper)
             raise
 
-    async def _start_in(
-        self, task: TaskConfig, config: DockerTaskConfig, image: str, network_of: str
-    ) -> Started:
-        spec = container_spec(
+    async def _maintain(self) -> None:
+        """Start or refresh the background work for a daemon that responds."""
+        await self._cpu.refresh()
+        await self._images.watch()
+        self._dangling.watch()
+
+    def _sources(self, task: TaskConfig) -> BindSources:
+        return BindSources(task, self._private)
+
+    async def _give_secrets(self, container: str, task: TaskConfig) -> None:
+        await give_secrets(self._engine, container, task.paths.secrets)
+
+    def _spec(self, task: TaskConfig, image: str, network_of: str) -> ContainerSpec:
+        return container_spec(
             task,
             self._policy,
             image=image,
@@ -254,9 +261,14 @@ class DockerDriver:
             resolve=os.path.realpath,
             network_of=network_of,
         )
+
+    async def _start_in(
+        self, task: TaskConfig, config: DockerTaskConfig, image: str, network_of: str
+    ) -> Started:
+        spec = self._spec(task, image, network_of)
         if parent := await self._parent():
             spec.body["HostConfig"]["CgroupParent"] = parent
-        sources = BindSources(task, self._private)
+        sources = self._sources(task)
         container = await self._create(
             task, config, await asyncio.to_thread(sources.secure, spec.body)
         )
@@ -264,7 +276,7 @@ class DockerDriver:
         try:
             if follows:
                 await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
-            await give_secrets(self._engine, container, task.paths.secrets)
+            await self._give_secrets(container, task)
             await self._engine.start(container)
             await asyncio.to_thread(sources.started)
             facts = await self._engine.inspect(container)
@@ -587,7 +599,7 @@ class DockerDriver:
     def _find(self, task_id: str) -> _Task:
         task = self._tasks.get(task_id)
         if task is None:
-            raise TaskNotFoundError(f"docker has no task {task_id}")
+            raise TaskNotFoundError(f"{self.name} has no task {task_id}")
         return task
 
     async def _bridge_ip(self) -> str:

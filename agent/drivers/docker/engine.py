@@ -73,6 +73,10 @@ class LogFrame(msgspec.Struct, frozen=True):
 class DockerEngine:
     """A client for the daemon at `endpoint` (unix:///path or tcp://host:port); "" uses DOCKER_HOST or the default socket."""
 
+    product = "docker"
+    call_timeout_s: float | None = None
+    """Replaces CALL_TIMEOUT_S for the calls that have that timeout."""
+
     def __init__(self, endpoint: str = "", tls: TLSPolicy | None = None) -> None:
         self.endpoint = endpoint or os.environ.get("DOCKER_HOST", "") or DEFAULT_ENDPOINT
         self._tls = tls or TLSPolicy()
@@ -313,6 +317,8 @@ class DockerEngine:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         if versioned:
             path = await self._versioned() + path
+        if timeout_s == CALL_TIMEOUT_S:
+            timeout_s = self.call_timeout_s or timeout_s
         timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=CONNECT_TIMEOUT_S)
         try:
             async with self._open_session().request(
@@ -360,7 +366,7 @@ class DockerEngine:
         # The daemon that comes back may be another version.
         self._prefix = ""
         reason = str(error) or ("timed out" if isinstance(error, TimeoutError) else repr(error))
-        return EngineUnreachableError(f"docker at {self.endpoint}: {reason}")
+        return EngineUnreachableError(f"{self.product} at {self.endpoint}: {reason}")
 
     def _open_session(self) -> aiohttp.ClientSession:
         if self._session is None:

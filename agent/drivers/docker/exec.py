@@ -83,7 +83,7 @@ async def run_command(
     finally:
         connection.close()
     if broken is not None:
-        raise EngineUnreachableError(f"docker at {engine.endpoint}: {broken}") from broken
+        raise EngineUnreachableError(f"{engine.product} at {engine.endpoint}: {broken}") from broken
     await put(ExecOutput(channel="exit", exit_code=await _exit_code(engine, exec_id)))
 
 

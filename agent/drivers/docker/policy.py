@@ -131,6 +131,11 @@ class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
     infra_image_pull_timeout: str = ""
     windows_allow_insecure_container_admin: bool = False
 
+    @property
+    def plugin(self) -> str:
+        """The name of the plugin block that these settings came from, for error messages."""
+        return "docker"
+
 
 class TaskAuth(_Block, frozen=True, kw_only=True):
     """`auth`: registry credentials. variable: the path of a variable that holds them, as an alternative to `password`."""

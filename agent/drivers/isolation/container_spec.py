@@ -68,7 +68,7 @@ class Container(msgspec.Struct, frozen=True, kw_only=True):
     """One container. root: its root directory. binds: in mount order.
 
     network: path of the network namespace to join. hostname: its hostname. For both, "" uses the host's. cgroup: an
-    absolute path, used in every hierarchy.
+    absolute path, used in every hierarchy. own_devices: host devices whose node in the container belongs to its user.
     """
 
     args: list[str]
@@ -81,6 +81,7 @@ class Container(msgspec.Struct, frozen=True, kw_only=True):
     root: str
     binds: list[Bind] = []
     devices: list[TaskDevice] = []
+    own_devices: list[str] = []
     private_pids: bool = True
     private_ipc: bool = True
     network: str = ""
@@ -122,6 +123,9 @@ def bundle_config(container: Container) -> dict[str, Any]:
     if container.network:
         namespaces.append({"type": "network", "path": container.network})
     nodes = [_device(device) for device in container.devices]
+    for path in container.own_devices:
+        node, rule = _device(TaskDevice(host_path=path, task_path=path, permissions="rw"))
+        nodes.append((node | {"uid": container.uid, "gid": container.gid, "fileMode": 0o600}, rule))
     shared = any(_propagation(bind) in ("shared", "rshared") for bind in container.binds)
     return {
         "ociVersion": "1.0.2",

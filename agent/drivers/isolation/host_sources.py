@@ -16,11 +16,14 @@ def host_source(
     *,
     shared: bool,
     enclosing: str = "",
+    rootless: bool = False,
 ) -> str:
     """Return the path to give to the runtime: `path` itself, or a staged copy with the private paths in it hidden.
 
-    shared: the container's mounts propagate to the host. enclosing: see TaskVolume. Raises DriverError, OSError.
+    shared: the container's mounts propagate to the host. enclosing: see TaskVolume. rootless: the runtime
+    cannot reach the stage. Raises DriverError, OSError.
     """
+    can_pin = os.geteuid() == 0 and not rootless
     real = os.path.realpath(path)
     if private.is_private(real):
         raise DriverError(
@@ -34,13 +37,13 @@ def host_source(
     hidden = [name for name in private.below(real) if os.path.lexists(os.path.join(real, name))]
     if not (hidden or enclosing):
         return path
-    if hidden and (shared or os.geteuid() != 0):
+    if hidden and (shared or not can_pin):
         raise DriverError(
             f"cannot mount {path}: it contains {os.path.join(real, hidden[0])}, which can only be "
-            "hidden if the agent runs as root and propagation is not bidirectional. Mount a "
-            "subdirectory"
+            "hidden if the agent runs as root and propagation is not bidirectional, and not "
+            "from a rootless container. Mount a subdirectory"
         )
-    return stage.pin(real, hide=hidden) if os.geteuid() == 0 else real
+    return stage.pin(real, hide=hidden) if can_pin else real
 
 
 def volume_source(volume: TaskVolume, stage: MountStage, private: ResolvedPaths) -> str:

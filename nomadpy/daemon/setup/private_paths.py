@@ -8,6 +8,8 @@ import os
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
+from nomadpy.agent.drivers.optional import podman_block
+from nomadpy.agent.drivers.podman.config import PodmanPolicy
 from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.log_file import log_path
@@ -52,6 +54,9 @@ def private_paths(config: Config) -> PrivatePaths:
     if not problems(docker, DockerPolicy):
         policy = decode(docker, DockerPolicy)
         secrets += [policy.auth.config, policy.tls.key]
+    podman = podman_block(config.plugins)
+    if not problems(podman, PodmanPolicy):
+        secrets.append(decode(podman, PodmanPolicy).auth.config)
     return PrivatePaths(
         secrets=_absolute(secrets), patterns=tuple(patterns), homes=_absolute(homes)
     )

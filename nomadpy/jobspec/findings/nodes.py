@@ -9,16 +9,13 @@ from nomadpy.jobspec.findings.blocks import Block, maps, quoted
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.parsing.suggestions import likely_key
 
-BUILT_IN_DRIVERS = ("docker", "exec", "mock_driver", "raw_exec")
+BUILT_IN_DRIVERS = ("docker", "exec", "java", "mock_driver", "podman", "qemu", "raw_exec")
 NODE_NAMES = ("class", "datacenter", "pool", "region", "unique.id", "unique.name")
 """What may follow `node.` in a reference."""
 
 _REPLACEMENTS = {
     "containerd-driver": 'use driver = "docker"',
     "exec2": 'use driver = "exec"',
-    "java": 'run java with driver = "exec"',
-    "podman": 'use driver = "docker"',
-    "qemu": 'run QEMU with driver = "raw_exec"',
 }
 _NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?platform\.")
 _REFERENCE = re.compile(r"(?<!\$)\$\{\s*(attr|meta|node)\.([\w./-]+)\s*\}")

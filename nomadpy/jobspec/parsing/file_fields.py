@@ -161,7 +161,9 @@ class _Walk:
     def _driver_struct(
         self, node: Fields, schema: type[msgspec.Struct], owner: str
     ) -> dict[str, Any]:
-        hints = typing.get_type_hints(schema)
+        types = typing.get_type_hints(schema)
+        keys = zip(schema.__struct_encode_fields__, schema.__struct_fields__, strict=True)
+        hints = {key: types[name] for key, name in keys}
         out: dict[str, Any] = {}
         for entry in node.entries:
             if entry.key in hints:

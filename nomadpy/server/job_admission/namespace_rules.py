@@ -45,9 +45,13 @@ def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = F
     if may is not None:
         drivers = [task.driver for group in groups for task in group.tasks or ()]
         modes = [one.mode or HOST for group in groups for one in group.networks or ()]
+        disabled = list(may.disabled_task_drivers or ())
+        if "exec" in disabled and not may.enabled_task_drivers:
+            # These can run any command in the same sandbox.
+            disabled += ["java", "qemu"]
         found += _not_allowed(
             "task driver",
-            _refused(drivers, may.enabled_task_drivers, may.disabled_task_drivers),
+            _refused(drivers, may.enabled_task_drivers, disabled),
             namespace.name,
         )
         found += _not_allowed(

@@ -53,6 +53,24 @@ async def test_a_block_that_cannot_be_understood_is_a_configuration_error() -> N
 
 async def test_lists_of_drivers_are_obeyed() -> None:
     clock = SystemClock()
-    assert set(build({}, clock, mock=True)) == {"docker", "exec", "raw_exec", "mock_driver"}
+    others = {"exec", "java", "podman", "qemu", "raw_exec"}
+    assert set(build({}, clock, mock=True)) == {"docker", "mock_driver", *others}
     assert set(build({}, clock, options={"driver.allowlist": "docker"})) == {"docker"}
-    assert set(build({}, clock, options={"driver.denylist": "docker"})) == {"exec", "raw_exec"}
+    assert set(build({}, clock, options={"driver.denylist": "docker"})) == others
+    without_exec = build({}, clock, options={"driver.denylist": "exec"})
+    assert set(without_exec) == {"docker", "podman", "raw_exec"}
+
+
+@pytest.mark.parametrize(
+    ("plugin", "block", "error"),
+    [
+        ("java", {"default_pid_mode": "x"}, "default_pid_mode"),
+        ("qemu", {"image_paths": ["images"]}, "absolute"),
+        ("nomad-driver-podman", {"recover_stopped": True}, "recover_stopped"),
+        ("podman", {"socket_path": "tcp://a"}, "unix://"),
+    ],
+)
+async def test_a_block_that_earlier_releases_ignored_disables_only_its_driver(plugin, block, error):
+    found = await build({plugin: block}, SystemClock())[plugin.split("-")[-1]].fingerprint()
+    assert not found.detected
+    assert error in found.description

@@ -92,6 +92,16 @@ async def test_drivers_and_network_modes_are_refused_at_registration_plan_and_re
         )
 
 
+@pytest.mark.parametrize("driver", ["java", "qemu"])
+async def test_disabling_exec_disables_the_drivers_built_on_it(driver: str) -> None:
+    async with running() as world:
+        await make(world, capabilities=NamespaceCapabilities(disabled_task_drivers=["exec"]))
+        tasks = {"Tasks": [{"Name": "t", "Driver": driver}]}
+        assert await refusal(world, job(group=tasks)) == (
+            f'used task driver "{driver}" is not allowed in namespace "team"'
+        )
+
+
 async def test_jobs_go_to_the_namespaces_own_node_pool_and_to_no_forbidden_one() -> None:
     async with running() as world:
         for name in ("gpu-1", "cpu"):

@@ -21,7 +21,9 @@ class BindSources:
     Pins inside the allocation last until `release_sources`, because `docker cp` mounts them again.
     """
 
-    def __init__(self, task: TaskConfig, private: PrivatePaths) -> None:
+    def __init__(self, task: TaskConfig, private: PrivatePaths, *, rootless: bool = False) -> None:
+        """rootless: the runtime cannot reach the agent's directories, so sources are checked but not pinned."""
+        self._rootless = rootless
         self._task = task
         self._private = private
         self._stage = MountStage(task.paths.task)
@@ -73,7 +75,7 @@ class BindSources:
             return self._own_source(path, root, create=create)
         enclosing = volume.enclosing if volume else ""
         private = self._private.resolved()
-        found = host_source(path, self._stage, private, shared=shared, enclosing=enclosing)
+        found = host_source(path, self._stage, private, shared=shared, enclosing=enclosing, rootless=self._rootless)
         if is_within(found, self._stage.path):
             self._host_pins.append(found)
         return found
@@ -84,7 +86,7 @@ class BindSources:
             raise DriverError(f"cannot mount {path}: it contains the agent's files")
         with opened_exactly(path, create=create):
             pass
-        if os.geteuid() != 0:
+        if os.geteuid() != 0 or self._rootless:
             return path
         if first == ".":
             return self._stage.pin(path, hide=AGENT_FOLDERS)

@@ -24,15 +24,15 @@ def check_permissions(config: DockerTaskConfig, task: TaskConfig, policy: Docker
     _check_network(config, task, policy)
     if config.load and not policy.allow_image_load:
         # An archive names its own tags, so it can replace the images of other jobs.
-        raise _denied("load", "allow_image_load")
+        raise denied(policy, "load", "allow_image_load")
     if config.logging is not None and policy.allow_log_drivers is not None:
         driver = config.logging.type or config.logging.driver or "json-file"
         if driver not in policy.allow_log_drivers:
-            raise _denied(f"logging type {driver!r}", "allow_log_drivers")
+            raise denied(policy, f"logging type {driver!r}", "allow_log_drivers")
     if policy.allow_security_opts is not None:
         for option in config.security_opt:
             if not _matches(option, (*_TIGHTENING, *policy.allow_security_opts)):
-                raise _denied(f"security_opt {option[:60]!r}", "allow_security_opts")
+                raise denied(policy, f"security_opt {option[:60]!r}", "allow_security_opts")
 
 
 def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:
@@ -40,7 +40,7 @@ def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:
     if config.privileged and not policy.allow_privileged:
         raise ConfigRefusedError("Docker privileged mode is disabled on this Nomad agent")
     if config.devices and not policy.allow_privileged:
-        raise ConfigRefusedError("host devices require allow_privileged in the docker plugin")
+        raise ConfigRefusedError(f"host devices require allow_privileged in the {policy.plugin} plugin")
     for option in config.security_opt:
         if option.endswith("unconfined") and not policy.allow_privileged:
             raise ConfigRefusedError(f"security_opt {option!r} requires allow_privileged")
@@ -69,18 +69,19 @@ def _check_network(config: DockerTaskConfig, task: TaskConfig, policy: DockerPol
         return
     is_sibling = mode.startswith("container:") and mode.endswith(f"-{task.alloc_id}")
     if mode not in _DEFAULT_NETWORKS and not is_sibling:
-        raise _denied(f"network_mode {mode!r}", "allowed_modes { network }")
+        raise denied(policy, f"network_mode {mode!r}", "allowed_modes { network }")
     if config.mac_address or config.ipv4_address or config.ipv6_address:
         # All namespaces share the default bridge, where a chosen address can be another container's.
-        raise _denied("a fixed MAC or IP address on this network", "allowed_modes { network }")
+        raise denied(policy, "a fixed MAC or IP address on this network", "allowed_modes { network }")
 
 
 def _matches(value: str, patterns: Iterable[str]) -> bool:
     return any(fnmatch.fnmatchcase(value, pattern) for pattern in patterns)
 
 
-def _denied(what: str, setting: str) -> ConfigRefusedError:
+def denied(policy: DockerPolicy, what: str, setting: str) -> ConfigRefusedError:
+    """Return the error for an option that a plugin setting forbids."""
     return ConfigRefusedError(
         f"{what} is not allowed on this node: remove it, or ask the operator to change"
-        f' {setting} in plugin "docker"'
+        f' {setting} in plugin "{policy.plugin}"'
     )

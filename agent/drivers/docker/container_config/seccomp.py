@@ -46,7 +46,7 @@ def _read(option: str, task: TaskConfig, policy: DockerPolicy) -> str:
     if default not in _REFUSING and not policy.allow_privileged:
         raise DriverError(
             f"security_opt: a seccomp profile with defaultAction {default!r} allows unlisted system "
-            "calls, which requires allow_privileged in the docker plugin"
+            f"calls, which requires allow_privileged in the {policy.plugin} plugin"
         )
     return f"{_PREFIXES[0]}{json.dumps(profile)}"
 
@@ -63,7 +63,7 @@ def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
     except OutsideError as error:
         raise DriverError(
             f"security_opt: the seccomp profile {name!r} is outside the allocation, which requires "
-            "volumes to be enabled in the docker plugin. Download it with an artifact block, or "
+            f"volumes to be enabled in the {policy.plugin} plugin. Download it with an artifact block, or "
             "specify it inline"
         ) from error
     except (OSError, ValueError) as error:

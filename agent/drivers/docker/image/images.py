@@ -104,7 +104,7 @@ class Images:
             self.release(image)
             raise DriverError(
                 f"another namespace has just replaced image {config.image!r}, and private_images in"
-                ' plugin "docker" requires a new pull',
+                f' plugin "{self._policy.plugin}" requires a new pull',
                 recoverable=True,
             )
         return Found(image, warning)

@@ -21,7 +21,7 @@ job "quiet" {
       tags = ["traefik.consulcatalog.connect=true"]
     }
     task "first" {
-      driver = "java"
+      driver = "exec2"
       env {
         # Formerly db.query.consul
         DB = "postgres://app:hunter2@db.query.consul/app"
@@ -51,7 +51,7 @@ TaskGroups:
   - Name: g
     Tasks:
       - Name: t
-        Driver: podman
+        Driver: pot
         Templates:
           - DestPath: local/out
             EmbeddedTmpl: |
