@@ -77,7 +77,9 @@ def private_podman(*, rootless: bool = False) -> Iterator[PrivatePodman]:
     finally:
         if answers(podman.socket):
             for container in reversed(podman.request("GET", "/containers/json?all=1")):
-                podman.request("DELETE", f"/v4.0.0/libpod/containers/{container['Id']}?force=1&timeout=0")
+                podman.request(
+                    "DELETE", f"/v4.0.0/libpod/containers/{container['Id']}?force=1&timeout=0"
+                )
         # Rootless Podman runs the service in a child process.
         for child in psutil.Process(service.pid).children() if service.poll() is None else ():
             with contextlib.suppress(psutil.NoSuchProcess):

@@ -32,7 +32,11 @@ from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSourc
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
 from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
 from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN
-from nomadpy.agent.drivers.docker.container_config.request import ContainerSpec, container_spec, joins_network
+from nomadpy.agent.drivers.docker.container_config.request import (
+    ContainerSpec,
+    container_spec,
+    joins_network,
+)
 from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.container_config.validation import config_errors
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers

@@ -75,7 +75,7 @@ class PodmanDriver:
         errors = [one for one in found if isinstance(one, str)]
         if len(errors) == len(found):
             return DriverFingerprint(detected=False, healthy=False, description="; ".join(errors))
-        attributes = {}
+        attributes: dict[str, str] = {}
         for name, described in zip(self._paths, found, strict=True):
             values = {"health": "unhealthy"} if isinstance(described, str) else described
             attributes |= {f"driver.podman.{name}.{key}": value for key, value in values.items()}
@@ -162,9 +162,7 @@ class PodmanDriver:
     async def _describe(self, name: str) -> dict[str, str] | str:
         """Return a socket's attributes, or why it has none."""
         if name not in self._present():
-            return (
-                f"No socket at {self._paths[name]}: run `systemctl enable --now podman.socket`"
-            )
+            return f"No socket at {self._paths[name]}: run `systemctl enable --now podman.socket`"
         try:
             attributes = await self._service(name).attributes()
         except DriverError as error:
@@ -210,9 +208,13 @@ def _check_policy(policy: PodmanPolicy) -> None:
     names = [one.name for one in policy.socket]
     for name in names:
         if not _NAME.fullmatch(name) or names.count(name) > 1:
-            raise ValueError(f"socket name {name!r} must be unique, and contain only A-Z, a-z, 0-9, _ and -")
+            raise ValueError(
+                f"socket name {name!r} must be unique, and contain only A-Z, a-z, 0-9, _ and -"
+            )
     if policy.recover_stopped:
-        raise ValueError("recover_stopped is not supported: remove it, and stopped tasks get a new container")
+        raise ValueError(
+            "recover_stopped is not supported: remove it, and stopped tasks get a new container"
+        )
     if error := next(translation.logging_errors(policy.logging), None):
         raise ValueError(error)
     dangling = policy.gc.dangling_containers

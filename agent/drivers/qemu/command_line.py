@@ -118,14 +118,18 @@ def arguments(config: QemuTaskConfig, task: TaskConfig, image: str) -> list[str]
 
 def _forwards(config: QemuTaskConfig, task: TaskConfig) -> str:
     networks = (task.resources.networks if task.resources else None) or []
-    own = [port for one in networks for port in (one.reserved_ports or []) + (one.dynamic_ports or [])]
+    own = [
+        port for one in networks for port in (one.reserved_ports or []) + (one.dynamic_ports or [])
+    ]
     # In a group network, the host forwards each port to its `to` value in the namespace.
     listening = {
         port.label: port.to if task.network_namespace and port.to > 0 else port.value
         for port in task.ports
     } | {port.label: port.value for port in own}
     if missing := [label for label in config.port_map if label not in listening]:
-        raise DriverError(f"port_map: no port is labeled {missing[0]!r}; add it to the network block")
+        raise DriverError(
+            f"port_map: no port is labeled {missing[0]!r}; add it to the network block"
+        )
     return ",".join(
         f"hostfwd={protocol}::{listening[label]}-:{guest}"
         for label, guest in config.port_map.items()

@@ -74,7 +74,9 @@ def named(config):
 async def podman_request(root, config, **changes):
     """Pass the checks of a start on a rootful service; return the request, flattened."""
     ports = [PortMapping(label="http", value=20000)]
-    task = container_tasks.make_task(root, "true", more=config, alloc_id="own", ports=ports, **changes)
+    task = container_tasks.make_task(
+        root, "true", more=config, alloc_id="own", ports=ports, **changes
+    )
     if errors := translation.config_errors(task.config):
         raise DriverError(errors[0])
     service = PodmanService(SystemClock(), PodmanPolicy(), f"unix://{root}/none", core_mhz=1000)
@@ -104,7 +106,9 @@ async def test_a_podman_option_that_reaches_outside_is_rejected_by_default(tmp_p
 @pytest.mark.parametrize(("config", "changes"), PODMAN_CONFINED, ids=str)
 async def test_a_confined_podman_option_changes_only_its_own_settings(tmp_path, config, changes):
     before, after = [await podman_request(tmp_path, one) for one in ({}, config)]
-    assert {key for key in before | after if before.get(key) != after.get(key)} == set(changes.split())
+    assert {key for key in before | after if before.get(key) != after.get(key)} == set(
+        changes.split()
+    )
 
 
 @pytest.mark.real_time
@@ -151,7 +155,11 @@ QEMU = [
 @pytest.mark.real_time
 @pytest.mark.parametrize(("config", "error"), QEMU, ids=str)
 async def test_qemu_has_its_allowlists_and_the_restrictions_of_exec(tmp_path, config, error):
-    block = {"image_paths": ["/images"], "args_allowlist": ["-netdev"], "emulators_allowlist": ["x86_64"]}
+    block = {
+        "image_paths": ["/images"],
+        "args_allowlist": ["-netdev"],
+        "emulators_allowlist": ["x86_64"],
+    }
     driver = build({**hardened().plugins, "qemu": block}, SystemClock())["qemu"]
     with pytest.raises(DriverError, match=error):
         await driver.start(vm_task(tmp_path, config, user="root"))

@@ -75,7 +75,9 @@ class BindSources:
             return self._own_source(path, root, create=create)
         enclosing = volume.enclosing if volume else ""
         private = self._private.resolved()
-        found = host_source(path, self._stage, private, shared=shared, enclosing=enclosing, rootless=self._rootless)
+        found = host_source(
+            path, self._stage, private, shared=shared, enclosing=enclosing, rootless=self._rootless
+        )
         if is_within(found, self._stage.path):
             self._host_pins.append(found)
         return found

@@ -40,7 +40,9 @@ def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:
     if config.privileged and not policy.allow_privileged:
         raise ConfigRefusedError("Docker privileged mode is disabled on this Nomad agent")
     if config.devices and not policy.allow_privileged:
-        raise ConfigRefusedError(f"host devices require allow_privileged in the {policy.plugin} plugin")
+        raise ConfigRefusedError(
+            f"host devices require allow_privileged in the {policy.plugin} plugin"
+        )
     for option in config.security_opt:
         if option.endswith("unconfined") and not policy.allow_privileged:
             raise ConfigRefusedError(f"security_opt {option!r} requires allow_privileged")
@@ -72,7 +74,9 @@ def _check_network(config: DockerTaskConfig, task: TaskConfig, policy: DockerPol
         raise denied(policy, f"network_mode {mode!r}", "allowed_modes { network }")
     if config.mac_address or config.ipv4_address or config.ipv6_address:
         # All namespaces share the default bridge, where a chosen address can be another container's.
-        raise denied(policy, "a fixed MAC or IP address on this network", "allowed_modes { network }")
+        raise denied(
+            policy, "a fixed MAC or IP address on this network", "allowed_modes { network }"
+        )
 
 
 def _matches(value: str, patterns: Iterable[str]) -> bool:

@@ -95,7 +95,9 @@ class Subject:
         )
 
     def log(self):
-        return "".join(f.read_text(errors="replace") for f in Path(self.paths.logs).glob("*.stdout.*"))
+        return "".join(
+            f.read_text(errors="replace") for f in Path(self.paths.logs).glob("*.stdout.*")
+        )
 
     async def start(self, driver, task):
         started = await driver.start(task)
@@ -204,7 +206,9 @@ async def test_a_task_joins_its_groups_network(subject, tmp_path):
         driver = subject.driver()
         task = await subject.task(network_namespace=namespace, hostname="inside")
         await subject.start(driver, task)
-        output, _ = await run_in(driver, task, "read line; ls -l /proc/1/ns/net; cat /proc/sys/kernel/hostname")
+        output, _ = await run_in(
+            driver, task, "read line; ls -l /proc/1/ns/net; cat /proc/sys/kernel/hostname"
+        )
         assert output.endswith(f"net:[{os.stat(namespace).st_ino}]\ninside\n")
     finally:
         await asyncio.to_thread(namespaces.remove, namespace)

@@ -57,7 +57,11 @@ OPTIONS = [
     ({"sysctl": {"net.core.somaxconn": "99"}}, "cat /proc/sys/net/core/somaxconn", "99"),
     ({"tmpfs": ["/cache"]}, "cat /proc/mounts", "tmpfs /cache tmpfs"),
     ({"shm_size": "2m"}, "cat /proc/mounts", "size=2048k"),
-    ({"ulimit": {"nofile": "100:200", "nproc": "99"}}, "echo $(ulimit -n):$(ulimit -Hn)", "100:200"),
+    (
+        {"ulimit": {"nofile": "100:200", "nproc": "99"}},
+        "echo $(ulimit -n):$(ulimit -Hn)",
+        "100:200",
+    ),
     ({"readonly_rootfs": True}, "(echo > /x) 2>&1", "Read-only"),
     ({"extra_hosts": ["db:192.0.2.7"]}, "cat /etc/hosts", "192.0.2.7\tdb"),
     ({}, "cat /etc/resolv.conf", "nameserver 192.0.2.53"),

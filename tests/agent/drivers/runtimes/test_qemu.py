@@ -60,7 +60,9 @@ def test_the_command_line_is_nomads(tmp_path, config, expected):
 
 def test_in_a_group_network_qemu_listens_on_the_mapped_port(tmp_path):
     config = {"port_map": {"ssh": 22}}
-    assert "tcp::2222-:22" in arguments(vm_task(tmp_path, config, ports=[SSH], network_namespace="/n"))
+    assert "tcp::2222-:22" in arguments(
+        vm_task(tmp_path, config, ports=[SSH], network_namespace="/n")
+    )
     with pytest.raises(DriverError, match="no port is labeled 'ssh'"):
         arguments(vm_task(tmp_path, config))
     with pytest.raises(DriverError, match="at least 128 MiB"):
@@ -84,7 +86,9 @@ async def test_the_fingerprint_lists_the_allowed_emulators(tmp_path, monkeypatch
 
 
 @pytest.mark.real_time
-async def test_kvm_is_given_to_the_tasks_user_and_qemu_gets_memory_of_its_own(tmp_path, monkeypatch):
+async def test_kvm_is_given_to_the_tasks_user_and_qemu_gets_memory_of_its_own(
+    tmp_path, monkeypatch
+):
     # A stand-in for both QEMU and the device, because test hosts may have no KVM.
     (tmp_path / "qemu/bin").mkdir(parents=True)
     program = tmp_path / "qemu/bin/qemu-system-x86_64"
@@ -114,7 +118,9 @@ async def test_a_guest_that_ignores_the_power_button_is_stopped_anyway(tmp_path,
     config = {"image_path": str(disk), "args": ["-snapshot"], "graceful_shutdown": graceful}
     task = vm_task(tmp_path, {**config, "guest_agent": True, "port_map": {"ssh": 22}}, ports=[SSH])
     await driver.start(task)
-    await until(lambda: "up\n" in log_text(tmp_path) or "qemu" in log_text(tmp_path, "stderr"), "boot")
+    await until(
+        lambda: "up\n" in log_text(tmp_path) or "qemu" in log_text(tmp_path, "stderr"), "boot"
+    )
     socket.create_connection(("127.0.0.1", SSH.value), timeout=5).close()
     assert Path(task.paths.task, "qa.sock").is_socket()
     await driver.stop(task.id, signal="", timeout_s=2)
