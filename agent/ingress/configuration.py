@@ -132,6 +132,7 @@ def _defaults(host: Host) -> Iterator[str]:
     yield "timeout http-request 30s"
     yield "timeout http-keep-alive 2m"
     yield "timeout server 24d"
+    # Only connections are retried. Keeping a copy of each request to repeat it costs a tenth of the throughput.
     yield "retries 3"
     yield "option redispatch 1"
     if host.version >= RUNTIME_SERVERS:
@@ -208,8 +209,6 @@ class _Writer:
         yield "balance roundrobin"
         yield f"timeout server {int(route.timeout_s * 1000)}"
         yield f"timeout tunnel {int(route.idle_timeout_s * 1000)}"
-        yield "retry-on conn-failure empty-response"
-        yield "http-request disable-l7-retry unless { method GET HEAD OPTIONS }"
         if route.redirect:
             yield f"{self._redirect} if {_NOT_HTTPS}"
         if any(prefix.partition("/")[2] for prefix in route.prefixes):
@@ -263,7 +262,7 @@ class _Writer:
             hosts = self._file(filter(is_valid_host, bundles.challenge_hosts))
             yield (
                 f"http-request return status 200 content-type text/plain lf-string '%[path,field(4,/)].{bundles.thumbprint}' "
-                f"if !{{ ssl_fc }} {{ var(txn.site) -m str -f {hosts} }} "
+                f"if !{{ ssl_fc }} {{ path -m beg /.well-known/ }} {{ var(txn.site) -m str -f {hosts} }} "
                 "{ path -m reg '^/[.]well-known/acme-challenge/[A-Za-z0-9_-]+$' }"
             )
 

@@ -274,7 +274,7 @@ class Opening:
             self._service.around.selector.drop(self._there.fileno())
             self._there.close()
         if self._client.family == socket.AF_UNIX and self._client.getsockname():
-            # HAProxy would retry a request that got no response, and wait again.
+            # HAProxy would answer a reset with 502, or close its client's connection too.
             with contextlib.suppress(OSError):
                 self._client.recv(_MAX_DISCARDED)
             with contextlib.suppress(OSError):

@@ -221,7 +221,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     job_max_source_size: str = "1M"
     job_tracked_versions: int = 6
     restrict_privileged_ports: bool = False
-    ingress_tags: tuple[str, ...] = ()
+    ingress_tags: list[str] = []
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * _S
     log_file: str = ""

@@ -9,10 +9,11 @@ import sys
 import threading
 
 import pytest
+import requests
 from cryptography import x509
 
 from nomadpy.demo.client import until
-from nomadpy.demo.cluster import free_ports
+from nomadpy.demo.cluster import free_ports, is_free
 from tests.support.real_cluster import SECOND, group, job, real_cluster, shell
 from tests.support.server.pebble import pebble
 
@@ -110,6 +111,39 @@ def test_a_job_gets_a_certificate_renews_it_and_is_served_without_agents():
         site.deploy(shop(2))
         until(lambda: (site.get() or " ")[0] == "2", seconds=60, what="the new version")
         assert client.log_text().count("HAProxy started") == 1
+
+
+def test_tags_route_a_job_unless_they_name_a_middleware():
+    http, https = free_ports(2)
+    options = f'"ingress.http_port" = "{http}"\n"proxy.web_port" = "{https}"'
+    with real_cluster(
+        servers=1,
+        clients=1,
+        server_extra='server {\ningress_tags = ["traefik", "fabio"]\n}\n',
+        client_extra=f"client {{\noptions {{\n{options}\n}}\n}}\n",
+    ) as cluster:
+
+        def responds(host, path, status):
+            with contextlib.suppress(requests.ConnectionError):
+                url = f"http://127.0.0.1:{http}{path}"
+                return requests.get(url, headers={"Host": host}, timeout=10).status_code == status
+
+        def run(*tags):
+            wanted = shop(1)
+            service = wanted["TaskGroups"][0]["Services"][0]
+            service |= {"Ingress": None, "Tags": list(tags)}
+            cluster.run(wanted)
+
+        tags = ["traefik.enable=true", f"traefik.http.routers.shop.rule=Host(`{HOST}`)"]
+        run(*tags, "urlprefix-/shop strip=/shop")
+        until(lambda: responds(HOST, "/", 200), seconds=60, what="the Traefik route")
+        assert responds("any.test", "/shop", 200)
+        assert responds("any.test", "/", 404)
+
+        run(*tags, "traefik.http.routers.shop.middlewares=auth@file")
+        until(lambda: is_free(http), seconds=30, what="the last route to be removed")
+        routes = cluster.command(cluster.servers[0], "ingress", "routes")
+        assert 'shop: the middleware "auth@file" is not supported' in routes
 
 
 @pytest.mark.long
