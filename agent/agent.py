@@ -44,9 +44,11 @@ from nomadpy.agent.template.watches import Watches
 from nomadpy.agent.template.worker_client import ProcessRenderer, Renderer
 from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
+from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.config.integrations.consul import Consul
+from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
@@ -106,6 +108,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     host_volumes: dict[str, HostVolumeInfo] = {}
     host_volumes_dir: str = ""
     host_volume_plugin_dir: str = ""
+    volume_backups: VolumeBackupsBlock | None = None
     node_max_allocs: int = 0
     options: dict[str, str] = {}
     max_kill_timeout_s: float = 30.0
@@ -259,6 +262,15 @@ class Agent:
             changed=self._changed,
             users=self._users_of_volume,
         )
+        self._backups: BackupTasks | None = None
+        if config.volume_backups is not None:
+            self._backups = BackupTasks(
+                config.volume_backups,
+                self.volumes,
+                cache_dir=Path(config.data_dir) / "restic-cache",
+                users=lambda name: [self.sync.runners[one] for one in self._users_of_volume(name)],
+                publish=lambda attributes: self.say("volume backups", attributes),
+            )
         self.devices = devices or Devices()
         signed = credentials or ServerCredentials(
             caller,
@@ -407,6 +419,8 @@ class Agent:
         """Serve this node's methods."""
         self._endpoints.register(registry)
         self.volumes.serve(registry)
+        if self._backups is not None:
+            self._backups.serve(registry)
 
     def say(self, part: str, attributes: dict[str, str]) -> None:
         """Replace the node attributes published by a component that runs alongside the agent."""
@@ -449,6 +463,8 @@ class Agent:
                 group.create_task(self.registration.run(), name="registration")
                 group.create_task(self.identity.run(), name="node-identity")
                 group.create_task(self._garbage.run(), name="garbage")
+                if self._backups is not None:
+                    group.create_task(self._backups.run(), name="volume-backups")
                 group.create_task(self.services.run(), name="services")
                 if self._consul is not None:
                     group.create_task(self._consul.run(), name="consul")

@@ -11,7 +11,7 @@ import asyncio
 import os
 import posixpath
 import re
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -62,6 +62,12 @@ class VolumeInUseError(DefiniteError):
     code = "volume-in-use"
 
 
+class VolumeUnavailableError(DefiniteError):
+    """The volume's directory is missing, or its plugin has not restored it yet."""
+
+    code = "volume-unavailable"
+
+
 class HostVolumes:
     """The volumes on one node. Operations on the same name are serialized; others run concurrently."""
 
@@ -94,6 +100,7 @@ class HostVolumes:
         self._few = asyncio.Semaphore(LOOKS_AT_ONCE)
         self._leftovers: list[Path] = []
         self.restored = asyncio.Event()
+        self.before_delete: Callable[[str], Awaitable[None]] | None = None
 
     # -- what the node says -----------------------------------------------------------------------
 
@@ -101,6 +108,14 @@ class HostVolumes:
         """The volumes that jobs may have now, by name."""
         ready = [self._records[volume_id] for volume_id in sorted(self._ready)]
         return {r.name: HostVolumeInfo(name=r.name, path=r.path, id=r.id) for r in ready}
+
+    def available(self, volume_id: str) -> VolumeRecord:
+        """Return a volume that is ready. Raises VolumeUnavailableError."""
+        if volume_id not in self._ready:
+            raise VolumeUnavailableError(
+                "the volume is unavailable on its node; see the node's log"
+            )
+        return self._records[volume_id]
 
     def attributes(self) -> dict[str, str]:
         """The node's attributes that tell which plugins it has."""
@@ -270,6 +285,8 @@ class HostVolumes:
                 await self._keep(msgspec.structs.replace(record, deleting=True))
                 self._ready.discard(record.id)
                 self._changed()
+                if self.before_delete is not None:
+                    await self.before_delete(record.id)
                 if record.plugin_id:
                     await self._plugin(record.plugin_id).delete(record, self._node_id())
                 await self._state.delete_volume(record.id)

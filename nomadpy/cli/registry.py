@@ -304,11 +304,17 @@ COMMANDS: dict[str, Entry] = {
     "var purge": Entry("variable", "purge", "Permanently delete a variable"),
     "var put": Entry("variable", "put", "Create or update a variable"),
     "version": Entry("status", "version", "Print the version"),
+    "volume backup create": Entry("volume_backup", "create", "Back up a host volume"),
+    "volume backup delete": Entry("volume_backup", "delete", "Delete a host volume's backup"),
+    "volume backup list": Entry("volume_backup", "list_backups", "List a host volume's backups"),
+    "volume backup restore": Entry("volume_backup", "restore", "Restore a host volume's backup"),
+    "volume cancel": Entry("volume_backup", "cancel", "Cancel a backup, restore or move"),
     "volume claim delete": Entry("volume", "claim_delete", "Delete a task group's volume claim"),
     "volume claim list": Entry("volume", "claim_list", "List task group volume claims"),
     "volume create": Entry("volume", "create", "Create a host volume on a node"),
     "volume delete": Entry("volume", "delete", "Delete a host volume"),
     "volume init": Entry("volume", "init", "Create an example host volume specification"),
+    "volume move": Entry("volume_backup", "move", "Move a host volume to another node"),
     "volume register": Entry(
         "volume", "register", "Register an existing directory as a host volume"
     ),

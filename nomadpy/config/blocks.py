@@ -15,6 +15,7 @@ from nomadpy.config.cluster_network import ClientNetworkBlock, ServerNetworkBloc
 from nomadpy.config.devices import Device, DevicePlugin
 from nomadpy.config.health_webhook import HealthWebhookBlock
 from nomadpy.config.integrations.acme import AcmeBlock
+from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 
@@ -361,6 +362,7 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
     gc_volumes_on_node_gc: bool = False
     pressure: PressureBlock = PressureBlock()
     task_logs: TaskLogs = TaskLogs()
+    volume_backups: VolumeBackupsBlock | None = None
     no_host_uuid: bool = True
     disable_remote_exec: bool = False
     template: ClientTemplate = ClientTemplate()

@@ -15,6 +15,7 @@ from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.health_webhook import health_webhook_errors
 from nomadpy.config.integrations.acme import acme_errors
 from nomadpy.config.integrations.consul import consul_errors
+from nomadpy.config.integrations.restic import volume_backups_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
 from nomadpy.config.observability import observability_errors
@@ -41,6 +42,11 @@ def check(config: Config) -> None:
         for path, error in observability_errors(config.usage_history, config.tracing)
     ]
     problems += task_logs_errors(config.client.task_logs, config.origin)
+    if config.client.volume_backups is not None:
+        place = f"{config.origin('client.volume_backups')}client.volume_backups"
+        problems += (
+            f"{place}.{one}" for one in volume_backups_errors(config.client.volume_backups)
+        )
     if len(problems) == 1:
         raise ConfigError(problems[0])
     if problems:

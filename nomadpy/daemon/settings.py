@@ -267,6 +267,7 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         host_volumes=_static_volumes(config),
         host_volumes_dir=client.host_volumes_dir,
         host_volume_plugin_dir=client.host_volume_plugin_dir,
+        volume_backups=client.volume_backups,
         node_max_allocs=client.node_max_allocs,
         options=client.options,
         max_kill_timeout_s=client.max_kill_timeout / 1e9,

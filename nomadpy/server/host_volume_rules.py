@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from nomadpy.fsm.formats import needs_finalization
+from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.nodes.host_volume import (
     ACCESS_MODES,
@@ -12,7 +14,8 @@ from nomadpy.models.nodes.host_volume import (
     HostVolume,
 )
 from nomadpy.models.nodes.node import ALL_POOL, Node
-from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.models.nodes.volume_backup import BACKUP_FORMAT, MAX_KEEP, RESTIC_ATTRIBUTE
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
 from nomadpy.scheduler.placement.feasibility import failed_constraint
@@ -119,7 +122,46 @@ def check_change(before: HostVolume, after: HostVolume) -> None:
         raise InvalidRequestError(f"cannot update volume {before.id}: {format_errors(problems)}")
 
 
-def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) -> Node:
+def check_backup_policy(snapshot: Snapshot, volume: HostVolume, before: HostVolume | None) -> None:
+    """Raise InvalidRequestError for a backup schedule that would not run. `place` checks a new volume's node."""
+    policy = volume.backup
+    if policy is None:
+        return
+    if (current := snapshot.log_format()) < BACKUP_FORMAT:
+        raise InvalidRequestError(needs_finalization("a backup block", BACKUP_FORMAT, current))
+    problems = []
+    if problem := cron.error_of(policy.schedule):
+        problems.append(f"schedule: {problem}")
+    if not cron.known_zone(policy.time_zone):
+        problems.append('time_zone must be a name such as "Europe/Berlin"')
+    if not 1 <= policy.keep <= MAX_KEEP:
+        problems.append(f"keep must be between 1 and {MAX_KEEP}")
+    node = snapshot.node(before.node_id) if before else None
+    if node is not None and (problem := backup_problem(node)):
+        problems.append(f"node {node.name}: {problem}")
+    if problems:
+        raise InvalidRequestError(f"invalid backup block: {format_errors(problems)}")
+
+
+def check_idle(volume: HostVolume) -> None:
+    """Raise ConflictError while a backup, restore or move is in progress."""
+    if volume.operation is not None and volume.is_busy:
+        raise ConflictError(
+            f"a {volume.operation.kind} of the volume is in progress; wait for it, or run "
+            "`nomadpy volume cancel`"
+        )
+
+
+def backup_problem(node: Node) -> str:
+    """Return why a node cannot back up or restore volumes, or ""."""
+    if RESTIC_ATTRIBUTE in (node.attributes or {}):
+        return ""
+    return "it needs restic and a volume_backups block in its client configuration"
+
+
+def place(
+    snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True, moving_from: str = ""
+) -> Node:
     """Return the node for a new volume: the requested one, or else the suitable node with the
     fewest volumes.
 
@@ -137,7 +179,7 @@ def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) 
                 f'node "{volume.node_id}" does not exist; use a full node ID, or omit it to '
                 "select a node automatically"
             )
-        reason = why_not(snapshot, volume, node, needs_plugin=needs_plugin)
+        reason = why_not(snapshot, volume, node, needs_plugin=needs_plugin, moving_from=moving_from)
         if reason:
             raise InvalidRequestError(
                 f'cannot place volume "{volume.name}" on node {node.name} ({node.id}): {reason}'
@@ -146,7 +188,7 @@ def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) 
     reasons: dict[str, list[str]] = {}
     chosen: list[tuple[int, str, Node]] = []
     for node in snapshot.nodes():
-        reason = why_not(snapshot, volume, node, needs_plugin=needs_plugin)
+        reason = why_not(snapshot, volume, node, needs_plugin=needs_plugin, moving_from=moving_from)
         if reason:
             reasons.setdefault(reason, []).append(node.name)
         else:
@@ -160,9 +202,16 @@ def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) 
 
 
 def why_not(
-    snapshot: Snapshot, volume: HostVolume, node: Node, *, needs_plugin: bool = True
+    snapshot: Snapshot,
+    volume: HostVolume,
+    node: Node,
+    *,
+    needs_plugin: bool = True,
+    moving_from: str = "",
 ) -> str:
     """Why a volume cannot be on a node, or ""."""
+    if node.id == moving_from:
+        return "the volume is already there"
     pool = node.node_pool or "default"
     if volume.node_pool not in ("", ALL_POOL, pool):
         return f'its node pool is "{pool}", not "{volume.node_pool}"'
@@ -172,6 +221,8 @@ def why_not(
     attribute = PLUGIN_ATTRIBUTE.format(volume.plugin_id)
     if needs_plugin and attribute not in (node.attributes or {}):
         return f'it has no host volume plugin "{volume.plugin_id}"'
+    if (moving_from or volume.backup is not None) and (problem := backup_problem(node)):
+        return problem
     problem = failed_constraint(tuple(volume.constraints or ()), node)
     if problem:
         return f"constraint {problem} is not satisfied"

@@ -118,6 +118,8 @@ from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.server.trust.distribution import TrustDistribution
 from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
+from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
+from nomadpy.server.volume_operations.runner import VolumeOperations
 from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.server.web_certificates.manager import CertificateManager
 from nomadpy.state.engine.changes import ChangeSet
@@ -176,6 +178,7 @@ _ENDPOINTS = (
     Joining,
     Revocations,
     HostVolumes,
+    VolumeOperationEndpoints,
     Policies,
     Roles,
     Namespaces,
@@ -272,6 +275,7 @@ class Server:
             endpoints(services)
         self._trust = TrustDistribution(services, gate or PeerGate())
         self.duties.add(CaRotation(services))
+        self.duties.add(VolumeOperations(self.core, self.router))
         self.duties.add(
             CertificateManager(
                 self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)

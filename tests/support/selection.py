@@ -26,6 +26,7 @@ EXTENDED = {
     "e2e/test_installed_driver.py": "agent/drivers/test_third_party.py",
     "consul/test_task_networks.py": "consul/test_requests.py",
     "e2e/test_ingress_metrics.py": "server/deployments/test_canary_errors.py",
+    "e2e/test_volume_backups.py": "server/volume_operations/test_volume_operations.py",
     "e2e/test_frameworks.py": "server/frameworks/test_framework_tasks.py",
     "faults/test_faults_of_a_cluster.py": "faults/chaos/test_chaos_command.py",
     "e2e/test_host_volumes.py": "agent/volumes/test_agent_volumes.py",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.api import bodies
-from nomadpy.api.context import Api, Route
+from nomadpy.api.context import Api, Handler, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, flags, write_options
@@ -52,6 +52,19 @@ async def delete_volume(api: Api, request: Request) -> Reply:
     return await write_response(request, answer)
 
 
+def _operation(method: Method[calls.Write, Answer]) -> Handler:
+    async def handle(api: Api, request: Request) -> Reply:
+        call = calls.Write(
+            id=request.match_info["id"],
+            options=write_options(api, request),
+            flags=flags(request, words=("backup", "node_id")),
+        )
+        answer = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
+        return await write_response(request, answer)
+
+    return handle
+
+
 async def list_claims(api: Api, request: Request) -> Reply:
     """GET /v1/volumes/claims; flags: job_id, task_group, volume_name."""
     words = ("job_id", "task_group", "volume_name")
@@ -86,5 +99,11 @@ ROUTES = [
     Route("PUT POST", "/v1/volume/host/register", register_volume),
     Route("GET", "/v1/volume/host/{id}", reader(host_volumes.GET)),
     Route("DELETE", "/v1/volume/host/{id}", delete_volume),
+    Route("GET", "/v1/volume/host/{id}/backups", reader(host_volumes.LIST_BACKUPS)),
+    Route("DELETE", "/v1/volume/host/{id}/backups", _operation(host_volumes.DELETE_BACKUP)),
+    Route("PUT POST", "/v1/volume/host/{id}/backup", _operation(host_volumes.BACK_UP)),
+    Route("PUT POST", "/v1/volume/host/{id}/restore", _operation(host_volumes.RESTORE)),
+    Route("PUT POST", "/v1/volume/host/{id}/move", _operation(host_volumes.MOVE)),
+    Route("PUT POST", "/v1/volume/host/{id}/cancel", _operation(host_volumes.CANCEL)),
     Route("DELETE", "/v1/volume/host/{id}/delete", delete_volume),
 ]

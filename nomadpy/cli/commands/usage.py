@@ -137,7 +137,7 @@ def _traffic_table(history: Json, series: Json) -> str:
 
     means = {"ErrorRate": per_request("IngressErrors"), "Latency": per_request("IngressLatencyMS")}
     proxied = any(metrics["Connections"]) or any(metrics["Failures"])
-    columns = _INGRESS | {
+    columns = dict(_INGRESS) | {
         title: column for title, column in _TRAFFIC.items() if proxied or column[1] is size
     }
     return _history_table(history, {"Metrics": metrics | means}, columns)

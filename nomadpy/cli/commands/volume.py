@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from typing import Any
 
 from nomadpy.api_client.client import Client, Query
@@ -326,6 +327,8 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
             ],
         ),
     )
+    if volume.get("Backup") or volume.get("Operation"):
+        section("Backups", pairs(_backup_rows(volume)))
     if volume.get("Constraints"):
         section(
             "Constraints",
@@ -342,6 +345,22 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
             "Allocations",
             allocs_table(users, length) if users else "No allocations placed",
         )
+
+
+def _backup_rows(volume: Row) -> Iterator[tuple[str, str]]:
+    if policy := volume.get("Backup"):
+        yield "Schedule", f"{policy['Schedule']} ({policy['TimeZone']}), keep {policy['Keep']}"
+    yield "Last Backup", stamp(last) if (last := volume.get("LastBackupTime")) else "never"
+    if operation := volume.get("Operation"):
+        result = "failed" if operation["Error"] else "complete"
+        progress = f"at step {operation['Step']}" if operation["Step"] else result
+        yield (
+            "Operation",
+            f"{operation['Kind']} {progress} (started {stamp(operation['StartTime'])})",
+        )
+        yield from ((name, operation[name]) for name in ("Waiting", "Error") if operation[name])
+    if volume.get("RestoreIncomplete"):
+        yield "Warning", "A restore did not finish. The volume is unavailable until one succeeds."
 
 
 def _check_type(call: Call) -> None:

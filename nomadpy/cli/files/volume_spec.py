@@ -29,6 +29,7 @@ _SIZES = {
     "capacity_max": "RequestedCapacityMaxBytes",
 }
 _CAPABILITY = {"access_mode": "AccessMode", "attachment_mode": "AttachmentMode"}
+_BACKUP = {"schedule": "Schedule", "time_zone": "TimeZone", "keep": "Keep"}
 _CONSTRAINT = {"attribute": "LTarget", "value": "RTarget", "operator": "Operand"}
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
 _POWER = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
@@ -102,15 +103,27 @@ def read_spec(text: str, *, name: str) -> Spec:
             found["RequestedCapabilities"] = [
                 _named(one, _CAPABILITY, name, key) for one in _blocks(value, name, key)
             ]
+        elif key == "backup":
+            found["Backup"] = _backup(value, name)
         elif key == "constraint":
             found["Constraints"] = [_constraint(one, name) for one in _blocks(value, name, key)]
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
-            known = (*_WORDS, *_SIZES, "type", "capability", "constraint", "parameters")
+            known = (*_WORDS, *_SIZES, "type", "capability", "constraint", "parameters", "backup")
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown host volume field {key!r}. {hint.strip()}")
     return found
+
+
+def _backup(value: Any, name: str) -> Spec:
+    blocks = _blocks(value, name, "backup")
+    if len(blocks) != 1:
+        raise CliError(f"{name}: a volume can have only one backup block")
+    made = _named(blocks[0], _BACKUP, name, "backup")
+    if "Keep" in made and not re.fullmatch(r"[0-9]{1,9}", made["Keep"]):
+        raise CliError(f"{name}: backup.keep must be a number of backups")
+    return made | {"Keep": int(made["Keep"])} if "Keep" in made else made
 
 
 def _constraint(block: Any, name: str) -> Spec:

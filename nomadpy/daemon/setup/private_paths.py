@@ -33,6 +33,9 @@ def private_paths(config: Config) -> PrivatePaths:
         str(config.keyring.get("transit", {}).get("tls_client_key") or ""),
         *(cluster.key_file for cluster in vault_clusters(config).values()),
     ]
+    if backups := client.volume_backups:
+        secrets.append(backups.password_file)
+        secrets += [backups.repository] if os.path.isabs(backups.repository) else []
     homes = [config.data_dir, client.host_volumes_dir, snapshots.local_storage.path]
     patterns = [_in(config.data_dir, name) for name in ("*.pem", "*.json")]
     if snapshots.local_storage.path:

@@ -26,6 +26,7 @@ from nomadpy.fsm.commands.overlay import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
+from nomadpy.fsm.commands.volume_operations import *
 from nomadpy.fsm.commands.web_certificates import *
 
 Command = (
@@ -131,6 +132,7 @@ Command = (
     | SubnetRelease
     | AllocAddressBind
     | WebCertificatesWrite
+    | HostVolumeOperationSet
 )
 
 

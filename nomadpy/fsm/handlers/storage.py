@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from nomadpy.fsm import commands
 from nomadpy.models.access.variable import HeldLock
 from nomadpy.state.engine.transaction import Transaction
@@ -44,6 +46,21 @@ def apply_host_volume_upsert(tx: Transaction, c: commands.HostVolumeUpsert) -> o
 
 def apply_host_volume_delete(tx: Transaction, c: commands.HostVolumeDelete) -> None:
     host_volumes.delete(tx, c.namespace, c.ids)
+
+
+def apply_host_volume_operation_set(tx: Transaction, c: commands.HostVolumeOperationSet) -> None:
+    volume = host_volumes.with_operation(tx, (c.namespace, c.id), c.before, c.after)
+    if c.restore_incomplete is not None:
+        volume = replace(volume, restore_incomplete=c.restore_incomplete)
+    if c.node_id:
+        volume = replace(
+            volume,
+            node_id=c.node_id,
+            node_pool=c.node_pool,
+            host_path=c.host_path,
+            capacity_bytes=c.capacity_bytes,
+        )
+    host_volumes.put_changed(tx, volume)
 
 
 def apply_volume_claim_delete(tx: Transaction, c: commands.VolumeClaimDelete) -> None:

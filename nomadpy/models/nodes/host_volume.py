@@ -8,6 +8,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.base import Wire, always
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import TaskGroup, VolumeRequest
+from nomadpy.models.nodes.volume_backup import BackupPolicy, VolumeOperation
 
 PENDING, READY, UNAVAILABLE = "pending", "ready", "unavailable"
 
@@ -33,7 +34,7 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A dynamic host volume. A registered volume has no `plugin_id`.
 
     Capacities are in bytes, with 0 for unlimited, and times are Unix nanoseconds. `allocations` appears only in responses.
-    `deleting` is an extension: once deletion has been requested, the volume is not ready, whatever its node reports.
+    The fields from `deleting` on are extensions.
     """
 
     namespace: str = always(str)
@@ -56,6 +57,22 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     modify_time: int = always(int)
     allocations: list[AllocationListStub] | None = None
     deleting: bool = False
+    backup: BackupPolicy | None = None
+    operation: VolumeOperation | None = None
+    last_backup_time: int = 0
+    last_scheduled_time: int = 0
+    restore_incomplete: bool = False
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a backup, restore or move is in progress."""
+        return self.operation is not None and self.operation.step != ""
+
+    @property
+    def is_withheld(self) -> bool:
+        """Whether the volume is not ready, whatever its node reports."""
+        exclusive = self.operation is not None and self.operation.needs_volume_unused
+        return self.deleting or self.restore_incomplete or exclusive
 
 
 class HostVolumeStub(Wire, frozen=True, kw_only=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.calls import volume_backups as backups
 from nomadpy.rpc.authorization import exec_in_alloc, on_alloc
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, on_node, stream_on_node
 
@@ -65,6 +66,20 @@ DELETE_VOLUME = Method(
     name="ClientHostVolume.Delete",
     request=calls.ClientHostVolumeDeleteRequest,
     reply=calls.ClientHostVolumeDeleteReply,
+    where="node",
+    roles=SERVERS,
+)
+RUN_VOLUME_TASK = Method(
+    name="ClientHostVolume.Run",
+    request=backups.VolumeTask,
+    reply=backups.VolumeTaskReply,
+    where="node",
+    roles=SERVERS,
+)
+VOLUME_BACKUPS = Method(
+    name="ClientHostVolume.Backups",
+    request=backups.VolumeBackupsRequest,
+    reply=backups.VolumeBackupsReply,
     where="node",
     roles=SERVERS,
 )

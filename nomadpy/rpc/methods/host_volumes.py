@@ -17,6 +17,16 @@ REGISTER = write(
 )
 DELETE = write("HostVolume.Delete", calls.Write, "namespace:host-volume-delete", slow=True)
 
+LIST_BACKUPS = read("HostVolume.Backups", "namespace:host-volume-read")
+BACK_UP = write("HostVolume.Backup", calls.Write, "namespace:host-volume-create")
+# These destroy data or stop allocations.
+DELETE_BACKUP = write(
+    "HostVolume.DeleteBackup", calls.Write, "namespace:host-volume-delete", slow=True
+)
+RESTORE = write("HostVolume.Restore", calls.Write, "namespace:host-volume-delete", slow=True)
+MOVE = write("HostVolume.Move", calls.Write, "namespace:host-volume-delete")
+CANCEL = write("HostVolume.Cancel", calls.Write, "namespace:host-volume-delete")
+
 LIST_CLAIMS = read(
     "TaskGroupHostVolumeClaim.List", "namespace:host-volume-read", authorize=in_listed_namespaces
 )

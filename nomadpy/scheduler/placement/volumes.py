@@ -202,6 +202,8 @@ def lacks(
     volume = snapshot.host_volume(job.namespace, there.id)
     if volume is None:
         return f'its volume "{source}" is not in namespace "{job.namespace}"'
+    if volume.node_id != node.id:
+        return f'its copy of volume "{source}" belongs to a move'
     if volume.state != READY:
         return f'its volume "{source}" is {volume.state}'
     access, attachment = access_of(request), attachment_of(request)

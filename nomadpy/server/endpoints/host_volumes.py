@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import uuid
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import msgspec
 
@@ -34,7 +35,14 @@ from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError, NomadEr
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import alloc_stub
-from nomadpy.server.host_volume_rules import check, check_change, place
+from nomadpy.server.forward import Router
+from nomadpy.server.host_volume_rules import (
+    check,
+    check_backup_policy,
+    check_change,
+    check_idle,
+    place,
+)
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode
@@ -49,7 +57,14 @@ NODE_TIMEOUT_S = 75.0
 first.
 """
 
-_NOT_WANTED = ("create_index", "modify_index", "create_time", "modify_time")
+_NOT_WANTED = (
+    "create_index",
+    "modify_index",
+    "create_time",
+    "modify_time",
+    "last_backup_time",
+    "last_scheduled_time",
+)
 
 
 class HostVolumes:
@@ -144,7 +159,7 @@ class HostVolumes:
         """Create a volume on a suitable node. Given an existing volume's ID, have its plugin update
         it.
         """
-        return await self._make(request, self._create_there, registering=False)
+        return await self._make(request, partial(create_on_node, self._router), registering=False)
 
     async def register(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
         """Register a volume that an operator created on its node."""
@@ -158,6 +173,8 @@ class HostVolumes:
         volume = core.snapshot().host_volume(namespace, request.id)
         if volume is None:
             raise NotFoundError("volume not found")
+        if not truth(request.flags, "force"):
+            check_idle(volume)
         users = users_of(core.snapshot(), volume)
         if users:
             raise in_use(volume, users)
@@ -168,19 +185,7 @@ class HostVolumes:
             await self._write(volume)
             raise in_use(volume, users)
         try:
-            await self._router.call(
-                client.DELETE_VOLUME,
-                calls.ClientHostVolumeDeleteRequest(
-                    id=volume.id,
-                    name=volume.name,
-                    node_id=volume.node_id,
-                    plugin_id=volume.plugin_id,
-                    namespace=volume.namespace,
-                    host_path=volume.host_path,
-                    parameters=volume.parameters or {},
-                ),
-                timeout_s=NODE_TIMEOUT_S,
-            )
+            await delete_on_node(self._router, volume)
         except NomadError as error:
             if not truth(request.flags, "force"):
                 if not isinstance(error, IndefiniteError):
@@ -228,6 +233,7 @@ class HostVolumes:
         volume, tried = _asked(request), False
         check(volume, registering=registering)
         before = self._known(volume)
+        check_backup_policy(self._core.snapshot(), volume, before)
         if before is None:
             if not registering:
                 # What it holds, its node will say.
@@ -238,6 +244,7 @@ class HostVolumes:
                 return self._answer(volume, volume.modify_index)
         else:
             check_change(before, volume)
+            check_idle(before)
             volume = _changed(before, volume, registering=registering)
             _check_unused(self._core.snapshot(), before, volume)
             _check_growth(self._core.snapshot(), before, volume, registering=registering)
@@ -246,25 +253,6 @@ class HostVolumes:
         except NomadError as error:
             raise await self._not_made(volume, error, new=before is None, tried=tried) from error
         return await self._complete(there)
-
-    async def _create_there(self, volume: HostVolume) -> HostVolume:
-        reply: calls.ClientHostVolumeCreateReply = await self._router.call(
-            client.CREATE_VOLUME,
-            calls.ClientHostVolumeCreateRequest(
-                id=volume.id,
-                name=volume.name,
-                node_id=volume.node_id,
-                plugin_id=volume.plugin_id,
-                namespace=volume.namespace,
-                requested_capacity_min_bytes=volume.requested_capacity_min_bytes,
-                requested_capacity_max_bytes=volume.requested_capacity_max_bytes,
-                parameters=volume.parameters or {},
-            ),
-            timeout_s=NODE_TIMEOUT_S,
-        )
-        return msgspec.structs.replace(
-            volume, host_path=reply.host_path, capacity_bytes=reply.capacity_bytes
-        )
 
     async def _register_there(self, volume: HostVolume) -> HostVolume:
         await self._router.call(
@@ -378,6 +366,44 @@ class HostVolumes:
         return written(HostVolumeWritten(volume=volume, index=index), index)
 
 
+async def create_on_node(router: Router, volume: HostVolume) -> HostVolume:
+    """Create or update a volume on its node, and return it with its path and size."""
+    reply: calls.ClientHostVolumeCreateReply = await router.call(
+        client.CREATE_VOLUME,
+        calls.ClientHostVolumeCreateRequest(
+            id=volume.id,
+            name=volume.name,
+            node_id=volume.node_id,
+            plugin_id=volume.plugin_id,
+            namespace=volume.namespace,
+            requested_capacity_min_bytes=volume.requested_capacity_min_bytes,
+            requested_capacity_max_bytes=volume.requested_capacity_max_bytes,
+            parameters=volume.parameters or {},
+        ),
+        timeout_s=NODE_TIMEOUT_S,
+    )
+    return msgspec.structs.replace(
+        volume, host_path=reply.host_path, capacity_bytes=reply.capacity_bytes
+    )
+
+
+async def delete_on_node(router: Router, volume: HostVolume) -> None:
+    """Delete a volume and its data from its node."""
+    await router.call(
+        client.DELETE_VOLUME,
+        calls.ClientHostVolumeDeleteRequest(
+            id=volume.id,
+            name=volume.name,
+            node_id=volume.node_id,
+            plugin_id=volume.plugin_id,
+            namespace=volume.namespace,
+            host_path=volume.host_path,
+            parameters=volume.parameters or {},
+        ),
+        timeout_s=NODE_TIMEOUT_S,
+    )
+
+
 def volume_stub(volume: HostVolume) -> HostVolumeStub:
     """A row of /v1/volumes?type=host."""
     return HostVolumeStub(
@@ -404,6 +430,8 @@ def _asked(request: calls.HostVolumeWrite) -> HostVolume:
         state="",
         allocations=None,
         deleting=False,
+        operation=None,
+        restore_incomplete=False,
         **dict.fromkeys(_NOT_WANTED, 0),
     )
 
@@ -418,6 +446,7 @@ def _changed(before: HostVolume, asked: HostVolume, *, registering: bool) -> Hos
         requested_capacity_max_bytes=asked.requested_capacity_max_bytes,
         requested_capabilities=asked.requested_capabilities,
         parameters=asked.parameters,
+        backup=asked.backup,
         host_path=path or before.host_path,
         capacity_bytes=capacity or before.capacity_bytes,
     )

@@ -49,6 +49,7 @@ TYPES = {
     "DeploymentAllocHealth": "DeploymentAllocHealth",
     "DeploymentPromote": "DeploymentPromotion",
     "HostVolumeUpsert": "HostVolumeRegistered",
+    "HostVolumeOperationSet": "HostVolumeOperationUpdated",
     "HostVolumeDelete": "HostVolumeDeleted",
     "VariableSet": "VariableUpdated",
     "VariableLock": "VariableUpdated",

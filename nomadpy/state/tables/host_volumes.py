@@ -26,6 +26,7 @@ from nomadpy.models.nodes.host_volume import (
     source_of,
 )
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.quotas.limits import limits
 from nomadpy.models.quotas.usage import HOST_VOLUMES
 from nomadpy.models.statuses import CLIENT_TERMINAL
@@ -38,6 +39,7 @@ from nomadpy.state.tables import quotas
 CLAIMS_SINCE = 3
 """The log format from which placements make claims."""
 
+_OPERATION = ("operation", "last_backup_time", "last_scheduled_time", "restore_incomplete")
 _GONE = ("down", "disconnected")
 
 
@@ -70,9 +72,52 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
             modify_index=tx.index,
             modify_time=tx.now_ns,
         )
-        tx.put(schema.HOST_VOLUMES, key, stored)
+        tx.put(schema.HOST_VOLUMES, key, _keeping_operation(stored, existing))
         ids.append(volume.id)
     return ids
+
+
+def _keeping_operation(volume: HostVolume, existing: HostVolume | None) -> HostVolume:
+    """An operation may have progressed since the writer read the volume."""
+    if existing is None or existing.operation is None:
+        return volume
+    if existing.node_id != volume.node_id:
+        raise ConflictError(f"volume {volume.id} has moved to another node; try again")
+    kept = msgspec.structs.replace(volume, **{name: getattr(existing, name) for name in _OPERATION})
+    return msgspec.structs.replace(kept, state=UNAVAILABLE) if kept.is_withheld else kept
+
+
+def with_operation(
+    tx: Transaction, key: tuple[str, str], before: VolumeOperation | None, after: VolumeOperation
+) -> HostVolume:
+    """Return the volume with another operation, and with its times set. Raises NotFoundError and ConflictError."""
+    volume = tx.host_volume(*key)
+    if volume is None:
+        raise NotFoundError("volume not found")
+    if volume.operation != before:
+        raise ConflictError("the volume's operation has changed; try again")
+    times = {}
+    if before is None or before.id != after.id:
+        if after.needs_volume_unused and (users := users_of(tx, volume)):
+            raise in_use(volume, users)
+        after = msgspec.structs.replace(after, start_time=tx.now_ns)
+    if not after.step:
+        after = msgspec.structs.replace(after, end_time=tx.now_ns)
+        if after.scheduled:
+            times["last_scheduled_time"] = tx.now_ns
+        if after.kind != "restore" and not after.error:
+            times["last_backup_time"] = after.start_time
+    return msgspec.structs.replace(volume, operation=after, **times)
+
+
+def put_changed(tx: Transaction, volume: HostVolume) -> None:
+    """Store a volume whose operation has changed, with the state that follows from it."""
+    state = UNAVAILABLE if volume.state == READY else volume.state
+    stored = msgspec.structs.replace(
+        volume, state=state, modify_index=tx.index, modify_time=tx.now_ns
+    )
+    tx.put(schema.HOST_VOLUMES, (volume.namespace, volume.id), stored)
+    follow(tx, volume.node_id)
 
 
 def check_quota(state: Reads, volume: HostVolume, *, present: int = 0) -> None:
@@ -124,7 +169,7 @@ def follow(tx: Transaction, node_id: str) -> None:
         has = there is not None and there.id == volume.id
         if node is None or node.status in _GONE or not has:
             state = UNAVAILABLE if state == READY else state
-        elif not volume.deleting:
+        elif not volume.is_withheld:
             assert there is not None
             state, path = READY, path or there.path
         if state != volume.state:

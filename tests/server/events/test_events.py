@@ -182,6 +182,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.Checkpoint), ""),
     (c.LogFormatSet(version=2), ""),
     (of(c.HostVolumeUpsert), "HostVolumeRegistered: HostVolume/v1"),
+    (of(c.HostVolumeOperationSet), "HostVolumeOperationUpdated: HostVolume/v1"),
     (of(c.HostVolumeDelete), "HostVolumeDeleted: HostVolume/v1"),
     (of(c.VolumeClaimDelete), ""),
     (

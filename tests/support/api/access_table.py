@@ -543,6 +543,12 @@ ROWS = [
         body={"Volume": {}},
     ),
     Row("GET", "/v1/volume/host/none", "namespace:host-volume-read", 404),
+    Row("GET", "/v1/volume/host/none/backups", "namespace:host-volume-read", 404),
+    Row("DELETE", "/v1/volume/host/none/backups", "namespace:host-volume-delete", 404),
+    Row("PUT POST", "/v1/volume/host/none/backup", "namespace:host-volume-create", 404),
+    Row("PUT POST", "/v1/volume/host/none/restore", "namespace:host-volume-delete", 404),
+    Row("PUT POST", "/v1/volume/host/none/move", "namespace:host-volume-delete", 404),
+    Row("PUT POST", "/v1/volume/host/none/cancel", "namespace:host-volume-delete", 404),
     Row("DELETE", "/v1/volume/host/none", "namespace:host-volume-delete", 404),
     Row("DELETE", "/v1/volume/host/none/delete", "namespace:host-volume-delete", 404),
     # -- storage plugins, of which there are none

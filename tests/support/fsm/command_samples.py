@@ -58,6 +58,7 @@ from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
+from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
 from tests.support.fsm.fsm_samples import alloc, deployment, evaluation, job, node, plan
@@ -594,6 +595,17 @@ COMMANDS: list[c.Command] = [
             )
         ],
         deleted=[("default", "cluster", "old.example.org")],
+    ),
+    c.HostVolumeOperationSet(
+        namespace="default",
+        id="v1",
+        before=None,
+        after=VolumeOperation(id="o1", kind="move", step="cleanup", backup_id="b1", node_id="n1"),
+        restore_incomplete=False,
+        node_id="n2",
+        node_pool="default",
+        host_path="/volumes/v1",
+        capacity_bytes=1,
     ),
 ]
 

@@ -1,0 +1,1 @@
+"""Backups of host volumes with restic."""

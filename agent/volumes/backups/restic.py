@@ -1,0 +1,192 @@
+"""Run restic against one namespace's repository.
+
+A snapshot's host name is a digest of the volume's name, so that restic finds its parent snapshot after a move. Its tags are the
+volume's ID and the reason for the backup.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import re
+import shutil
+import signal
+import sys
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.runtime.errors import DefiniteError
+
+LOCK_WAIT_S = 900.0
+_LOCK_RETRY_S = 5.0
+_EXIT_GRACE_S = 10.0
+_ERROR_BYTES = 4096
+_INHERITED = ("PATH", "HOME", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
+_CONFINE = str(Path(__file__).with_name("confine.py"))
+_NO_REPOSITORY = re.compile(
+    r"unable to open config file: .*(does not exist|no such file|not found|NoSuchKey)"
+    r"|repository does not exist",
+    re.IGNORECASE,
+)
+
+
+class BackupError(DefiniteError):
+    """A backup or restore failed."""
+
+    code = "volume-backup"
+
+
+class _Snapshot(msgspec.Struct):
+    id: str
+    time: str
+    tags: list[str] | None = None
+
+
+async def restic_version() -> str:
+    """Return the installed version, or "" if there is none."""
+    program = shutil.which("restic")
+    try:
+        words = (await _run([program, "version"], {}, "")).split() if program else []
+    except BackupError:
+        return ""
+    return words[1].decode() if len(words) > 1 else ""
+
+
+class Repository:
+    """The backups of the volumes with one name in one namespace. Every method raises BackupError."""
+
+    def __init__(
+        self, block: VolumeBackupsBlock, cache_dir: Path, namespace: str, name: str
+    ) -> None:
+        self._block = block
+        self._host = ("--host", hashlib.sha256(name.encode()).hexdigest()[:32])
+        self._environment = {
+            **{name: os.environ[name] for name in _INHERITED if name in os.environ},
+            **block.environment,
+            "RESTIC_REPOSITORY": f"{block.repository.rstrip('/')}/{namespace}",
+            "RESTIC_PASSWORD_FILE": block.password_file,
+            "RESTIC_CACHE_DIR": str(cache_dir),
+        }
+
+    async def backups(self) -> list[VolumeBackup]:
+        """Return the backups, oldest first."""
+        return await self._snapshots() or []
+
+    async def ensure(self) -> list[VolumeBackup]:
+        """Create the repository if it does not exist, and return the backups."""
+        found = await self._snapshots()
+        if found is None:
+            await self._restic("init")
+        return found or []
+
+    async def back_up(self, path: str, volume_id: str, reason: str) -> str:
+        """Back up a directory, and return the backup's ID. A file that cannot be read fails the backup."""
+        tags = ("--tag", f"volume={volume_id},reason={reason}")
+        name = f"./{os.path.basename(path)}"
+        output = await self._restic("backup", "--json", *self._host, *tags, name, confine=path)
+        if not (found := re.search(rb'"snapshot_id":\s*"([0-9a-f]{8})', output)):
+            raise BackupError("restic did not report a snapshot ID")
+        return found[1].decode()
+
+    async def restore(self, backup_id: str, target: Path) -> None:
+        """Restore a backup as the only entry of a new directory, and verify its contents."""
+        await self._restic("restore", "--verify", "--target", str(target), backup_id)
+
+    async def delete(self, backup_ids: list[str], *, wait_s: float = LOCK_WAIT_S) -> None:
+        """Delete backups, and the data that only they use."""
+        if backup_ids:
+            await self._restic("forget", "--prune", *backup_ids, wait_s=wait_s)
+
+    async def _snapshots(self) -> list[VolumeBackup] | None:
+        base = self._block.repository
+        if os.path.isabs(base) and not await asyncio.to_thread(os.path.isdir, base):
+            # Creating it could put backups on the local disk while a network file system is not mounted.
+            raise BackupError(f"the repository directory {base} does not exist; create or mount it")
+        try:
+            output = await self._restic("snapshots", "--json", "--no-lock", *self._host)
+            snapshots = msgspec.json.decode(output, type=list[_Snapshot] | None)
+        except BackupError as error:
+            if _NO_REPOSITORY.search(error.message):
+                return None
+            raise
+        except msgspec.DecodeError as error:
+            raise BackupError(f"cannot parse restic's list of snapshots: {error}") from error
+        return sorted(map(_backup_of, snapshots or ()), key=lambda one: one.time)
+
+    async def _restic(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
+        """Retry while another node has locked the repository."""
+        program = shutil.which("restic")
+        if program is None:
+            raise BackupError("restic is not installed on the volume's node")
+        deadline_s = asyncio.get_running_loop().time() + wait_s
+        while True:
+            try:
+                return await _run([program, "--quiet", *words], self._environment, confine)
+            except BackupError as error:
+                is_locked = "already locked" in error.message
+                if not is_locked or asyncio.get_running_loop().time() >= deadline_s:
+                    raise BackupError(self._redacted(error.message)) from None
+            # This removes only the locks of processes that have died.
+            with contextlib.suppress(BackupError):
+                await _run([program, "unlock"], self._environment, "")
+            await asyncio.sleep(_LOCK_RETRY_S)
+
+    def _redacted(self, text: str) -> str:
+        for value in self._block.environment.values():
+            text = text.replace(value, "<redacted>") if len(value) >= 8 else text
+        return re.sub(r"//[^/@\s]+@", "//<redacted>@", text)
+
+
+def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
+    tags = dict(tag.partition("=")[::2] for tag in snapshot.tags or ())
+    return VolumeBackup(
+        id=snapshot.id[:8],
+        time=round(datetime.fromisoformat(snapshot.time).timestamp() * 1e6) * 1000,
+        volume_id=tags.get("volume", ""),
+        reason=tags.get("reason", ""),
+    )
+
+
+async def _run(command: list[str], environment: dict[str, str], confine: str) -> bytes:
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-I", _CONFINE, confine, *command),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            env=environment,
+        )
+    except OSError as error:
+        raise BackupError(f"cannot run restic: {error}") from error
+    assert process.stdout is not None
+    assert process.stderr is not None
+    try:
+        output, errors = await asyncio.gather(process.stdout.read(), _tail(process.stderr))
+        code = await process.wait()
+    finally:
+        await _interrupt(process)
+    if code:
+        raise BackupError(f"restic failed: {' '.join(errors.decode(errors='replace').split())}")
+    return output
+
+
+async def _tail(stream: asyncio.StreamReader) -> bytes:
+    kept = b""
+    while chunk := await stream.read(_ERROR_BYTES):
+        kept = (kept + chunk)[-_ERROR_BYTES:]
+    return kept
+
+
+async def _interrupt(process: asyncio.subprocess.Process) -> None:
+    """SIGINT lets restic release its lock."""
+    for number in (signal.SIGINT, signal.SIGKILL):
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError, TimeoutError):
+                process.send_signal(number)
+                await asyncio.wait_for(process.wait(), _EXIT_GRACE_S)

@@ -1,0 +1,184 @@
+"""Run the backups and restores that the servers request.
+
+Nothing is stored here. After an agent restart, the leader requests the same task again, and it starts over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import NoReturn, TypeVar
+
+import psutil
+
+from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.runner.alloc_runner import AllocRunner
+from nomadpy.agent.state.local_state import VolumeRecord
+from nomadpy.agent.volumes.backups import replace_files
+from nomadpy.agent.volumes.backups.quiesce import quiesced
+from nomadpy.agent.volumes.backups.restic import BackupError, Repository, restic_version
+from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError
+from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.models.calls.volume_backups import (
+    VolumeBackupsReply,
+    VolumeBackupsRequest,
+    VolumeTask,
+    VolumeTaskReply,
+)
+from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE
+from nomadpy.rpc.methods import client
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError, NotFoundError
+
+log = logs.get(__name__)
+
+REPLY_WAIT_S = 20.0
+CONCURRENCY = 2
+SEARCH_S = 60.0
+_T = TypeVar("_T")
+
+
+class BackupTasks:
+    """At most one task per volume. A new task cancels the previous one, which the servers have abandoned."""
+
+    def __init__(
+        self,
+        block: VolumeBackupsBlock,
+        volumes: HostVolumes,
+        *,
+        cache_dir: Path,
+        users: Callable[[str], list[AllocRunner]],
+        publish: Callable[[dict[str, str]], None],
+    ) -> None:
+        """users: the allocations that use a volume, by its name. publish: called with the node's attributes."""
+        self._block = block
+        self._volumes = volumes
+        self._cache_dir = cache_dir
+        self._users = users
+        self._publish = publish
+        self._tasks: dict[str, tuple[str, asyncio.Task[VolumeTaskReply]]] = {}
+        self._slots = asyncio.Semaphore(CONCURRENCY)
+        self._group = asyncio.TaskGroup()
+        self._ready = asyncio.Event()
+        volumes.before_delete = self._cancel
+
+    def serve(self, registry: Registry) -> None:
+        """Register the RPC handlers."""
+        registry.register(client.RUN_VOLUME_TASK, self.run_task)
+        registry.register(client.VOLUME_BACKUPS, self.backups)
+
+    async def run(self) -> NoReturn:
+        """Own the tasks, and publish restic's version once it is installed."""
+        async with self._group:
+            self._ready.set()
+            if not (version := await restic_version()):
+                log.warning("volume_backups is configured, but restic is not installed")
+            while not version:
+                await asyncio.sleep(SEARCH_S)
+                version = await restic_version()
+            self._publish({RESTIC_ATTRIBUTE: version})
+            await asyncio.Event().wait()
+        raise AssertionError
+
+    async def run_task(self, _context: object, request: VolumeTask) -> VolumeTaskReply:
+        """ClientHostVolume.Run. Raises VolumeUnavailableError and VolumeInUseError."""
+        await self._ready.wait()
+        record = self._volumes.available(request.volume_id)
+        while record.id in self._tasks and self._tasks[record.id][0] != request.id:
+            await self._cancel(record.id)
+        if record.id not in self._tasks:
+            if request.unused and (users := self._users(record.name)):
+                raise VolumeInUseError(f"allocation {users[0].alloc.id} is still stopping")
+            work = self._group.create_task(self._work(record, request), name=f"volume {record.id}")
+            self._tasks[record.id] = (request.id, work)
+        work = self._tasks[record.id][1]
+        await asyncio.wait([work], timeout=REPLY_WAIT_S)
+        return work.result() if work.done() and not work.cancelled() else VolumeTaskReply()
+
+    async def backups(self, _context: object, request: VolumeBackupsRequest) -> VolumeBackupsReply:
+        """ClientHostVolume.Backups. Raises BackupError and NotFoundError."""
+        repository = self._repository(self._volumes.available(request.volume_id))
+        found = await repository.backups()
+        if request.delete:
+            if all(one.id != request.delete for one in found):
+                raise NotFoundError(f'the volume has no backup "{request.delete}"')
+            await repository.delete([request.delete], wait_s=REPLY_WAIT_S)
+        return VolumeBackupsReply(backups=[one for one in found if one.id != request.delete])
+
+    async def _cancel(self, volume_id: str) -> None:
+        if (entry := self._tasks.get(volume_id)) is not None:
+            if not entry[1].cancelling():
+                entry[1].cancel()
+            await asyncio.wait([entry[1]])
+            if self._tasks.get(volume_id) is entry:
+                del self._tasks[volume_id]
+
+    def _repository(self, record: VolumeRecord) -> Repository:
+        return Repository(self._block, self._cache_dir, record.namespace, record.name)
+
+    async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
+        try:
+            async with self._slots:
+                path = await asyncio.to_thread(_checked_path, record.path)
+                if request.kind == "backup":
+                    backup_id = await self._back_up(record, path, request)
+                    return VolumeTaskReply(done=True, backup_id=backup_id)
+                await self._restore(record, path, request.backup_id)
+                return VolumeTaskReply(done=True, backup_id=request.backup_id)
+        except (NomadError, OSError, RecursionError) as error:
+            log.error("volume operation failed", volume_id=record.id, error=str(error))
+            incomplete = await asyncio.to_thread(replace_files.is_incomplete, Path(record.path))
+            return VolumeTaskReply(done=True, error=str(error), incomplete=incomplete)
+
+    async def _back_up(self, record: VolumeRecord, path: Path, request: VolumeTask) -> str:
+        repository = self._repository(record)
+        earlier = [
+            one.id
+            for one in await repository.ensure()
+            if (one.volume_id, one.reason) == (record.id, request.reason)
+        ]
+        if request.reason == "manual" and len(earlier) >= MAX_MANUAL:
+            raise BackupError(f"the volume has {MAX_MANUAL} manual backups; delete one first")
+        tasks = [task for alloc in self._users(record.name) for task in alloc.tasks.values()]
+        async with quiesced(tasks):
+            backup_id = await repository.back_up(str(path), record.id, request.reason)
+        if request.keep:
+            try:
+                await repository.delete(earlier[: max(0, len(earlier) + 1 - request.keep)])
+            except BackupError as error:
+                # The next backup deletes them.
+                log.warning("failed to delete old backups", volume_id=record.id, error=str(error))
+        log.info("host volume backed up", volume_id=record.id, backup_id=backup_id)
+        return backup_id
+
+    async def _restore(self, record: VolumeRecord, path: Path, backup_id: str) -> None:
+        repository = self._repository(record)
+        if all(one.id != backup_id for one in await repository.backups()):
+            raise BackupError(f'this node\'s repository has no backup "{backup_id}" of the volume')
+        try:
+            await repository.restore(backup_id, await _finish(replace_files.clear_staging, path))
+            await _finish(replace_files.replace_files, path)
+        finally:
+            await _finish(replace_files.clear_staging, path)
+        log.info("host volume restored", volume_id=record.id, backup_id=backup_id)
+
+
+async def _finish(function: Callable[[Path], _T], path: Path) -> _T:
+    """Run a function in a thread. If canceled, wait for it, so that the next task has the volume to itself."""
+    running = asyncio.get_running_loop().run_in_executor(None, function, path)
+    try:
+        return await asyncio.shield(running)
+    finally:
+        await asyncio.wait([running])
+
+
+def _checked_path(path: str) -> Path:
+    real = Path(os.path.realpath(path, strict=True))
+    for mount in psutil.disk_partitions(all=True):
+        if real in Path(mount.mountpoint).parents:
+            raise BackupError(
+                f"{mount.mountpoint} is mounted inside the volume; register it as a separate volume"
+            )
+    return real

@@ -1,0 +1,149 @@
+"""The commands that back up, restore and move host volumes."""
+
+from __future__ import annotations
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.volume import find_volume
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
+from nomadpy.cli.core.output import say, short, stamp, table
+
+_DETACH = Flag("detach", "Exit once the operation has started. `volume status` shows its progress.")
+_STEPS = {
+    "backup": "Backing up",
+    "create": "Creating the volume on node {node}",
+    "stop": "Stopping the allocations that use it",
+    "final-backup": "Backing up the last changes",
+    "restore": "Restoring backup {backup}",
+    "cleanup": "Deleting the copy on node {node}",
+}
+
+
+@command(
+    "volume backup create [options] <volume>",
+    "Back up a host volume with restic. Tasks keep running. Their before-backup and after-backup actions run "
+    "around the backup.",
+    flags=(_DETACH,),
+    operands=(1, 1),
+    examples=("nomadpy volume backup create database",),
+)
+def create(call: Call) -> int:
+    """Back up a host volume."""
+    return _operate(call, "backup", {}, "Created backup {backup}")
+
+
+@command(
+    "volume backup list [options] <volume>",
+    "List the backups of a host volume, and of the other volumes that have had its name in its namespace.",
+    flags=(JSON, VERBOSE),
+    operands=(1, 1),
+    examples=("nomadpy volume backup list database",),
+)
+def list_backups(call: Call) -> int:
+    """List a host volume's backups."""
+    volume = find_volume(call.client, call.operand())
+    rows = call.client.get(_path(volume, "backups"), in_namespace(volume), doing="listing backups")
+    if not call.formatted(rows):
+        cells = [
+            [row["ID"], stamp(row["Time"]), row["Reason"], short(row["VolumeID"], call.id_length)]
+            for row in rows
+        ]
+        say(table("ID|Time|Reason|Volume ID", cells) if rows else "No backups")
+    return 0
+
+
+@command(
+    "volume backup restore [options] <volume> <backup>",
+    "Replace all files in a host volume with a backup. No allocation can be using the volume, and it needs "
+    "free space for the backup until the old files are deleted.",
+    flags=(_DETACH,),
+    operands=(2, 2),
+    examples=("nomadpy volume backup restore database 4f2a9c1e",),
+)
+def restore(call: Call) -> int:
+    """Restore a host volume."""
+    return _operate(call, "restore", {"backup": call.operand(1)}, "Restored backup {backup}")
+
+
+@command(
+    "volume backup delete [options] <volume> <backup>",
+    "Delete a backup of a host volume.",
+    operands=(2, 2),
+    examples=("nomadpy volume backup delete database 4f2a9c1e",),
+)
+def delete(call: Call) -> int:
+    """Delete a backup."""
+    volume = find_volume(call.client, call.operand())
+    query = {**in_namespace(volume), "backup": call.operand(1)}
+    call.client.delete(_path(volume, "backups"), query, doing="deleting backup")
+    say(f"Deleted backup {call.operand(1)}")
+    return 0
+
+
+@command(
+    "volume move [options] <volume>",
+    "Move a host volume and its data to another node, through the backup repository. The allocations that "
+    "use it are stopped during the final copy, and then start on the new node.",
+    flags=(
+        text("node", "The target. Defaults to the pool's node with the fewest volumes.", "node"),
+        _DETACH,
+    ),
+    operands=(1, 1),
+    examples=("nomadpy volume move database", "nomadpy volume move -node 4beac7ec database"),
+)
+def move(call: Call) -> int:
+    """Move a host volume."""
+    query = {"node_id": full_node_id(call.client, call.options.text("node"))}
+    return _operate(call, "move", query, "Moved the volume to node {now}")
+
+
+@command(
+    "volume cancel [options] <volume>",
+    "Cancel a host volume's backup, restore or move. After a canceled restore, the volume is unavailable "
+    "until another restore succeeds.",
+    operands=(1, 1),
+    examples=("nomadpy volume cancel database",),
+)
+def cancel(call: Call) -> int:
+    """Cancel a volume operation."""
+    volume = find_volume(call.client, call.operand())
+    call.client.put(_path(volume, "cancel"), None, in_namespace(volume), doing="canceling")
+    say("Canceled the operation")
+    return 0
+
+
+def _path(volume: Row, route: str) -> str:
+    return f"/v1/volume/host/{volume['ID']}/{route}"
+
+
+def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
+    volume = find_volume(call.client, call.operand())
+    namespace = in_namespace(volume)
+    started = call.client.put(
+        _path(volume, kind), None, {**namespace, **query}, doing=f"starting the {kind}"
+    )
+    if call.options.on("detach"):
+        say(f"Started the {kind}")
+        return 0
+    index, shown = 0, ""
+    while True:
+        volume, index = call.client.get_indexed(
+            f"/v1/volume/host/{volume['ID']}",
+            {**namespace, "index": index or None, "wait": "30s"},
+            doing=f"following the {kind}",
+        )
+        operation = volume["Operation"]
+        if operation["ID"] != started["ID"]:
+            raise CliError(f"The {kind} ended, and another operation has replaced its result")
+        names = {"node": short(operation["NodeID"]), "backup": operation["BackupID"]}
+        if not operation["Step"]:
+            if operation["Error"]:
+                raise CliError(f"The {kind} failed: {operation['Error']}")
+            say(success.format(**names, now=short(volume["NodeID"])))
+            return 0
+        line = _STEPS[operation["Step"]].format(**names)
+        line += f": {operation['Waiting']}" if operation["Waiting"] else ""
+        if line != shown:
+            say(f"==> {line}")
+            shown = line

@@ -1,0 +1,47 @@
+"""Requests from the servers to a node about its volumes' backups."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from nomadpy.models.calls.base import Call
+from nomadpy.models.nodes.volume_backup import Reason, VolumeBackup
+
+
+class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientHostVolume.Run: start a backup or restore, or with the same `id`, wait for it again.
+
+    keep: how many backups with this reason to retain, or 0 for all. unused: wait until no allocation uses the volume.
+    """
+
+    id: str
+    node_id: str
+    volume_id: str
+    kind: Literal["backup", "restore"]
+    reason: Reason = "manual"
+    keep: int = 0
+    unused: bool = False
+    backup_id: str = ""
+
+
+class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """`incomplete` means that a restore has replaced only part of the volume's files."""
+
+    done: bool = False
+    backup_id: str = ""
+    error: str = ""
+    incomplete: bool = False
+
+
+class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientHostVolume.Backups: list the backups of all volumes with this one's name, after deleting `delete` if it is set."""
+
+    node_id: str
+    volume_id: str
+    delete: str = ""
+
+
+class VolumeBackupsReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Oldest first."""
+
+    backups: list[VolumeBackup] = []

@@ -1,0 +1,127 @@
+"""HostVolume.Backup, Restore, Move and Cancel record an operation for runner.py. Backups and DeleteBackup go to the node."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from nomadpy.models import calls
+from nomadpy.models.calls.volume_backups import VolumeBackupsRequest
+from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.host_volume import PENDING, HostVolume
+from nomadpy.models.nodes.volume_backup import VolumeBackup, VolumeOperation
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import client, host_volumes
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S
+from nomadpy.server.host_volume_rules import backup_problem, check_idle, place
+from nomadpy.server.volume_operations import progress
+
+
+class VolumeOperationEndpoints:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._router = services.router
+        register = services.router.register
+        register(host_volumes.LIST_BACKUPS, self.list_backups)
+        register(host_volumes.DELETE_BACKUP, self.delete_backup)
+        register(host_volumes.BACK_UP, self.back_up)
+        register(host_volumes.RESTORE, self.restore)
+        register(host_volumes.MOVE, self.move)
+        register(host_volumes.CANCEL, self.cancel)
+
+    async def list_backups(self, _: CallContext, request: calls.Read) -> Answer:
+        """List the backups of all volumes with this one's name."""
+        return written(await self._backups(self._volume(request)), self._core.snapshot().index)
+
+    async def delete_backup(self, _: CallContext, request: calls.Write) -> Answer:
+        """Delete the backup in the `backup` flag."""
+        volume = self._volume(request)
+        check_idle(volume)
+        await self._backups(volume, delete=_backup_id(request))
+        return Answer()
+
+    async def back_up(self, _: CallContext, request: calls.Write) -> Answer:
+        """Start a backup."""
+        volume = self._intact(request)
+        return await self._start(volume, VolumeOperation(id="", kind="backup", step="backup"))
+
+    async def restore(self, _: CallContext, request: calls.Write) -> Answer:
+        """Start replacing an unused volume's files with the backup in the `backup` flag."""
+        volume, backup_id = self._volume(request), _backup_id(request)
+        check_idle(volume)
+        if all(one.id != backup_id for one in await self._backups(volume)):
+            raise NotFoundError(
+                f'no volume named "{volume.name}" has a backup "{backup_id}"; list them with '
+                "`nomadpy volume backup list`"
+            )
+        operation = VolumeOperation(id="", kind="restore", step="restore", backup_id=backup_id)
+        return await self._start(volume, operation)
+
+    async def move(self, _: CallContext, request: calls.Write) -> Answer:
+        """Start a move to the node in the `node_id` flag, or to the best one in the volume's pool."""
+        volume, node_id = self._intact(request), request.flags.get("node_id", "")
+        if not volume.plugin_id:
+            raise InvalidRequestError(
+                "a registered volume cannot move; back it up, and restore it into a new volume"
+            )
+        pool = "" if node_id else volume.node_pool
+        wanted = replace(volume, node_id=node_id, node_pool=pool)
+        target = place(self._core.snapshot(), wanted, moving_from=volume.node_id)
+        operation = VolumeOperation(id="", kind="move", step="backup", node_id=target.id)
+        return await self._start(volume, operation)
+
+    async def cancel(self, _: CallContext, request: calls.Write) -> Answer:
+        """Cancel the operation in progress."""
+        volume = self._find(request)
+        if not volume.is_busy:
+            raise ConflictError("the volume has no operation in progress")
+        applied = await self._core.propose(
+            progress.failed(volume, progress.CANCELED, incomplete=True)
+        )
+        return written({"Index": applied.index}, applied.index)
+
+    async def _start(self, volume: HostVolume, operation: VolumeOperation) -> Answer:
+        check_idle(volume)
+        operation = replace(operation, id=self._core.entropy.uuid())
+        applied = await self._core.propose(progress.change(volume, operation))
+        return written(operation, applied.index)
+
+    def _find(self, request: calls.Read | calls.Write) -> HostVolume:
+        volume = self._core.snapshot().host_volume(request.options.namespace, request.id)
+        if volume is None:
+            raise NotFoundError("volume not found")
+        return volume
+
+    def _volume(self, request: calls.Read | calls.Write) -> HostVolume:
+        volume = self._find(request)
+        if volume.deleting or volume.state == PENDING:
+            raise ConflictError("the volume is being created or deleted")
+        node = self._core.snapshot().node(volume.node_id)
+        if node is None or node.status != "ready":
+            raise ConflictError(
+                "the volume's node is down. To recover its data, create a volume with the same "
+                "name on another node, and restore a backup into it"
+            )
+        if problem := backup_problem(node):
+            raise InvalidRequestError(f"cannot use backups on node {node.name}: {problem}")
+        return volume
+
+    def _intact(self, request: calls.Write) -> HostVolume:
+        volume = self._volume(request)
+        if volume.restore_incomplete:
+            raise ConflictError("a restore of the volume did not finish; restore it again")
+        return volume
+
+    async def _backups(self, volume: HostVolume, delete: str = "") -> list[VolumeBackup]:
+        request = VolumeBackupsRequest(node_id=volume.node_id, volume_id=volume.id, delete=delete)
+        reply = await self._router.call(client.VOLUME_BACKUPS, request, timeout_s=NODE_TIMEOUT_S)
+        return reply.backups
+
+
+def _backup_id(request: calls.Write) -> str:
+    if not (backup_id := request.flags.get("backup", "")):
+        raise InvalidRequestError("missing backup: set it to a backup's ID")
+    return backup_id[:64]

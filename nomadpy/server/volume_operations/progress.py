@@ -1,0 +1,68 @@
+"""Decide a volume operation's next step. Pure.
+
+A move backs up the running volume, creates the target and checks that it sees that backup, stops the allocations, backs up what
+changed, restores on the target, switches the volume's node, and deletes the source. The source stays intact until the switch, so
+a move that fails before it only deletes the target.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from nomadpy.fsm.commands import HostVolumeOperationSet
+from nomadpy.jobspec.schedules.cron import next_launch
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_backup import Step, VolumeOperation
+
+CANCELED = "canceled"
+_MOVE: dict[Step, Step] = {
+    "backup": "create",
+    "create": "stop",
+    "stop": "final-backup",
+    "final-backup": "restore",
+    "restore": "cleanup",
+    "cleanup": "",
+}
+
+
+def change(volume: HostVolume, operation: VolumeOperation) -> HostVolumeOperationSet:
+    """Return the command that stores an operation, provided that the volume's has not changed."""
+    return HostVolumeOperationSet(
+        namespace=volume.namespace, id=volume.id, before=volume.operation, after=operation
+    )
+
+
+def succeeded(volume: HostVolume, *, backup_id: str = "") -> HostVolumeOperationSet:
+    """Return the command that follows a successful step. A move's switch needs the target's details added."""
+    assert volume.operation is not None
+    operation = volume.operation
+    step = _MOVE[operation.step] if operation.kind == "move" else ""
+    after = replace(operation, step=step, waiting="", backup_id=backup_id or operation.backup_id)
+    if operation.step != "restore":
+        return change(volume, after)
+    if operation.kind == "restore":
+        return replace(change(volume, after), restore_incomplete=False)
+    switched = change(volume, replace(after, node_id=volume.node_id))
+    return replace(switched, node_id=operation.node_id)
+
+
+def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOperationSet:
+    """Return the command for a failed or canceled step. `incomplete` means that a restore may have replaced some files."""
+    assert volume.operation is not None
+    operation = volume.operation
+    if operation.step == "cleanup":
+        left = f"a copy of the data may remain on node {operation.node_id}: {error}"
+        error = f"{operation.error}; {left}" if operation.error else f"the volume moved, but {left}"
+    has_target = operation.kind == "move" and operation.step not in ("backup", "cleanup")
+    after = replace(operation, step="cleanup" if has_target else "", waiting="", error=error)
+    if incomplete and operation.kind == "restore":
+        return replace(change(volume, after), restore_incomplete=True)
+    return change(volume, after)
+
+
+def next_backup_ns(volume: HostVolume) -> int | None:
+    """Return when a scheduled backup is due. Backups that were missed are made up for by a single one."""
+    if volume.backup is None or volume.deleting or volume.restore_incomplete:
+        return None
+    since_ns = volume.last_scheduled_time or volume.create_time
+    return next_launch(volume.backup.schedule, since_ns, volume.backup.time_zone)

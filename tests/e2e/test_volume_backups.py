@@ -1,0 +1,175 @@
+"""Host volume backups with the real restic on two clients."""
+
+import os
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from nomadpy.agent.volumes.backups import confine
+from nomadpy.demo.client import ApiError, until
+from tests.support.real_cluster import group, job, real_cluster, shell
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+SECRET = "storage-credential"
+SPEC = """
+name      = "{name}"
+plugin_id = "mkdir"
+node_id   = "{node}"
+capability {{
+  access_mode     = "single-node-writer"
+  attachment_mode = "file-system"
+}}
+{more}
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("backups")
+    (folder / "password").write_text("password\n")
+    (folder / "repository").mkdir()
+    extra = f"""client {{
+  volume_backups {{
+    repository    = "{folder}/repository"
+    password_file = "{folder}/password"
+    environment {{
+      B2_ACCOUNT = "{SECRET}"
+    }}
+  }}
+}}
+"""
+    with real_cluster(servers=1, clients=2, client_extra=extra) as running:
+        api = running.any_api
+        running.node_ids = [node["ID"] for node in api.get("/v1/nodes")]
+        for node_id in running.node_ids:
+            path, name = f"/v1/node/{node_id}", "volume_backups.restic.version"
+            until(lambda p=path, n=name: n in api.get(p)["Attributes"], seconds=30, what="restic")
+        yield running
+
+
+def nomadpy(cluster, *words):
+    return cluster.command(cluster.servers[0], *words)
+
+
+def create(cluster, folder, name, node, more="", namespace="default"):
+    spec = folder / "volume.hcl"
+    spec.write_text(SPEC.format(name=name, node=cluster.node_ids[node], more=more))
+    printed = nomadpy(cluster, "volume", "create", f"-namespace={namespace}", str(spec))
+    volume_id = printed.split(" with ID ")[1].split()[0]
+    return cluster.any_api.get(f"/v1/volume/host/{volume_id}?namespace={namespace}")
+
+
+def describe(root):
+    """Every entry's type, mode, owner, link count and contents, and each file's time."""
+    found = {}
+    for path in (root, *root.rglob("*")):
+        facts = path.lstat()
+        is_file = stat.S_ISREG(facts.st_mode)
+        content = (path.read_bytes(), facts.st_mtime_ns, facts.st_nlink) if is_file else None
+        target = path.readlink() if path.is_symlink() else None
+        found[path.relative_to(root)] = (facts.st_mode, facts.st_uid, facts.st_gid, content, target)
+    return found
+
+
+def fill(root):
+    (root / "dir" / "empty").mkdir(parents=True)
+    (root / "dir" / "größe\n.bin").write_bytes(os.urandom(3_000_000))
+    (root / "private").write_text("a")
+    (root / "private").chmod(0o4710)
+    os.link(root / "private", root / "dir" / "hard")
+    (root / "etc").symlink_to("/etc")
+    os.chown(root / "dir", 70, 71)
+    os.chown(root, 72, 73)
+
+
+def test_a_backup_is_restored_byte_for_byte_on_another_node_but_not_in_another_namespace(
+    cluster, tmp_path
+):
+    source, target = (create(cluster, tmp_path, "files", node) for node in (0, 1))
+    fill(Path(source["HostPath"]))
+    (Path(target["HostPath"]) / "stale").write_text("not in the backup")
+    (Path(target["HostPath"]) / ".nomadpy-restore").symlink_to(tmp_path)
+    backup = nomadpy(cluster, "volume", "backup", "create", source["ID"]).split()[-1]
+    assert backup in nomadpy(cluster, "volume", "backup", "list", target["ID"])
+    nomadpy(cluster, "volume", "backup", "restore", target["ID"], backup)
+    assert describe(Path(target["HostPath"])) == describe(Path(source["HostPath"]))
+    assert [path.name for path in tmp_path.iterdir()] == ["volume.hcl"]
+
+    api = cluster.any_api
+    nomadpy(cluster, "volume", "delete", target["ID"])
+    api.put("/v1/namespace/other", {"Name": "other"})
+    for name, namespace in (("files", "other"), ("another", "default")):
+        foreign = create(cluster, tmp_path, name, 1, namespace=namespace)
+        with pytest.raises(ApiError, match="has a backup"):
+            api.put(
+                f"/v1/volume/host/{foreign['ID']}/restore?backup={backup}&namespace={namespace}"
+            )
+    nomadpy(cluster, "volume", "backup", "delete", source["ID"], backup)
+    assert api.get(f"/v1/volume/host/{source['ID']}/backups") == []
+    assert SECRET not in str(cluster.api(cluster.clients[0]).get("/v1/agent/self"))
+
+
+def writer(name, before):
+    """A job that appends consecutive numbers to a file."""
+    script = "cd data; n=$(tail -n1 log); while :; do n=$((n+1)); echo $n >>log; sleep 0.02; done"
+    actions = [
+        {"Name": "before-backup", "Command": "/bin/sh", "Args": ["-c", before]},
+        {"Name": "after-backup", "Command": "/bin/sh", "Args": ["-c", "echo after >>data/hooks"]},
+    ]
+    task = shell(script, VolumeMounts=[{"Volume": "v", "Destination": "data"}], Actions=actions)
+    request = {"Name": "v", "Type": "host", "Source": name, "Sticky": True}
+    return job(name, group(task, Volumes={"v": request}))
+
+
+def test_a_volume_moves_with_its_job_although_the_target_agent_is_killed(cluster, tmp_path):
+    api, volume = cluster.any_api, create(cluster, tmp_path, "db", 0)
+    (first,) = cluster.run(writer("db", "echo before >>data/hooks"))
+    path = f"/v1/volume/host/{volume['ID']}"
+    with pytest.raises(ApiError, match="missing backup"):
+        api.put(f"{path}/restore")
+    nomadpy(cluster, "volume", "move", "-detach", "db")
+    until(lambda: api.get(path)["Operation"]["Step"] == "final-backup", seconds=90, what="the stop")
+    written = (Path(volume["HostPath"]) / "log").read_text()
+    until(lambda: api.get(path)["Operation"]["Step"] == "restore", seconds=90, what="the restore")
+    (target,) = (one for one in cluster.clients if one.name != first["NodeName"])
+    target.kill()
+    target.start()
+    until(lambda: not api.get(path)["Operation"]["Step"], seconds=90, what="the move")
+    moved = api.get(path)
+    assert (moved["Operation"]["Error"], moved["NodeID"]) == ("", cluster.node_ids[1])
+    (second,) = cluster.wait_allocs("db", "running", 1)
+    assert second["NodeID"] == moved["NodeID"]
+    log = Path(moved["HostPath"]) / "log"
+    until(lambda: len(log.read_text()) > len(written), seconds=30, what="more writes")
+    assert log.read_text().startswith(written)
+    assert log.with_name("hooks").read_text().split() == ["before", "after"]
+    assert not Path(volume["HostPath"]).exists()
+    cluster.stop_job("db")
+
+
+def test_scheduled_backups_are_pruned_and_a_failing_action_shows_in_the_status(cluster, tmp_path):
+    schedule = 'backup {\n  schedule = "*/2 * * * * * *"\n  keep = 1\n}'
+    api, volume = cluster.any_api, create(cluster, tmp_path, "cron", 0, schedule)
+    path, seen = f"/v1/volume/host/{volume['ID']}", set()
+
+    def is_pruned():
+        found = [one["ID"] for one in api.get(f"{path}/backups")]
+        seen.update(found)
+        return len(seen) > 1 and len(found) == 1
+
+    until(is_pruned, seconds=90, what="a second backup", every_s=1)
+    cluster.run(writer("cron", "echo secret; exit 3"))
+    failure = 'action "before-backup" of task "main" exited with code 3'
+    until(lambda: failure in nomadpy(cluster, "volume", "status", "cron"), seconds=90, what=failure)
+    assert "after" in (Path(volume["HostPath"]) / "hooks").read_text()
+
+
+def test_the_backup_process_cannot_follow_a_symlink_out_of_the_volume(tmp_path):
+    (tmp_path / "swapped").symlink_to("/etc")
+    line = [sys.executable, confine.__file__, tmp_path, "/bin/cat", tmp_path / "swapped/passwd"]
+    done = subprocess.run(line, capture_output=True, text=True, check=False)
+    assert "Too many levels of symbolic links" in done.stderr
