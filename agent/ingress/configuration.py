@@ -33,8 +33,6 @@ from nomadpy.models.nodes.proxy import ProxiedService
 
 STATS_SOCKET = "stats.sock"
 FILES = "files"
-RUNTIME_SERVERS = (2, 6)
-"""The version from which servers are added without a reload."""
 
 _HOST = "req.fhdr(host),field(1,:),lower,rtrim(.)"
 _SSL = "ssl strict-sni alpn h2,http/1.1 crt-list"
@@ -55,7 +53,6 @@ Place = tuple[str, int]
 class Host(NamedTuple):
     """What the configuration depends on in this host. user: the workers' user and group IDs, or None if the agent is not root."""
 
-    version: tuple[int, int]
     user: tuple[int, int] | None
     max_connections: int
 
@@ -91,7 +88,7 @@ class Configuration(NamedTuple):
 def configuration(site: Site, settings: IngressSettings, host: Host) -> Configuration:
     """Return the configuration that serves `site`."""
     writer = _Writer(site, settings)
-    lines = [*_global(settings, host), *_defaults(host), *writer.frontends()]
+    lines = [*_global(settings, host), *_defaults(), *writer.frontends()]
     lines += writer.builtin_backends()
     static, servers = list(lines), {}
     for route in site.routes:
@@ -100,7 +97,7 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
         servers.update(own)
         lines += backend
         lines += [f"server {key[1]} {one.options} weight {one.weight}" for key, one in own.items()]
-    mark = digest("\n".join(static if host.version >= RUNTIME_SERVERS else lines))
+    mark = digest("\n".join(static))
     lines.insert(1, f"description {mark}")
     sections = ("global", "defaults", "frontend ", "backend ")
     text = "".join(f"\n{one}\n" if one.startswith(sections) else f"  {one}\n" for one in lines)
@@ -124,7 +121,7 @@ def _global(settings: IngressSettings, host: Host) -> Iterator[str]:
         yield from ("chroot .", f"uid {host.user[0]}", f"gid {host.user[1]}")
 
 
-def _defaults(host: Host) -> Iterator[str]:
+def _defaults() -> Iterator[str]:
     yield "defaults"
     yield "mode http"
     yield "timeout connect 2s"
@@ -135,9 +132,8 @@ def _defaults(host: Host) -> Iterator[str]:
     # Only connections are retried. Keeping a copy of each request to repeat it costs a tenth of the throughput.
     yield "retries 3"
     yield "option redispatch 1"
-    if host.version >= RUNTIME_SERVERS:
-        # Otherwise a reload closes idle connections, on which a request may be under way.
-        yield "option idle-close-on-response"
+    # Otherwise a reload closes idle connections, on which a request may be under way.
+    yield "option idle-close-on-response"
 
 
 class _Writer:

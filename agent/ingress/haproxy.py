@@ -20,7 +20,8 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.ingress.configuration import FILES, Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
 
-OLDEST = (2, 4)
+OLDEST = (2, 6)
+"""The first version that adds servers without a reload."""
 MAX_CONNECTIONS = 50_000
 START_S, STOP_S = 30.0, 5.0
 RESIGNAL_S = 2.0
@@ -53,9 +54,9 @@ def find_program(path: str) -> Program | None:
         return None
     found = re.search(r"version ((\d+)\.(\d+)[\d.]*)", _run([path, "-v"], Path("/")))
     if found is None or (int(found[2]), int(found[3])) < OLDEST:
-        raise HaproxyError(f"{path} is not HAProxy 2.4 or later; upgrade it")
+        raise HaproxyError(f"{path} is not HAProxy 2.6 or later; upgrade it")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    host = Host((int(found[2]), int(found[3])), _worker_user(), min(MAX_CONNECTIONS, files // 3))
+    host = Host(_worker_user(), min(MAX_CONNECTIONS, files // 3))
     return Program(os.path.abspath(path), found[1], host)
 
 

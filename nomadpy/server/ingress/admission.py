@@ -67,7 +67,7 @@ def missing_haproxy(reads: Reads) -> list[str]:
     if not count:
         return []
     return [
-        f"{count} of {len(ready)} nodes do not serve ingress routes: install HAProxy 2.4 or later "
+        f"{count} of {len(ready)} nodes do not serve ingress routes: install HAProxy 2.6 or later "
         "on the nodes that receive web traffic"
     ]
 

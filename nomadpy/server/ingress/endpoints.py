@@ -13,6 +13,7 @@ from nomadpy.server.ingress.route_table import claimed_routes, with_instances
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 
 _TABLES = ("jobs", "services", "deployments", "nodes", "namespaces")
 
@@ -40,7 +41,7 @@ class IngressRoutes:
             ]
             return Found(index=max(map(snapshot.table_index, _TABLES)), value=shown)
 
-        keys = [("table", name) for name in _TABLES]
+        keys: list[Key] = [("table", name) for name in _TABLES]
         return await self._queries.answer(request.options, keys, read)
 
 

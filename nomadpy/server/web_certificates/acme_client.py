@@ -9,9 +9,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
-import josepy
 import requests
 from acme import challenges, client, errors, messages
+from josepy.errors import Error as JoseError
+from josepy.jwa import ES256
+from josepy.jwk import JWK, JWKEC
 
 from nomadpy import __version__
 from nomadpy.config.integrations.acme import AcmeBlock
@@ -32,11 +34,11 @@ RATE_LIMIT_S = 3600.0
 class _Network(client.ClientNetwork):
     """Stops at the next request once `canceled` is set, and keeps the last response for its Retry-After header."""
 
-    def __init__(self, key: josepy.JWK, ca_file: str, canceled: threading.Event) -> None:
+    def __init__(self, key: JWK, ca_file: str, canceled: threading.Event) -> None:
         verify: Any = ca_file or True
         super().__init__(
             key,
-            alg=josepy.ES256,
+            alg=ES256,
             verify_ssl=verify,
             user_agent=f"nomadpy/{__version__}",
             timeout=REQUEST_TIMEOUT_S,
@@ -65,7 +67,7 @@ def order_certificate(
     settings: AcmeBlock, account_key_pem: bytes, host_name: str, canceled: threading.Event
 ) -> KeyPair:
     """Register the account if needed, pass a challenge, and return a certificate with a new key. Raises OrderError."""
-    account_key = josepy.JWKEC.load(account_key_pem)
+    account_key = JWKEC.load(account_key_pem)
     network = _Network(account_key, settings.ca_file, canceled)
     try:
         with network.session:
@@ -89,12 +91,12 @@ def order_certificate(
         raise OrderError("the ACME server is not trusted; check server.acme.ca_file") from None
     except InvalidRequestError as cause:
         raise OrderError(f"the CA returned an unusable certificate: {cause.message}") from None
-    except (errors.Error, josepy.Error, OSError, ValueError, KeyError) as cause:
+    except (errors.Error, JoseError, OSError, ValueError, KeyError) as cause:
         reason = f"the request to {settings.directory} failed ({type(cause).__name__})"
         raise OrderError(reason, wait_s=_retry_after_s(network.last)) from None
 
 
-def _register(acme: client.ClientV2, settings: AcmeBlock, key: josepy.JWK) -> None:
+def _register(acme: client.ClientV2, settings: AcmeBlock, key: JWK) -> None:
     binding = None
     if settings.eab_key_id:
         binding = messages.ExternalAccountBinding.from_data(
@@ -113,9 +115,7 @@ def _register(acme: client.ClientV2, settings: AcmeBlock, key: josepy.JWK) -> No
         )
 
 
-def _order(
-    acme: client.ClientV2, settings: AcmeBlock, account_key: josepy.JWK, host_name: str
-) -> KeyPair:
+def _order(acme: client.ClientV2, settings: AcmeBlock, account_key: JWK, host_name: str) -> KeyPair:
     key_pem = new_key()
     order = acme.new_order(signing_request(key_pem, host_name))
     uses_dns = settings.challenge == "dns-01" or host_name.startswith("*.")

@@ -38,6 +38,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import WEB_CERTIFICATES
 
 log = logs.get(__name__)
@@ -67,7 +68,7 @@ class WebCertificates:
 
         def read(snapshot: Snapshot) -> Found:
             table, now_ns = snapshot.rows(WEB_CERTIFICATES), self._core.clock.now_ns()
-            rows = [row for _, row in table.items() if row.kind != "account" and visible.shows(row)]
+            rows = [row for row in values(table) if row.kind != "account" and visible.shows(row)]
             rows.sort(key=lambda row: (row.namespace, row.name, row.kind))
             shown = [_shown(row, _served(snapshot, row), now_ns) for row in rows]
             return Found(index=snapshot.table_index(WEB_CERTIFICATES.name), value=shown)
@@ -101,7 +102,7 @@ class WebCertificates:
         row = table.get((namespace, "uploaded", request.id))
         if row is None:
             raise NotFoundError(f'uploaded certificate "{request.id[:128]}" not found')
-        for user in table.unordered("namespace", namespace):
+        for user in select(table, "namespace", namespace):
             if user.uploaded == row.name:
                 raise ConflictError(
                     f'certificate "{row.name}" is used by job "{user.jobs[0]}"; change or stop the job first'
@@ -139,7 +140,7 @@ class WebCertificates:
 
     def _build(self, snapshot: Snapshot) -> Bundles:
         table, acme = snapshot.rows(WEB_CERTIFICATES), self._core.settings.acme
-        in_use = sorted((row for _, row in table.items() if row.jobs), key=lambda row: row.key)
+        in_use = sorted((row for row in values(table) if row.jobs), key=lambda row: row.key)
         hosts: dict[CertificateKey, list[str]] = {}
         sources: dict[CertificateKey, StoredCertificate] = {}
         for row in in_use:

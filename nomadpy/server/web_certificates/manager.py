@@ -30,6 +30,7 @@ from nomadpy.server.web_certificates.private_keys import PrivateKeys
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import values
 
 log = logs.get(__name__)
 
@@ -100,7 +101,7 @@ class CertificateManager(Duty):
         snapshot, now_ns = self._core.snapshot(), self._core.clock.now_ns()
         if snapshot.log_format() < CERTIFICATES_FORMAT:
             return None
-        stored = dict(snapshot.rows(schema.WEB_CERTIFICATES).items())
+        stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
         found = plan(stored, self._wanted(snapshot), issuers, now_ns)
         rows = found.rows or self._reencrypted(snapshot, stored.values())

@@ -9,6 +9,7 @@ import msgspec
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.state import schema
+from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables.operator import retire_rekeyed
 
@@ -41,7 +42,7 @@ def write(
 
 def delete_namespace(tx: Transaction, namespace: str) -> None:
     """Delete a namespace's certificates, so that a later namespace of the same name does not inherit them."""
-    for row in list(tx.rows(schema.WEB_CERTIFICATES).unordered("namespace", namespace)):
+    for row in select(tx.rows(schema.WEB_CERTIFICATES), "namespace", namespace):
         tx.delete(schema.WEB_CERTIFICATES, row.key)
 
 

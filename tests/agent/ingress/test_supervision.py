@@ -177,5 +177,5 @@ async def test_without_a_usable_haproxy_routes_are_reported_and_host_names_work(
         await node.serve(services=[named])
         assert (await node.get(f"{PLAIN}:443/")).seen["name"] == "one"
         await node.serve(route("web"), wait=False)
-        await reported(node, "/bin/true is not HAProxy 2.4 or later")
+        await reported(node, "/bin/true is not HAProxy 2.6 or later")
         assert "ingress.haproxy.version" not in node.attributes
