@@ -29,12 +29,15 @@ from nomadpy.fsm.commands import Applied, Command
 from nomadpy.models.access.variable import Written
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.kv import SealedOperation
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.server.reads.query import Found
 from nomadpy.server.server import Server
+from nomadpy.state.reads import Reads
+from nomadpy.state.tables import node_subnets
 
 KIT_CA = "nomadpy fault-injection kit CA"
 
@@ -53,6 +56,7 @@ SERVER_MUTATIONS = {
     "overcommit": "put every allocation on the first node, whether it fits or not",
     "skip-fsync": "acknowledge writes without fsync; a power failure exposes it",
     "bless-deployment": "report every failed deployment as successful",
+    "reuse-subnet": "assign every node the first subnet of the cluster network",
 }
 AGENT_MUTATIONS = {
     "forget-task": "fail to recover tasks after an agent restart",
@@ -63,6 +67,7 @@ AGENT_MUTATIONS = {
     "leak-interface": "leak an interface for every allocation",
     "leak-rule": "leak a firewall rule for every allocation",
     "leak-mount": "leak a mount for every allocation",
+    "reuse-address": "forget which addresses the node's other allocations have",
     "print-secret": "log the environment of every task",
 }
 MUTATIONS = SERVER_MUTATIONS | AGENT_MUTATIONS
@@ -102,6 +107,8 @@ def break_server(server: Server, name: str) -> None:
         _lose_wakes(server)
     elif name == "index-goes-back":
         _go_back(server)
+    elif name == "reuse-subnet":
+        _replace(node_subnets, "_free", _first_subnet)
     else:
         propose = {
             "drop-acknowledged-write": _drop_writes,
@@ -125,6 +132,9 @@ def break_agent(drivers: Iterable[Driver], name: str) -> None:
     log.error("THIS AGENT IS BROKEN ON PURPOSE", mutation=name, effect=MUTATIONS[name])
     if name == "leak-dir":
         _replace(HostDirectories, "remove", _keep)
+        return
+    if name == "reuse-address":
+        _replace(AllocNetworks, "add", _with_own_leases(AllocNetworks.add))
         return
     if name in _LEFT:
         _replace(HostDirectories, "remove", _remove_and(HostDirectories.remove, _LEFT[name]))
@@ -243,6 +253,10 @@ def _open_locks(server: Server, propose: Propose) -> Propose:
     return broken
 
 
+def _first_subnet(_: Reads, config: ClusterNetwork) -> str:
+    return f"{config.cidr.partition('/')[0]}/{config.node_prefix}"
+
+
 def _lose_jobs(_: Server, propose: Propose) -> Propose:
     count = itertools.count(1)
 
@@ -321,6 +335,17 @@ async def _find_nothing(handle: TaskHandle, _: TaskConfig) -> None:
 
 async def _keep(_self: HostDirectories, _alloc_id: str) -> None:
     return
+
+
+def _with_own_leases(
+    add: Callable[[AllocNetworks, Record, int], Record],
+) -> Callable[[AllocNetworks, Record, int], Record]:
+    def broken(self: AllocNetworks, record: Record, step: int) -> Record:
+        assert record.chain is not None
+        record.chain["plugins"][0]["ipam"]["dataDir"] = self.folder(record.container)
+        return add(self, record, step)
+
+    return broken
 
 
 def _remove_and(

@@ -299,14 +299,14 @@ def test_work_and_services_resume_after_a_power_cut(guest):
 
 
 def test_wireguard_connects_a_node_behind_nat_and_survives_key_rotation(guest):
-    if guest.attempt("test -e /etc/nomadpy/admin.env").returncode:
-        guest.run("nomadpy cluster init -raw-exec")
+    # On a busy machine, an emulated agent starts too slowly for these commands. They resume when rerun.
+    if guest.attempt("test -s /etc/nomadpy/admin.env").returncode:
+        guest.until(lambda: guest.run("nomadpy cluster init -raw-exec"), "the cluster runs")
     guest.log_in()
-    token = guest.api("cluster/join-token", {"Role": "client"})["Token"]
+    token = guest.until(lambda: guest.api("cluster/join-token", {"Role": "client"}), "a token")
     guest.run(overlay.BEHIND_NAT)
-    guest.run(
-        f"{overlay.REMOTE} cluster join -no-service -raw-exec -node remote {overlay.DATA} {token}"
-    )
+    join = f"{overlay.REMOTE} cluster join -no-service -raw-exec -node remote {overlay.DATA}"
+    guest.until(lambda: guest.run(f"{join} {token['Token']}"), "the client joins")
 
     def backends():
         return {one["Name"]: one["Backend"] for one in guest.api("network/status")["Nodes"]}

@@ -56,6 +56,7 @@ def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int 
         pytest.param("place-twice", "placement", "placement", "twice", marks=real),
         # Cpu or a port: what runs out first is told.
         pytest.param("overcommit", "capacity", "capacity", "allocated|assigned twice", marks=real),
+        pytest.param("reuse-subnet", "subnets", "subnets", "two nodes", marks=long),
     ],
 )
 def test_a_broken_server_is_found_out(
@@ -93,6 +94,15 @@ def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> Non
     found = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
     assert found["survive"].valid is False
     assert "restarted" in found["survive"].summary
+
+
+@pytest.mark.real_time
+@pytest.mark.slow
+@pytest.mark.long
+def test_an_address_that_two_allocations_have_is_detected(tmp_path: Path) -> None:
+    found = refute(tmp_path, "reuse-address", "addresses", seconds=20)["addresses"]
+    assert found.valid is False
+    assert "in use by allocation" in found.summary
 
 
 @pytest.mark.real_time
