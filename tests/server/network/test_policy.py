@@ -137,6 +137,18 @@ async def test_the_end_of_an_addresses_previous_owner_does_not_affect_the_next()
         assert first.view.endpoints["10.160.0.2"].alloc_id == new.id
 
 
+async def test_an_allocation_whose_agent_is_down_stays_reachable_but_leaves_its_service():
+    async with two_clients() as (world, first, second):
+        await first.start("web", "10.160.0.2")
+        db = await second.start("db", "10.160.1.2", services=[{"Name": "db"}])
+        await second.serve(db, "db")
+        await second.node.heartbeat("down")
+        await world.until(lambda: world.state.alloc(db.id).client_status == "lost")
+        await first.fetch()
+        endpoint = first.view.endpoints["10.160.1.2"]
+        assert (endpoint.alloc_id, endpoint.serves) == (db.id, ())
+
+
 async def test_a_virtual_address_lasts_until_the_job_is_purged_and_has_only_healthy_instances():
     async with two_clients() as (world, first, _):
         db = await first.start("db", "10.160.0.2", services=[{"Name": "db"}])
