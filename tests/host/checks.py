@@ -300,7 +300,7 @@ def test_work_and_services_resume_after_a_power_cut(guest):
 
 def test_wireguard_connects_a_node_behind_nat_and_survives_key_rotation(guest):
     # On a busy machine, an emulated agent starts too slowly for these commands. They resume when rerun.
-    if guest.attempt("test -s /etc/nomadpy/admin.env").returncode:
+    if guest.attempt(f"{CLI} node status").returncode:
         guest.until(lambda: guest.run("nomadpy cluster init -raw-exec"), "the cluster runs")
     guest.log_in()
     token = guest.until(lambda: guest.api("cluster/join-token", {"Role": "client"}), "a token")
