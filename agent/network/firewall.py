@@ -86,8 +86,15 @@ class Firewall:
                 program = "ip6tables" if ":" in subnet else "iptables"
                 self._run([program, "-w", "-N", ADMIN_CHAIN], inside, may_fail=True)
                 comment = ["-m", "comment", "--comment", f"nomadpy bridge {name}"]
+                accepted = [["-o", name, "-d", subnet]]
+                if routed:
+                    # Otherwise each packet passes the plugin's rules for every allocation.
+                    accepted.append(["-i", name, "-s", subnet, "-d", routed])
                 for table, chain, rule in (
-                    ("filter", ADMIN_CHAIN, ["-o", name, "-d", subnet, *comment, "-j", "ACCEPT"]),
+                    *(
+                        ("filter", ADMIN_CHAIN, [*one, *comment, "-j", "ACCEPT"])
+                        for one in accepted
+                    ),
                     (
                         "nat",
                         "POSTROUTING",

@@ -128,7 +128,11 @@ class Kernel:
             if not has_allocations():
                 _delete_links(WIREGUARD, VXLAN, BRIDGE)
                 self._firewall.close_bridge(BRIDGE)
-        lines = [] if BRIDGE in _links() else [f"link add {BRIDGE} type bridge"]
+        # Otherwise the bridge takes the lowest address of its ports, and loses it when that allocation stops.
+        link, mac = _links().get(BRIDGE), plan.mac_of(member.subnet)
+        lines = [] if link else [f"link add {BRIDGE} address {mac} type bridge"]
+        if link and link["address"] != mac:
+            lines.append(f"link set {BRIDGE} address {mac}")
         lines += [
             f"link set {BRIDGE} alias {','.join(label)} up",
             f"address replace {member.gateway}/{member.config.node_prefix} brd + dev {BRIDGE}",

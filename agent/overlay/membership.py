@@ -12,6 +12,8 @@ from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 BRIDGE = "nomadpy0"
 WIREGUARD = "nomadpy-wg"
 VXLAN = "nomadpy-vx"
+TUNNEL_INTERFACES, OWN_INTERFACES = '"nomadpy-*"', '"nomadpy*"'
+"""nftables patterns for the tunnels, and for those and the bridge. A prefix is cheaper to match than a set of names."""
 STATE_DIR_NAME = "overlay"
 """The directory in the client's state directory with its keys and its copy of the subnet table."""
 

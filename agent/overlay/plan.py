@@ -9,7 +9,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
-from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD, Member
+from nomadpy.agent.overlay.membership import (
+    BRIDGE,
+    OWN_INTERFACES,
+    TUNNEL_INTERFACES,
+    VXLAN,
+    WIREGUARD,
+    Member,
+)
 from nomadpy.agent.overlay.peers import Change
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT, NodeSubnet, gateway_of
 
@@ -18,9 +25,6 @@ KEEPALIVE_S = 25
 """Short enough for common NAT timeouts, as WireGuard's documentation recommends."""
 OVERHEAD = {WIREGUARD: 80, VXLAN: 50}
 """Bytes that a tunnel adds to each packet. WireGuard's figure allows for an IPv6 endpoint."""
-# A prefix is cheaper to match than a set of names, and these rules see every packet.
-_TUNNELS = '"nomadpy-*"'
-_OWN = '"nomadpy*"'
 # The source address of the inner packet follows the UDP (8), VXLAN (8) and Ethernet (14) headers and 12 bytes of IPv4.
 _INNER_SOURCE = f"@th,{(8 + 8 + 14 + 12) * 8},32"
 
@@ -45,7 +49,7 @@ def tunnel_to(member: Member, peer: NodeSubnet | None) -> str:
 
 
 def mac_of(subnet: str) -> str:
-    """Return the MAC address of a node's VXLAN interface, which every node can derive."""
+    """Return the MAC address of a node's bridge and VXLAN interface, which every node can derive."""
     return f"02:6e:{IPv4Address(gateway_of(subnet)).packed.hex(':')}"
 
 
@@ -107,9 +111,19 @@ def ruleset(member: Member) -> list[str]:
     WireGuard itself checks that a peer sends only from its own subnet. For VXLAN, the set `senders` pairs each node's
     address with its subnet. Tasks must not reach the VXLAN port, because masquerading would give their packets the node's
     address. The host's ports stay closed to other nodes' allocations, because those rely on knowing who is calling.
-    VXLAN's outer packets skip connection tracking, because the inner ones are tracked.
+    VXLAN's outer packets skip connection tracking, because the inner ones are tracked. Neighbors on the bridge must keep
+    talking through the host, where policy applies, so they get no ICMP redirects. Every hook and rule costs throughput.
     """
     cidr, mask = member.config.cidr, int(IPv4Network(member.subnet).netmask)
+    own, tunnels = OWN_INTERFACES, TUNNEL_INTERFACES
+    notrack = f"udp dport {VXLAN_PORT} ip daddr != {cidr} notrack"
+    untracked = f"""
+            chain prerouting {{
+                type filter hook prerouting priority raw
+                {notrack}
+            }}"""
+    if VXLAN not in member.tunnels:
+        notrack = untracked = ""
     text = f"""
         table ip {TABLE}
         delete table ip {TABLE}
@@ -117,29 +131,26 @@ def ruleset(member: Member) -> list[str]:
             set senders {{
                 typeof ip saddr . {_INNER_SOURCE}
             }}
-            chain untracked_in {{
-                type filter hook prerouting priority raw
-                udp dport {VXLAN_PORT} ip daddr != {cidr} notrack
-            }}
-            chain untracked_out {{
+            {untracked}
+            chain output {{
                 type filter hook output priority raw
-                udp dport {VXLAN_PORT} ip daddr != {cidr} notrack
+                {notrack}
+                icmp type redirect oifname "{BRIDGE}" drop
             }}
             chain input {{
                 type filter hook input priority filter - 10
                 udp dport {VXLAN_PORT} ip saddr . {_INNER_SOURCE} & {mask:#x} @senders accept
                 udp dport {VXLAN_PORT} drop
-                iifname {_TUNNELS} ip protocol != icmp ct state != {{ established, related }} drop
+                iifname {tunnels} ip protocol != icmp ct state != {{ established, related }} drop
             }}
             chain forward {{
                 type filter hook forward priority filter - 10
-                tcp flags & (syn | rst) == syn oifname {_TUNNELS} tcp option maxseg size set rt mtu
-                iifname {_TUNNELS} ct state established accept
+                tcp flags & (syn | rst) == syn oifname {tunnels} tcp option maxseg size set rt mtu
+                iifname {own} oifname {own} ct state established accept
                 iifname "{BRIDGE}" ip saddr != {member.subnet} drop
-                iifname {_OWN} oifname {_OWN} ct state established accept
-                iifname {_TUNNELS} oifname != "{BRIDGE}" ct state != related drop
-                iifname != {_OWN} oifname "{BRIDGE}" ip saddr {cidr} drop
-                iifname "{BRIDGE}" oifname != {_OWN} ip daddr {cidr} reject
+                iifname {tunnels} oifname != "{BRIDGE}" ct state != {{ established, related }} drop
+                iifname != {own} oifname "{BRIDGE}" ip saddr {cidr} drop
+                iifname "{BRIDGE}" oifname != {own} ip daddr {cidr} reject
                 udp dport {VXLAN_PORT} ip daddr != {cidr} drop
             }}
         }}"""

@@ -89,7 +89,12 @@ class PolicyKernel:
         routes += [f"route replace {half} via {member.gateway} dev eth0" for half in halves]
         run("nsenter", f"--net={namespace}", "ip", "-batch", "-", stdin="\n".join([*routes, ""]))
         # With br_netfilter, a connection to the allocation's own virtual address is bridged back to its port.
-        run("ip", "link", "set", "dev", port.interface, "type", "bridge_slave", "hairpin", "on")
+        # A static entry replaces flooding, which would show a port the frames for its neighbors.
+        settings = [
+            f"fdb replace {port.mac} dev {port.interface} master static",
+            f"link set dev {port.interface} hairpin on flood off",
+        ]
+        run("bridge", "-batch", "-", stdin="\n".join([*settings, ""]))
 
     def forget_udp_flows(self, flows: Iterable[tuple[str, str]]) -> None:
         """Unpin UDP flows, each a virtual address and a former instance. A client that keeps sending would never move."""

@@ -6,7 +6,8 @@ The rules are in the host's network namespace, out of the tasks' reach.
   routed, even between neighbors, and br_netfilter is not needed.
 - Both the source's node and the destination's node must allow a connection. An allocation starts only once its node has
   a current view, so a reused address is judged correctly by one of them, however stale the other is.
-- Every packet is judged by its connection's two ends, so revoking access also ends open connections.
+- A packet is judged by its connection's two ends. Within the cluster network, the verdict is cached in the connection's
+  mark until the rules change, so revoking access also ends open connections.
 
 Job and namespace names appear only as hashes, so user text never becomes nftables syntax.
 """
@@ -19,7 +20,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import msgspec
 
-from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD, Member
+from nomadpy.agent.overlay.membership import OWN_INTERFACES, Member
 from nomadpy.agent.policy.nft_script import Chain, Name, Ruleset, Set
 from nomadpy.agent.policy.view import Port, View
 from nomadpy.models.network.policy import EVERYONE, AllocEndpoint, Profile, is_isolated, may_connect
@@ -44,6 +45,7 @@ def ruleset(member: Member, ports: Collection[Port], view: View) -> Ruleset:
     builder.add_ports(ports)
     builder.add_policies(local)
     builder.add_services(backends(ports, view))
+    builder.add_verdict_cache()
     return Ruleset(builder.chains, builder.sets)
 
 
@@ -73,8 +75,11 @@ class _Builder:
     def add_ports(self, ports: Collection[Port]) -> None:
         for name, kind, keys in (
             ("ports", "ifname", [f'"{one.interface}"' for one in ports]),
-            ("macs", "ifname . ether_addr", [f'"{one.interface}" . {one.mac}' for one in ports]),
-            ("ips", "ifname . ipv4_addr", [f'"{one.interface}" . {one.address}' for one in ports]),
+            (
+                "senders",
+                "ifname . ether_addr . ipv4_addr",
+                [f'"{one.interface}" . {one.mac} . {one.address}' for one in ports],
+            ),
         ):
             self.sets["bridge", name] = Set(kind, dict.fromkeys(keys, ""))
         hairpins = {f"{one.address} . {one.address}": "" for one in ports}
@@ -101,6 +106,19 @@ class _Builder:
             self.chains["ip", f"service_{address}"] = Chain([rule])
         verdicts = {address: f"goto service_{address}" for address in services}
         self.sets["ip", "services"] = Set(_VERDICTS, verdicts)
+
+    def add_verdict_cache(self) -> None:
+        """Call this last, because the mark is a digest of all other rules."""
+        contents = list(self.chains.items()), list(self.sets.items())
+        mark = f"{int(_digest(contents)[:8], 16) or 1:#x}"
+        forward, own = self.chains["ip", "forward"], f"iifname {OWN_INTERFACES}"
+        self.chains["ip", "forward"] = forward._replace(
+            rules=[
+                f"ct mark {mark} {own} accept",
+                *forward.rules,
+                f"{own} oifname {OWN_INTERFACES} ct mark set {mark}",
+            ]
+        )
 
     def _outbound(self, profile: Profile, peers: str) -> list[str]:
         config = self._member.config
@@ -148,7 +166,7 @@ def _digest(value: object) -> str:
 
 def _base_chains(member: Member) -> dict[Name, Chain]:
     config, bridge = member.config, f'"{member.bridge}"'
-    inside = f'{{ {bridge}, "{WIREGUARD}", "{VXLAN}" }}'
+    inside = OWN_INTERFACES
     pool = IPv4Network(config.cidr)
     mask = IPv4Address(int(pool.netmask) | int(IPv4Network(member.subnet).hostmask))
     forward = [
@@ -174,27 +192,20 @@ def _base_chains(member: Member) -> dict[Name, Chain]:
         "drop",
     ]
     from_port = [
+        "meta pkttype host iifname . ether saddr . ip saddr @senders accept",
         "iifname != @ports accept",
-        "iifname . ether saddr != @macs drop",
-        "ether type ip meta pkttype host iifname . ip saddr @ips accept",
         (
-            f"ether type arp arp daddr ip {member.gateway} iifname . arp saddr ip @ips "
-            "iifname . arp saddr ether @macs accept"
+            f"arp daddr ip {member.gateway} iifname . ether saddr . arp saddr ip @senders "
+            "iifname . arp saddr ether . arp saddr ip @senders accept"
         ),
         "drop",
     ]
-    # The bridge floods frames for a MAC address that it has forgotten.
-    to_port = ["oifname @ports ether type ip oifname . ip daddr != @ips drop"]
     return {
         ("bridge", "from_port"): Chain(from_port, "filter hook prerouting priority -200"),
-        ("bridge", "to_port"): Chain(to_port, "filter hook postrouting priority -200"),
         ("ip", "forward"): Chain(forward, "filter hook forward priority -10"),
         ("ip", "input"): Chain(
             [f"iifname {bridge} ct direction original jump outbound"],
             "filter hook input priority -10",
-        ),
-        ("ip", "output"): Chain(
-            [f"oifname {bridge} icmp type redirect drop"], "filter hook output priority -10"
         ),
         ("ip", "balance"): Chain(
             [f"iifname {bridge} ip daddr vmap @services"], "nat hook prerouting priority -110"

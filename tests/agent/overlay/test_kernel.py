@@ -119,6 +119,13 @@ def test_damage_is_noticed_and_repaired(first, tmp_path, damage):
     assert first_to_arrive(tmp_path, "10.160.1.9") == "10.160.1.9"
 
 
+@pytest.mark.usefixtures("first")
+def test_the_gateway_keeps_its_mac_address_as_allocations_come_and_go():
+    before = host.run("ip", "-brief", "link", "show", BRIDGE).split()[2]
+    ip("link", "add", "lowest", "address", "02:00:00:00:00:01", "master", BRIDGE, "type", "veth")
+    assert host.run("ip", "-brief", "link", "show", BRIDGE).split()[2] == before
+
+
 def test_a_peer_that_moves_or_leaves_is_updated_in_place(first):
     moved = replace(ROWS[2], endpoint=Endpoint(address="10.88.0.33", vxlan=True))
     first.update(MEMBERS[0], [(ROWS[2], moved)], keepalive=False)

@@ -23,6 +23,25 @@ SERVE = (
     "[(c.sendall(f'{c.getsockname()[0]} {a[0]}'.encode()), c.close()) for c, a in iter(s.accept, None)]"
 )
 ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], int(sys.argv[2])), 1.5).recv(99).decode())"
+STREAM = """
+import socket, time
+peer = socket.create_server(("", 7000)).accept()[0]
+while peer.send(b"."):
+    time.sleep(0.05)
+"""
+FOLLOW = """
+import socket, time
+while (peer := socket.socket()).connect_ex(("HOST", 7000)):
+    time.sleep(0.1)
+peer.recv(10, socket.MSG_WAITALL)
+print("open", flush=True)
+peer.settimeout(3)
+try:
+    while peer.recv(99):
+        pass
+except TimeoutError:
+    print("silent")
+"""
 CHECK = {"Name": "up", "Type": "tcp", "Interval": SECOND, "Timeout": SECOND, "AddressMode": "alloc"}
 
 
@@ -238,6 +257,27 @@ def test_allow_from_opens_a_running_job_to_one_other_job(cluster):
     assert not ask(cluster.locked, cluster.db3.address)
     assert not ask(cluster.db3, cluster.guest.address)
     assert [one.id for one in running(cluster, "db", count=2)] == [cluster.db2.id, cluster.db3.id]
+
+
+def test_removing_an_entry_cuts_off_an_open_connection(cluster):
+    def python(task, code):
+        words = ["nsenter", f"--net={task.namespace}", sys.executable, "-S", "-c", code]
+        return subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
+
+    with (
+        python(cluster.db3, STREAM) as server,
+        python(cluster.guest, FOLLOW.replace("HOST", cluster.db3.address)) as client,
+    ):
+        try:
+            assert client.stdout.readline() == "open\n"
+            submit_db(cluster)
+            assert client.communicate(timeout=60)[0] == "silent\n"
+            assert server.poll() is None
+        finally:
+            server.kill()
+            client.kill()
+    submit_db(cluster, NetworkPolicy={"AllowFrom": ["other/guest"]})
+    wait(lambda: ask(cluster.guest, cluster.db3.address), "the entry to apply again")
 
 
 def test_a_reused_address_inherits_nothing_from_a_node_whose_agent_is_down(cluster):

@@ -87,7 +87,10 @@ def test_one_more_peer_among_thousands_is_one_new_element():
     peers = [endpoint(f"10.161.{n // 250}.{n % 250 + 2}") for n in range(5000)]
     known = [endpoint("10.160.0.2"), *peers]
     before, after = (ruleset([port(2)], one) for one in (known, [*known, endpoint("10.162.0.2")]))
-    [line] = nft_script.difference(before, after)
+    *forward, line = nft_script.difference(before, after)
+    # This chain has the mark of cached verdicts.
+    assert all(" nomadpy_policy forward" in one for one in forward)
+    assert len(forward) < 10
     assert line.startswith("add element")
     assert line.endswith("{ 10.162.0.2 }")
 
