@@ -29,6 +29,7 @@ def cluster():
         pytest.skip("these hosts would use WireGuard")
     with lan() as add_host:
         hosts = [add_host(f"h{number}", 10 + number) for number in (1, 2, 3)]
+        hosts[1].ip("link set eth0 mtu 1400")
         hosts[0].init("-raw-exec")
         for host in hosts[1:]:
             host.join(hosts[0], "-node", host.name, "-raw-exec")
@@ -100,6 +101,12 @@ def test_new_allocations_reach_each_other_with_their_own_address_and_old_ones_ke
     assert inside(cluster.hosts[1].namespace, sys.executable, "-c", ASK, cluster.early.address)
 
 
+def test_an_allocations_mtu_follows_its_nodes_interface(cluster):
+    for name, mtu in (("h1", 1450), ("h2", 1350)):
+        namespace = f"/run/nomadpy/network/{cluster.tasks[name].id}/netns"
+        assert f" mtu {mtu} " in inside(namespace, "ip", "link", "show", "eth0")
+
+
 def test_a_firewall_reload_and_deleted_interfaces_and_routes_are_repaired(cluster):
     first, second, third = cluster.hosts
     inside(first.namespace, "nft", "flush", "ruleset")
@@ -121,7 +128,9 @@ def test_traffic_flows_without_agents_and_a_client_restores_its_tunnel_without_s
         host.stop(signal.SIGKILL)
     assert all_connected(cluster)
     client = cluster.hosts[1]
+    # A reboot loses these, too.
     client.ip("link delete nomadpy-vx")
+    inside(client.namespace, "nft", "flush", "ruleset")
     client.start()
     wait(lambda: all_connected(cluster), "the tunnel to come back from the disk")
     client.stop()
