@@ -298,6 +298,12 @@ def test_work_and_services_resume_after_a_power_cut(guest):
     until_status(guest, "work", "complete", 3)
 
 
+def test_wireguard_tunnels_cross_nat_and_enforce_policy_without_agents(guest):
+    script = Path(__file__).with_name("wireguard_kernel.py").read_text()
+    steps = guest.run("/opt/nomadpy/bin/python3 -", stdin=script)
+    assert steps.split() == ["connected", "rotated", "blocked"]
+
+
 def test_wireguard_connects_a_node_behind_nat_and_survives_key_rotation(guest):
     # On a busy machine, an emulated agent starts too slowly for these commands. They resume when rerun.
     if guest.attempt(f"{CLI} node status").returncode:
