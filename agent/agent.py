@@ -16,6 +16,8 @@ from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactSettings
 from nomadpy.agent.consul.external import ExternalConsul
+from nomadpy.agent.csi.host import PluginHost
+from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
@@ -64,6 +66,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import csi
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
@@ -83,7 +86,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     data_dir: holds `client.db`. alloc_dir: holds allocations. http_addr: host:port of the node's API. host_volumes:
     static volumes by name. host_volumes_dir: where dynamic volumes are created; "" disables them.
-    host_volume_plugin_dir: holds volume plugins. reserved: resources withheld from tasks. options: free-form driver
+    host_volume_plugin_dir: holds volume plugins. csi_dir: where CSI plugins mount volumes.
+    reserved: resources withheld from tasks. options: free-form driver
     and fingerprint settings.
 
     task_certificates: False in clusters without a CA. credentials_wait_s: how long a starting task waits for signed
@@ -109,6 +113,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     host_volumes_dir: str = ""
     host_volume_plugin_dir: str = ""
     volume_backups: VolumeBackupsBlock | None = None
+    csi_dir: str = ""
     node_max_allocs: int = 0
     options: dict[str, str] = {}
     max_kill_timeout_s: float = 30.0
@@ -198,13 +203,14 @@ class Agent:
         devices: Devices | None = None,
         renderer: Renderer | None = None,
         connect_vault: Connect | None = None,
+        csi_host: PluginHost | None = None,
         inside: Callable[[str], str] = lambda _: "",
         local_addresses: Callable[[], list[str]] = list,
         observers: Sequence[TaskObserver] = (),
         before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
         on_reply: Callable[[NodeReply], None] = lambda _: None,
     ) -> None:
-        """state, directories, credentials, renderer, connect_vault: None uses the real ones; the simulator passes its own.
+        """state, directories, credentials, renderer, connect_vault, csi_host: None uses the real ones; the simulator passes its own.
 
         caller: connects to the servers. servers: updated with addresses from heartbeats. fingerprint: fingerprints
         the host. more_hooks: run after the standard hooks. inside: see agent/services/probes.py. Raises OSError if
@@ -271,6 +277,17 @@ class Agent:
                 users=lambda name: [self.sync.runners[one] for one in self._users_of_volume(name)],
                 publish=lambda attributes: self.say("volume backups", attributes),
             )
+        self.csi = NodeCSI(
+            caller,
+            csi_host or PluginHost(),
+            sockets_dir=str(Path(config.data_dir) / "csi"),
+            mounts_dir=config.csi_dir or str(Path(config.data_dir).parent / "csi"),
+            credentials=self.credentials,
+            allocations=lambda: self.sync,
+            changed=self._changed,
+            clock=clock,
+            entropy=entropy,
+        )
         self.devices = devices or Devices()
         signed = credentials or ServerCredentials(
             caller,
@@ -342,6 +359,8 @@ class Agent:
             templates=self._templates,
             vaults=self._vaults,
             consul=consul.hook if consul else None,
+            csi=self.csi,
+            drivers=drivers,
         )
         context = RunnerContext(
             drivers=drivers,
@@ -359,7 +378,7 @@ class Agent:
             before_removal=before_removal,
         )
         self._entropy = entropy
-        self.sync = AllocSync(
+        self.sync: AllocSync = AllocSync(
             context,
             caller,
             self._proof,
@@ -421,6 +440,9 @@ class Agent:
         self.volumes.serve(registry)
         if self._backups is not None:
             self._backups.serve(registry)
+        registry.register(csi.CONTROLLER, self.csi.call_controller)
+        registry.register(csi.UNMOUNT, self.csi.mounts.release)
+        registry.register(csi.EXPAND, self.csi.mounts.expand)
 
     def say(self, part: str, attributes: dict[str, str]) -> None:
         """Replace the node attributes published by a component that runs alongside the agent."""
@@ -517,6 +539,7 @@ class Agent:
             attributes={
                 **(found.attributes or {}),
                 **self.volumes.attributes(),
+                **self.csi.plugins.attributes(),
                 **peer_attribute(
                     config.options, (found.attributes or {}).get(ADDRESS_ATTRIBUTE, "")
                 ),
@@ -530,6 +553,8 @@ class Agent:
                 **self._full(),
             },
             host_volumes={**static, **self.volumes.offered()},
+            csi_controller_plugins=self.csi.plugins.reported("controller"),
+            csi_node_plugins=self.csi.plugins.reported("node"),
             node_max_allocs=config.node_max_allocs,
             links=found.links or {},
             node_resources=self.devices.on_node(found.node_resources),

@@ -72,6 +72,10 @@ class HookWalk(Generic[Subject]):
             [await hook.restore(self._subject, state) for hook, state in self._hooks]
         )
 
+    def state_of(self, name: str) -> HookState:
+        """Return the state of the hook with this name."""
+        return next(state for hook, state in self._hooks if hook.name == name)
+
     def give_up(self, reason: str) -> None:
         """Abandon preparation and notify everything that is waiting for it."""
         self._failure = reason

@@ -6,15 +6,18 @@ shared resources such as the network are ready for every task.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from nomadpy.agent.alloc_dir.disk_migration import BringsDisk
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.hook import ArtifactHook
+from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
+from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.hooks.base import AllocHook, TaskHook
+from nomadpy.agent.hooks.csi import CSIPluginHook, CSIVolumesHook
 from nomadpy.agent.hooks.devices import DevicesHook
 from nomadpy.agent.hooks.disk import DiskHook
 from nomadpy.agent.hooks.disk_limit import DiskLimitHook
@@ -59,6 +62,8 @@ def standard_hooks(
     vaults: TaskVaults,
     clock: Clock,
     artifacts: Fetcher,
+    csi: NodeCSI,
+    drivers: Mapping[str, Driver],
     consul: TaskHook | None = None,
     disk_enforced: bool = True,
     disk_evict_percent: float = 0.0,
@@ -67,6 +72,7 @@ def standard_hooks(
     """What every agent does. consul: the login to an external Consul. disk_enforced, disk_evict_percent, host_stats: see DiskLimitHook."""
     return HookOrder(
         allocs=(
+            CSIVolumesHook(csi),
             DiskHook(directories, migration),
             DiskLimitHook(
                 directories,
@@ -87,7 +93,8 @@ def standard_hooks(
             SecretsHook(templates),
             PayloadHook(directories),
             DevicesHook(devices),
-            VolumesHook(node),
+            CSIPluginHook(csi, drivers, clock),
+            VolumesHook(node, csi.mounts),
             ArtifactHook(artifacts),
             TemplatesHook(templates),
             ValuesHook(directories, templates.entropy),

@@ -1,4 +1,4 @@
-"""Mount the host volumes that a task requests."""
+"""Mount the host volumes and CSI volumes that a task requests."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import asyncio
 import os
 from collections.abc import Callable
 
+from nomadpy.agent.csi.mounts import NodeMounts
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
+from nomadpy.agent.task_env import group_of
 from nomadpy.agent.volumes.volume_mounts import task_volumes
 from nomadpy.models.nodes.node import Node
 
@@ -16,8 +18,9 @@ class VolumesHook(TaskHook):
 
     name = "volumes"
 
-    def __init__(self, node: Callable[[], Node]) -> None:
+    def __init__(self, node: Callable[[], Node], csi: NodeMounts) -> None:
         self._node = node
+        self._csi = csi
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
         """See Hook. Raises SetupError for a volume that is not there: an empty directory in its place would look
@@ -26,9 +29,18 @@ class VolumesHook(TaskHook):
             return Prepared()
         on_node = self._node().host_volumes or {}
         resolve = (await subject.environment()).resolve
-        volumes = task_volumes(subject.alloc, subject.task, on_node, resolve)
+        names = {resolve(mount.volume or "") for mount in subject.task.volume_mounts}
+        mounted = {
+            name: await self._csi.mount(subject.alloc, name, request, subject.say)
+            for name, request in sorted((group_of(subject.alloc).volumes or {}).items())
+            if request.type == "csi" and name in names
+        }
+        volumes = task_volumes(subject.alloc, subject.task, on_node, resolve, mounted)
+        verified = {path for path, _ in mounted.values()}
         for volume in volumes:
-            if not await asyncio.to_thread(os.path.exists, volume.path):
+            if volume.path not in verified and not await asyncio.to_thread(
+                os.path.exists, volume.path
+            ):
                 raise SetupError(
                     f"volume {volume.name!r}: {volume.path} does not exist", recoverable=True
                 )

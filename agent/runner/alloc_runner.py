@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
 from nomadpy.agent import task_env
-from nomadpy.agent.hooks.base import HookedAlloc, SetupError
+from nomadpy.agent.hooks.base import HookedAlloc, HookState, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, lifecycle
 from nomadpy.agent.runner import task_messages as messages
@@ -180,6 +180,10 @@ class AllocRunner:
             deployment_status=self._health.status or self.alloc.deployment_status,
             network_status=network.status if network else unknown,
         )
+
+    def hook_state(self, name: str) -> HookState:
+        """The saved state of one of the allocation's hooks."""
+        return self._hooks.state_of(name)
 
     def task(self, name: str) -> TaskRunner:
         """The runner of a task. Raises UnknownTaskError."""

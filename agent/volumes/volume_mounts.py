@@ -27,8 +27,11 @@ def task_volumes(
     task: Task,
     on_node: Mapping[str, HostVolumeInfo],
     resolve: Callable[[str], str],
+    csi: Mapping[str, tuple[str, str]] | None = None,
 ) -> list[TaskVolume]:
     """The mounts of a task in the job's order. resolve: replaces `${...}`.
+
+    csi: the mounted CSI volumes by their name in the group, each with its path and the directory that its plugin can write.
 
     Raises SetupError that names the volume. One that is not on the node may come back, so the restart policy tries again."""
     wanted = group_of(alloc).volumes or {}
@@ -38,12 +41,13 @@ def task_volumes(
         request = wanted.get(name)
         if request is None:
             raise SetupError(f"volume {name!r} is not declared in the group")
-        if request.type != "host":
-            raise SetupError(
-                f"volume {name!r}: this client does not support {request.type} volumes"
-            )
         source = source_of(request, alloc.name)
-        info = on_node.get(source)
+        if request.type == "host":
+            info = on_node.get(source)
+            enclosing = _enclosing(info.path, on_node) if info else ""
+        else:
+            path, enclosing = (csi or {}).get(name, ("", ""))
+            info = HostVolumeInfo(path=path) if path else None
         if info is None:
             raise SetupError(f"volume {source!r} is not on this node", recoverable=True)
         target = resolve(mount.destination or "")
@@ -59,7 +63,7 @@ def task_volumes(
                 target=target,
                 read_only=info.read_only or request.read_only or bool(mount.read_only),
                 propagation=propagation,
-                enclosing=_enclosing(info.path, on_node),
+                enclosing=enclosing,
                 selinux_label=mount.se_linux_label or "",
             )
         )

@@ -251,6 +251,7 @@ COMMANDS: dict[str, Entry] = {
     "operator scheduler set-config": Entry(
         "operator.commands", "set_scheduler", "Update the scheduler configuration"
     ),
+    "plugin status": Entry("plugin", "status", "List CSI plugins or show a plugin's status"),
     "quota apply": Entry("quota", "apply", "Create or update a quota"),
     "quota delete": Entry("quota", "delete", "Delete a quota"),
     "quota init": Entry("quota", "init", "Create an example quota specification"),
@@ -311,14 +312,17 @@ COMMANDS: dict[str, Entry] = {
     "volume cancel": Entry("volume_backup", "cancel", "Cancel a backup, restore or move"),
     "volume claim delete": Entry("volume", "claim_delete", "Delete a task group's volume claim"),
     "volume claim list": Entry("volume", "claim_list", "List task group volume claims"),
-    "volume create": Entry("volume", "create", "Create a host volume on a node"),
-    "volume delete": Entry("volume", "delete", "Delete a host volume"),
-    "volume init": Entry("volume", "init", "Create an example host volume specification"),
+    "volume create": Entry("volume", "create", "Create a host volume or a CSI volume"),
+    "volume delete": Entry("volume", "delete", "Delete a volume"),
+    "volume deregister": Entry("csi_volume", "deregister", "Remove a CSI volume and keep its data"),
+    "volume detach": Entry("csi_volume", "detach", "Detach a CSI volume from a node"),
+    "volume init": Entry("volume", "init", "Create an example volume specification"),
     "volume move": Entry("volume_backup", "move", "Move a host volume to another node"),
-    "volume register": Entry(
-        "volume", "register", "Register an existing directory as a host volume"
-    ),
-    "volume status": Entry("volume", "status", "List host volumes or show a volume's status"),
+    "volume register": Entry("volume", "register", "Register existing storage as a volume"),
+    "volume snapshot create": Entry("csi_volume", "snapshot_create", "Snapshot a CSI volume"),
+    "volume snapshot delete": Entry("csi_volume", "snapshot_delete", "Delete a CSI snapshot"),
+    "volume snapshot list": Entry("csi_volume", "snapshot_list", "List CSI snapshots"),
+    "volume status": Entry("volume", "status", "List volumes or show a volume's status"),
     "waste": Entry("waste", "waste", "Compare reserved and used resources"),
 }
 

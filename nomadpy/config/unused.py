@@ -10,7 +10,7 @@ from nomadpy.config.model import Config
 _ENTERPRISE = "it is a Nomad Enterprise setting"
 _GOSSIP = "servers discover each other over RPC and do not use gossip"
 _LOGS = "the agent writes a single log, to standard error and log_file"
-_CSI = "CSI volumes are not supported"
+_CSI = "CSI claims are released as soon as it is safe, and plugins are removed with their jobs"
 _RIGHTS = "policy and role changes take effect immediately and reach all agents within seconds"
 _OF_FEDERATION = ("acl.replication_token", "server.authoritative_region")
 _SINKS = "metrics are not pushed; scrape /v1/metrics instead"

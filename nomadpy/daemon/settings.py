@@ -26,7 +26,7 @@ from nomadpy.config.integrations.consul import consul_of, external_consul
 from nomadpy.config.integrations.identities import identity_settings
 from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.model import Config
-from nomadpy.daemon.setup.private_paths import private_paths
+from nomadpy.daemon.setup.private_paths import csi_directory, private_paths
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.models.nodes.node import (
@@ -252,6 +252,7 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         datacenter=config.datacenter,
         data_dir=client.state_dir,
         alloc_dir=client.alloc_dir,
+        csi_dir=csi_directory(config),
         node_class=client.node_class,
         node_pool=client.node_pool,
         meta=client.meta,

@@ -20,6 +20,7 @@ from nomadpy.fsm.handlers import (
     access,
     catalog,
     cluster,
+    csi,
     frameworks,
     handlers_of,
     jobs,
@@ -54,6 +55,7 @@ from nomadpy.state.schema import (
     RESTORED,
 )
 from nomadpy.state.tables import node_subnets, trust
+from nomadpy.state.tables.csi import restored_tables as restored_attachments
 
 log = logs.get(__name__)
 
@@ -250,6 +252,7 @@ def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
         for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
     }
     kept |= node_subnets.restored_tables(before, found)
+    kept |= restored_attachments(before, found)
     return {**_not_below(before, found), **kept, **trust.restored_tables(before, found)}
 
 
@@ -265,7 +268,7 @@ def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
 
 
 _HANDLERS = handlers_of(
-    access, catalog, cluster, frameworks, jobs, kv, nodes, overlay, scheduling, storage
+    access, catalog, cluster, csi, frameworks, jobs, kv, nodes, overlay, scheduling, storage
 )
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {

@@ -47,7 +47,6 @@ class Jobs(Kind):
             )
         job = {**super().read(item), "Region": self.setting.region}
         for group in job["TaskGroups"]:
-            _refuse_unsupported(group)
             _forget_policy_ids(group)
             item.notes += self._without_consul(group)
         if reason := self._why_stopped(job):
@@ -136,15 +135,6 @@ class Jobs(Kind):
             f'service "{one["Name"]}" now uses built-in service discovery instead of Consul'
             for one in services
         ]
-
-
-def _refuse_unsupported(group: Json) -> None:
-    """Reject jobs that the servers would accept but could never run."""
-    if any(volume["Type"] == "csi" for volume in (group.get("Volumes") or {}).values()):
-        raise NotTakenError(f'group "{group["Name"]}" has a CSI volume: use a host volume instead')
-    for task in group["Tasks"]:
-        if task.get("CSIPluginConfig"):
-            raise NotTakenError(f'task "{task["Name"]}" is a CSI plugin, which is not supported')
 
 
 def _forget_policy_ids(group: Json) -> None:

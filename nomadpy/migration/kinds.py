@@ -258,7 +258,7 @@ class Reported(Kind):
 
 class CsiVolumes(Reported):
     name, list_path, key, namespaced = "csi-volume", "/v1/volumes?type=csi", "ID", True
-    reason = "CSI is not supported: mount the volume on a node and run `nomadpy volume register`"
+    reason = "its secrets cannot be read: once Nomad has released it, run `nomadpy volume register`"
 
 
 class Tokens(Reported):

@@ -8,7 +8,7 @@ DEFAULT_NAMESPACE = "default"
 ALL_NAMESPACES = "*"
 
 
-_HIDDEN = frozenset({"introduction", "jwt", "secret_id", "token"})
+_HIDDEN = frozenset({"introduction", "jwt", "payload", "secret_id", "secrets", "token"})
 
 
 class Shown(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

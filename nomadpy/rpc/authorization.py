@@ -44,6 +44,7 @@ Capability = Literal[
     "namespace:csi-list-volume",
     "namespace:csi-mount-volume",
     "namespace:csi-read-volume",
+    "namespace:csi-register-plugin",
     "namespace:csi-write-volume",
     "namespace:delete-service-registration",
     "namespace:deregister-job",
@@ -355,6 +356,7 @@ def of_registered_job(
     """The same, and every host volume that its groups ask for."""
     of_job(needs, rights, request, objects)
     _require_mounts(rights, request.job)
+    _require_csi(rights, request.job, _namespace_of_job(request))
     return request
 
 
@@ -363,7 +365,9 @@ def of_launched_tasks(
 ) -> AcceptCall:
     """The framework's namespace, and every host volume that its tasks ask for."""
     require(needs, rights, namespace_of(request))
-    _require_mounts(rights, {"TaskGroups": [task.get("Group") for task in request.tasks]})
+    job = {"TaskGroups": [task.get("Group") for task in request.tasks]}
+    _require_mounts(rights, job)
+    _require_csi(rights, job, namespace_of(request))
     return request
 
 
@@ -372,6 +376,17 @@ def _require_mounts(rights: Rights, job: dict[str, Any]) -> None:
         mount = "host_volume:mount-readonly" if read_only else "host_volume:mount-readwrite"
         if not rights.allows(mount, source):
             raise refusal((mount,), source)
+
+
+def _require_csi(rights: Rights, job: dict[str, Any], namespace: str) -> None:
+    for group in _dicts(job.get("TaskGroups")):
+        volumes = group.get("Volumes")
+        requests = _dicts(list(volumes.values()) if isinstance(volumes, dict) else None)
+        if any(volume.get("Type") == "csi" for volume in requests):
+            require(("namespace:csi-mount-volume",), rights, namespace)
+            require(("plugin:read",), rights)
+        if any(task.get("CSIPluginConfig") is not None for task in _dicts(group.get("Tasks"))):
+            require(("namespace:csi-register-plugin",), rights, namespace)
 
 
 def of_deregistered_job(
@@ -410,6 +425,7 @@ def _dicts(values: Any) -> Iterable[dict[str, Any]]:
 
 EVENT_NEEDS: dict[str, Capability] = {
     "Allocation": "namespace:read-job",
+    "CSIVolume": "namespace:csi-read-volume",
     "Deployment": "namespace:read-job",
     "Evaluation": "namespace:read-job",
     "HostVolume": "namespace:host-volume-read",

@@ -8,6 +8,8 @@ from typing import Protocol
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.csi.attachment import Attachment
+from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import Framework, FrameworkRole
 from nomadpy.models.jobs.job import Job, JobSummary
 from nomadpy.models.jobs.queued_child import QueuedChild
@@ -111,6 +113,18 @@ class Snapshot(Protocol):
 
     def volume_claims_by_volume(self, volume_id: str) -> Iterable[TaskGroupHostVolumeClaim]:
         """Who holds a volume."""
+        ...
+
+    def csi_volume(self, namespace: str, volume_id: str) -> StoredVolume | None:
+        """One CSI volume."""
+        ...
+
+    def csi_attachments(self, namespace: str, volume_id: str) -> Iterable[Attachment]:
+        """A CSI volume's attachments."""
+        ...
+
+    def csi_controller_nodes(self) -> Iterable[Node]:
+        """The nodes that report a CSI controller plugin."""
         ...
 
     def quota_of(self, namespace: str) -> QuotaSpec | None:

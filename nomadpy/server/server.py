@@ -34,6 +34,11 @@ from nomadpy.server.catalog.probes import CatalogProbes
 from nomadpy.server.catalog.reads import CatalogReads
 from nomadpy.server.catalog.writes import CatalogWrites
 from nomadpy.server.core import Core, Replication
+from nomadpy.server.csi.attacher import Attacher
+from nomadpy.server.csi.claims import Claims
+from nomadpy.server.csi.reads import CSIReads
+from nomadpy.server.csi.storage import CSIStorage
+from nomadpy.server.csi.volumes import CSIVolumes
 from nomadpy.server.endpoints.access import Access
 from nomadpy.server.endpoints.acl_policies import Policies
 from nomadpy.server.endpoints.acl_roles import Roles
@@ -79,7 +84,6 @@ from nomadpy.server.endpoints.service_names import ServiceNames
 from nomadpy.server.endpoints.service_registrations import ServiceRegistrations
 from nomadpy.server.endpoints.snapshots import Snapshots
 from nomadpy.server.endpoints.task_schedules import TaskSchedules
-from nomadpy.server.endpoints.unsupported_csi import Absent
 from nomadpy.server.endpoints.upgrade_checks import UpgradeChecks
 from nomadpy.server.endpoints.usage import Usage
 from nomadpy.server.endpoints.variables import Variables
@@ -167,7 +171,10 @@ _ENDPOINTS = (
     NodeSubnets,
     NetworkPolicies,
     IngressRoutes,
-    Absent,
+    CSIReads,
+    CSIVolumes,
+    CSIStorage,
+    Claims,
     FuzzySearch,
     Variables,
     KVReads,
@@ -276,6 +283,7 @@ class Server:
         self._trust = TrustDistribution(services, gate or PeerGate())
         self.duties.add(CaRotation(services))
         self.duties.add(VolumeOperations(self.core, self.router))
+        self.duties.add(Attacher(services))
         self.duties.add(
             CertificateManager(
                 self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)

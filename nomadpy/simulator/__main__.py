@@ -11,9 +11,11 @@ import os
 import statistics
 import sys
 from collections.abc import Sequence
+from typing import Any
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed
 
@@ -42,6 +44,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--subnets", action="store_true", help="add hosts that join and leave the cluster network"
+    )
+    parser.add_argument(
+        "--csi", action="store_true", help="run only databases on CSI volumes, with real agents"
     )
     parser.add_argument("--kv", action="store_true", help="add KV transactions, sessions and locks")
     parser.add_argument(
@@ -81,6 +86,9 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         parser.error("--updates cannot be combined with --crowded or --agents")
     if options.frameworks and real:
         parser.error("--frameworks needs --agents simulated")
+    others = ("claims", "crowded", "frameworks", "graphs", "kv", "planners", "subnets", "updates")
+    if options.csi and any(getattr(options, name) for name in others):
+        parser.error("--csi cannot be combined with other workloads")
     if options.graphs and real:
         parser.error("--graphs needs --agents simulated, because only those run its scripted tasks")
 
@@ -90,7 +98,7 @@ def main() -> int:
     parser = _parser()
     options = parser.parse_args()
     _check(parser, options)
-    real = options.agents == "real"
+    real = options.agents == "real" or options.csi
     logs.configure(options.log or "error")
     if real and options.log is None:
         # Tasks that hang and drivers that fail are part of these worlds.
@@ -129,7 +137,7 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
     bad = entries = acknowledged = evicted = restores = 0
     virtual_s = 0.0
     with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
-        for verdict in pool.map(_one, arguments):
+        for verdict in pool.map(_one_csi if options.csi else _one, arguments):
             entries += verdict.entries
             acknowledged += verdict.acknowledged
             evicted += verdict.evicted
@@ -168,6 +176,7 @@ def _world(options: argparse.Namespace) -> str:
     for name in (
         "claims",
         "crowded",
+        "csi",
         "frameworks",
         "graphs",
         "kv",
@@ -196,6 +205,11 @@ def _seeds(text: str) -> range:
     if not seeds:
         raise ValueError(f"--seeds {text} is an empty range: the first seed is above the last")
     return seeds
+
+
+def _one_csi(arguments: tuple[Any, ...]) -> Verdict:
+    seed, servers, clients, seconds, *_ = arguments
+    return run_csi_seed(seed, servers=servers, clients=clients, trouble_s=seconds)
 
 
 def _one(

@@ -26,6 +26,8 @@ from nomadpy.models.cluster.operator import (
     PreemptionConfig,
     SchedulerConfiguration,
 )
+from nomadpy.models.csi.attachment import Attachment, AttachmentKey
+from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkKey,
@@ -348,11 +350,12 @@ class Reads:
         return values(rows).where(lambda v: v.path.startswith(prefix)) if prefix else values(rows)
 
     def encrypted_with(self, key_id: str) -> int:
-        """Return the number of variables, KV entries and certificate keys that a root key encrypts."""
+        """Return the number of variables, KV entries, certificate keys and CSI volumes that a root key encrypts."""
         return (
             self.rows(schema.VARIABLES).count("root_key", key_id)
             + self.rows(schema.KV).count("root_key", key_id)
             + self.rows(schema.WEB_CERTIFICATES).count("root_key", key_id)
+            + self.rows(schema.CSI_VOLUMES).count("root_key", key_id)
         )
 
     def locked_variables(self) -> list[StoredVariable]:
@@ -375,6 +378,50 @@ class Reads:
     def host_volumes_by_node(self, node_id: str) -> list[HostVolume]:
         """The dynamic host volumes of one node."""
         return select(self.rows(schema.HOST_VOLUMES), "node", node_id)
+
+    def csi_volume(self, namespace: str, volume_id: str) -> StoredVolume | None:
+        """One CSI volume."""
+        return self.rows(schema.CSI_VOLUMES).get((namespace, volume_id))
+
+    def csi_volumes(self, namespace: str | None = None, prefix: str = "") -> Span[StoredVolume]:
+        """CSI volumes whose ID begins with `prefix`, of one namespace or all."""
+        rows = self.rows(schema.CSI_VOLUMES)
+        if namespace is not None:
+            return under(rows, namespace, prefix)
+        return values(rows).where(lambda v: v.id.startswith(prefix)) if prefix else values(rows)
+
+    def csi_volumes_by_plugin(self, plugin_id: str) -> list[StoredVolume]:
+        """A plugin's volumes in all namespaces."""
+        return select(self.rows(schema.CSI_VOLUMES), "plugin", plugin_id)
+
+    def csi_volume_by_external_id(self, plugin_id: str, external_id: str) -> StoredVolume | None:
+        """The volume, in any namespace, that the storage provider knows by this ID."""
+        found = select(self.rows(schema.CSI_VOLUMES), "external", (plugin_id, external_id))
+        return found[0] if found else None
+
+    def csi_attachment(self, key: AttachmentKey) -> Attachment | None:
+        """The attachment of one CSI volume to one node."""
+        return self.rows(schema.CSI_ATTACHMENTS).get(key)
+
+    def csi_attachments(self, namespace: str, volume_id: str) -> list[Attachment]:
+        """A CSI volume's attachments, by node ID."""
+        return select(self.rows(schema.CSI_ATTACHMENTS), "volume", (namespace, volume_id))
+
+    def csi_attachments_by_node(self, node_id: str) -> list[Attachment]:
+        """A node's CSI attachments."""
+        return select(self.rows(schema.CSI_ATTACHMENTS), "node", node_id)
+
+    def csi_controller_nodes(self) -> list[Node]:
+        """The nodes that report a CSI controller plugin."""
+        return select(self.rows(schema.NODES), "csi_controller", True)
+
+    def csi_plugin_nodes(self) -> list[Node]:
+        """The nodes that report a CSI node plugin."""
+        return select(self.rows(schema.NODES), "csi_node", True)
+
+    def csi_plugin_jobs(self) -> list[Job]:
+        """The jobs that have a `csi_plugin` block."""
+        return select(self.rows(schema.JOBS), "csi_plugin", True)
 
     def volume_claims(self) -> Span[TaskGroupHostVolumeClaim]:
         """All claims on sticky host volumes."""

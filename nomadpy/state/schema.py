@@ -30,6 +30,9 @@ from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustStat
 from nomadpy.models.consul.catalog import NameClaim, NodeEntry, Share, StoredDetails
 from nomadpy.models.consul.kv import StoredEntry, Tombstone, stored_bytes
 from nomadpy.models.consul.sessions import LockDelay, Session
+from nomadpy.models.csi.attachment import Attachment, AttachmentKey
+from nomadpy.models.csi.plugin import plugin_blocks
+from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkKey,
@@ -231,6 +234,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if job.multiregion and job.multiregion.rollout and job.type == "service" else None
         ),
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
+        "csi_plugin": lambda job: True if next(plugin_blocks(job), None) else None,
     },
     orders={"changed": _CHANGED, "runs": _RUNS},
 )
@@ -288,6 +292,8 @@ NODES: TableSpec[str, Node] = TableSpec(
         "pool": lambda node: node.node_pool,
         "secret": lambda node: node.secret_id or None,
         "name": lambda node: node.name.lower(),
+        "csi_controller": lambda node: bool(node.csi_controller_plugins) or None,
+        "csi_node": lambda node: bool(node.csi_node_plugins) or None,
     },
 )
 CLUSTER_NETWORK: TableSpec[str, ClusterNetwork] = TableSpec(
@@ -454,6 +460,22 @@ VOLUME_CLAIMS: TableSpec[str, TaskGroupHostVolumeClaim] = TableSpec(
         "volume": lambda claim: claim.volume_id,
     },
     first_index=1,
+)
+CSI_VOLUMES: TableSpec[VolumeKey, StoredVolume] = TableSpec(
+    "csi_volumes",
+    key_type=VolumeKey,
+    row_type=StoredVolume,
+    indexes={
+        "plugin": attrgetter("plugin_id"),
+        "external": attrgetter("plugin_id", "external_id"),
+        "root_key": lambda volume: volume.sealed and volume.sealed.key_id,
+    },
+)
+CSI_ATTACHMENTS: TableSpec[AttachmentKey, Attachment] = TableSpec(
+    "csi_attachments",
+    key_type=AttachmentKey,
+    row_type=Attachment,
+    indexes={"volume": attrgetter("namespace", "volume_id"), "node": attrgetter("node_id")},
 )
 SERVICES: TableSpec[ServiceKey, ServiceRegistration] = TableSpec(
     "services",
@@ -670,6 +692,8 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         KV_TOMBSTONES,
         SESSIONS,
         LOCK_DELAYS,
+        CSI_VOLUMES,
+        CSI_ATTACHMENTS,
     )
 }
 

@@ -20,12 +20,12 @@ NODE_WAIT_S = 90.0
 
 
 async def list_volumes(api: Api, request: Request) -> Reply:
-    """GET /v1/volumes?type=host; flags: node_id, node_pool. Of type csi, or of none, there are no volumes."""
+    """GET /v1/volumes?type=host or csi; flags: node_id, and node_pool or plugin_id. Without a type, the list is empty."""
     kind = request.query.get("type")
     if kind is None:
         return await json_response(request, [])
     if kind == "csi":
-        return await read(api, request, csi.LIST)
+        return await read(api, request, csi.LIST, words=("plugin_id", "node_id"))
     if kind != "host":
         return text_response(404, "")
     return await read(api, request, host_volumes.LIST, words=("node_id", "node_pool"))

@@ -108,7 +108,11 @@ KINDS = (
     Kind("job", frozenset({"job", "Job", "TaskGroups"}), _job),
     Kind("quota", frozenset({"limit", "Limits"}), _quota),
     Kind("variable", frozenset({"items", "Items"}), _variable),
-    Kind("volume", frozenset({"capability", "RequestedCapabilities", "capacity_min"}), _volume),
+    Kind(
+        "volume",
+        frozenset({"capability", "RequestedCapabilities", "capacity_min", "external_id"}),
+        _volume,
+    ),
     POLICY,
     Kind("node pool", frozenset({"node_pool", "SchedulerConfiguration"}), _node_pool),
     Kind(

@@ -1,4 +1,4 @@
-"""The `volume` commands, which manage dynamic host volumes and sticky volume claims."""
+"""The `volume` commands, for dynamic host volumes and sticky volume claims. CSI volumes are passed to csi_volume.py."""
 
 from __future__ import annotations
 
@@ -9,32 +9,37 @@ from typing import Any
 from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.volumes import wait_until_offered
+from nomadpy.cli.commands import csi_volume
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import UUID_LENGTH, Row, full_node_id, in_namespace, say_none
 from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table
+from nomadpy.cli.files import csi_spec
 from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 
-_TYPE = text("type", "The volume type. Only host is supported.", "type")
+_TYPE = text("type", "The volume type: host or csi.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"
 
 
 @command(
     "volume init [options] [<filename>]",
-    "Create an example host volume specification. The file name defaults to volume.hcl or volume.json.",
+    "Create an example volume specification, by default for a host volume. The file name defaults to volume.hcl or volume.json.",
     flags=(Flag("json", "Write the specification as JSON."), _TYPE),
     operands=(0, 1),
     general=False,
 )
 def init(call: Call) -> int:
-    """Create an example host volume specification."""
+    """Create an example volume specification."""
     _check_type(call)
     as_json = call.options.on("json")
     path = call.operand() or ("volume.json" if as_json else "volume.hcl")
-    content = json.dumps(EXAMPLE_JSON, indent=2) + "\n" if as_json else EXAMPLE_HCL
+    example, hcl = EXAMPLE_JSON, EXAMPLE_HCL
+    if call.options.text("type") == "csi":
+        example, hcl = csi_spec.EXAMPLE_JSON, csi_spec.EXAMPLE_HCL
+    content = json.dumps(example, indent=2) + "\n" if as_json else hcl
     write_new(path, content)
     say(f"Example volume specification written to {path}")
     return 0
@@ -42,9 +47,10 @@ def init(call: Call) -> int:
 
 @command(
     "volume create [options] <file>",
-    "Create a host volume with one of a node's plugins, and wait until it is ready.\n\n"
+    "Create a host volume with one of a node's plugins and wait until it is ready, or create a "
+    "CSI volume with its controller plugin.\n\n"
     "The specification is an HCL or JSON file, or - for stdin. "
-    "If you give the ID of an existing volume, its plugin updates it.",
+    "If you give the ID of an existing volume, its plugin updates or expands it.",
     flags=(
         Flag(
             "detach",
@@ -57,14 +63,15 @@ def init(call: Call) -> int:
     examples=("nomadpy volume create data.volume.hcl",),
 )
 def create(call: Call) -> int:
-    """Create a host volume on a node."""
+    """Create a host volume or a CSI volume."""
     return _write(call, "create", "Created", "creating volume")
 
 
 @command(
     "volume register [options] <file>",
-    "Register an existing directory on a node as a host volume.\n\n"
-    "The specification is an HCL or JSON file, or - for stdin. It must set node_id and host_path.",
+    "Register an existing directory on a node as a host volume, or existing storage as a CSI volume.\n\n"
+    "The specification is an HCL or JSON file, or - for stdin. It must set node_id and host_path, "
+    "or external_id for a CSI volume.",
     flags=(
         Flag("detach", "Exit immediately instead of waiting for the node to report the volume."),
         text("id", "The ID or ID prefix of an existing volume to update.", "id"),
@@ -73,17 +80,18 @@ def create(call: Call) -> int:
     operands=(1, 1),
 )
 def register(call: Call) -> int:
-    """Register an existing directory as a host volume."""
+    """Register existing storage as a volume."""
     return _write(call, "register", "Registered", "registering volume")
 
 
 @command(
     "volume status [options] [<volume>]",
-    "List host volumes, or show one volume by ID, ID prefix, or name.",
+    "List volumes, or show one volume by ID, ID prefix, or name.\n\n"
+    "For a CSI volume, this shows where it is attached, what it is waiting for, and how to resolve that.",
     flags=(
         _TYPE,
         text("node", "List only volumes on this node.", "node"),
-        text("node-pool", "List only volumes in this node pool.", "pool"),
+        text("node-pool", "List only host volumes in this node pool.", "pool"),
         Flag("short", "When showing one volume, omit its allocations."),
         number("per-page", "The number of results per page."),
         text("page-token", "The pagination token to start from.", "token"),
@@ -94,40 +102,58 @@ def register(call: Call) -> int:
     examples=("nomadpy volume status",),
 )
 def status(call: Call) -> int:
-    """List host volumes or show a volume's status."""
+    """List volumes or show a volume's status."""
     _check_type(call)
     if call.operand():
+        if found := _as_csi(call):
+            return csi_volume.show(call, found)
         volume = _whole(call.client, find_volume(call.client, call.operand()))
         if not call.formatted(volume):
             _show(volume, call.id_length, allocations=not call.options.on("short"))
         return 0
-    rows = _list(call)
-    if call.formatted(rows):
+    kind, query = call.options.text("type"), _list_query(call)
+    if kind == "csi":
+        return csi_volume.show_list(call, csi_volume.list_volumes(call.client, query))
+    both = not kind and not query["node_pool"]
+    csi_rows = csi_volume.visible_volumes(call.client, query) if both else []
+    rows: list[Row] = call.client.get(
+        "/v1/volumes", {"type": "host", **query}, doing="querying volumes"
+    )
+    if call.formatted(rows + csi_rows):
         return 0
-    if not rows:
-        say_none(call.client, "No dynamic host volumes")
-    else:
+    if rows:
         say(table(_COLUMNS, [_row(row, call.id_length) for row in rows]))
+    elif not csi_rows:
+        say_none(call.client, "No dynamic host volumes")
+    if csi_rows and rows:
+        section("CSI Volumes", csi_volume.volumes_table(csi_rows))
+    elif csi_rows:
+        say(csi_volume.volumes_table(csi_rows))
     return 0
 
 
 @command(
     "volume delete [options] <volume>",
-    "Delete a host volume and the storage that its plugin created. "
-    "For a registered volume, only the registration is removed, and the directory is kept.\n\n"
+    "Delete a volume and its data. "
+    "For a registered host volume, only the registration is removed, and the directory is kept.\n\n"
     "Specify the volume by ID, ID prefix, or name. It must not be in use by any allocation.",
     flags=(
         _TYPE,
         Flag(
             "force",
-            "Remove the volume from the cluster even if its node is unreachable. The data stays on the node.",
+            "Remove a host volume from the cluster even if its node is unreachable. The data stays on the node.",
         ),
+        csi_volume.SECRET,
     ),
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete a host volume."""
+    """Delete a volume."""
     _check_type(call)
+    if found := _as_csi(call):
+        return csi_volume.delete(call, found)
+    if call.options.many("secret"):
+        raise UsageError("-secret applies only to CSI volumes.")
     volume = find_volume(call.client, call.operand())
     query = {**in_namespace(volume), "force": "true" if call.options.on("force") else None}
     call.client.delete(f"/v1/volume/host/{volume['ID']}/delete", query, doing="deleting volume")
@@ -237,6 +263,8 @@ def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
 
 def _write(call: Call, verb: str, done: str, doing: str) -> int:
     volume = _read(call.operand())
+    if volume.pop("Type", "") == "csi":
+        return csi_volume.write(call, volume, create=verb == "create")
     query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
     if wanted := call.options.text("id") or volume.get("ID"):
         whole = len(wanted) == UUID_LENGTH
@@ -267,17 +295,31 @@ def _read(path: str) -> dict[str, Any]:
     return read_spec(read_file(path), name="standard input" if path == "-" else path)
 
 
-def _list(call: Call) -> list[Row]:
+def _as_csi(call: Call) -> Row | None:
+    """Return the CSI volume that the operand names. Without -type, only an exact ID selects one."""
+    kind, wanted = call.options.text("type"), call.operand()
+    if kind:
+        return csi_volume.find_volume(call.client, wanted) if kind == "csi" else None
+    listed = csi_volume.visible_volumes(call.client, {"prefix": wanted})
+    if all(row["ID"] != wanted for row in listed):
+        return None
+    try:
+        find_volume(call.client, wanted)
+    except CliError:
+        return csi_volume.find_volume(call.client, wanted)
+    raise UsageError(
+        f'"{wanted}" matches a host volume and a CSI volume. Add -type=host or -type=csi.'
+    )
+
+
+def _list_query(call: Call) -> Query:
     options = call.options
-    query = {
-        "type": "host",
+    return {
         "node_id": full_node_id(call.client, options.text("node")) or None,
         "node_pool": options.text("node-pool") or None,
         "per_page": options.number("per-page"),
         "next_token": options.text("page-token") or None,
     }
-    rows: list[Row] = call.client.get("/v1/volumes", query, doing="querying volumes")
-    return rows
 
 
 def _row(row: Row, length: int) -> list[object]:
@@ -365,5 +407,5 @@ def _backup_rows(volume: Row) -> Iterator[tuple[str, str]]:
 
 def _check_type(call: Call) -> None:
     kind = call.options.text("type")
-    if kind not in ("", None, "host"):
-        raise UsageError(f'Unsupported -type "{kind}". Only host volumes are supported.')
+    if kind not in ("", None, "host", "csi"):
+        raise UsageError(f'Unsupported -type "{kind}". Use host or csi.')

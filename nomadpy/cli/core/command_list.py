@@ -34,6 +34,7 @@ GROUPS = {
     "network": "Manage the cluster network",
     "node": "Inspect and drain nodes, and manage node pools",
     "operator": "Manage snapshots, Raft, keyrings, and the scheduler",
+    "plugin": "Inspect CSI plugins",
     "quota": "Manage resource quotas",
     "recommendation": "Review and apply resource recommendations",
     "scaling": "Inspect scaling policies",
@@ -46,7 +47,7 @@ GROUPS = {
     "system": "Run garbage collection and other maintenance",
     "tls": "Create and inspect TLS certificates",
     "var": "Manage variables and secrets",
-    "volume": "Manage host volumes",
+    "volume": "Manage host volumes and CSI volumes",
 }
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-_CSI = (
-    "CSI volumes are not available. To use host volumes instead, see: nomadpy volume create -help"
-)
 _ENTERPRISE = "It is available only in Nomad Enterprise."
 _BUILT_IN_MESH = "Connect upstreams use the built-in proxy and need no setup."
 _VAULT = "A dev agent reads Vault secrets from variables. To use a real Vault, add a vault block to its configuration."
@@ -22,11 +19,7 @@ REASONS = {
     "operator raft migrate-backend": "There is only one Raft log backend, so no migration is needed.",
     "operator raft state": "To see the state, run `nomadpy operator snapshot save` and then `nomadpy operator snapshot state`.",
     "operator utilization": _ENTERPRISE,
-    "plugin": _CSI,
     "setup consul": "Create the auth method with Consul's own CLI; see docs/how-to/existing-consul.md.",
-    "volume deregister": _CSI,
-    "volume detach": _CSI,
-    "volume snapshot": _CSI,
     "windows": "Agents run only on Linux.",
 }
 """The leading words of unsupported commands."""
@@ -76,7 +69,6 @@ FLAGS = {
         "out": "The command's own output is passed through.",
     },
     "volume create": {"policy-override": _ENTERPRISE},
-    "volume delete": {"secret": _CSI},
     "volume register": {"policy-override": _ENTERPRISE},
 }
 """Unsupported Nomad flags, by command. A trailing * matches any suffix."""

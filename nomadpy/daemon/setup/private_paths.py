@@ -36,7 +36,12 @@ def private_paths(config: Config) -> PrivatePaths:
     if backups := client.volume_backups:
         secrets.append(backups.password_file)
         secrets += [backups.repository] if os.path.isabs(backups.repository) else []
-    homes = [config.data_dir, client.host_volumes_dir, snapshots.local_storage.path]
+    homes = [
+        config.data_dir,
+        client.host_volumes_dir,
+        csi_directory(config),
+        snapshots.local_storage.path,
+    ]
     patterns = [_in(config.data_dir, name) for name in ("*.pem", "*.json")]
     if snapshots.local_storage.path:
         patterns.append(_in(snapshots.local_storage.path, f"{glob.escape(snapshots.prefix)}*"))
@@ -63,6 +68,11 @@ def private_paths(config: Config) -> PrivatePaths:
     return PrivatePaths(
         secrets=_absolute(secrets), patterns=tuple(patterns), homes=_absolute(homes)
     )
+
+
+def csi_directory(config: Config) -> str:
+    """Return where CSI plugins mount volumes. Tasks get paths inside it, so it cannot be in the private state directory."""
+    return os.path.join(config.data_dir or os.path.dirname(config.client.state_dir), "csi")
 
 
 def _in(directory: str, pattern: str) -> str:

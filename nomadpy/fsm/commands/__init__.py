@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.fsm.commands.access import *
 from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
+from nomadpy.fsm.commands.csi import *
 from nomadpy.fsm.commands.frameworks import *
 from nomadpy.fsm.commands.health import *
 from nomadpy.fsm.commands.jobs import *
@@ -133,6 +134,9 @@ Command = (
     | AllocAddressBind
     | WebCertificatesWrite
     | HostVolumeOperationSet
+    | CSIVolumeSet
+    | CSIVolumeDelete
+    | CSIAttachmentSet
 )
 
 

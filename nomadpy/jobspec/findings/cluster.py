@@ -14,7 +14,10 @@ class Cluster:
     """Cluster lookups. Each returns None if the answer is unknown or the caller lacks permission to see it."""
 
     def has(self, kind: str, name: str) -> bool | None:  # noqa: ARG002
-        """Whether any node has something. kind: driver | attr | meta | volume | network | host_network."""
+        """Whether any node has something. kind: driver | attr | meta | volume | network | host_network.
+
+        For the kind csi_volume, whether the job's namespace has the volume.
+        """
         return None
 
     def defaults_to_consul(self) -> bool | None:

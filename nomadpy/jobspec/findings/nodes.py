@@ -45,7 +45,11 @@ def in_volume(volume: Block, cluster: Cluster) -> Iterator[str]:
     """Volumes with per_alloc are checked by their first index."""
     source = volume.text("Source") + ("[0]" if volume.fields.get("PerAlloc") else "")
     if volume.text("Type") == "csi":
-        yield 'volume type "csi" is not supported, so the group cannot be placed; use type = "host"'
+        if source and cluster.has("csi_volume", source) is False:
+            yield (
+                f"CSI volume {quoted(source)} does not exist, so the group cannot be placed; "
+                "create it with `nomadpy volume create` or `nomadpy volume register`"
+            )
     elif source and "${" not in source and cluster.has("volume", source) is False:
         yield (
             f"no node has the host volume {quoted(source)}, so the group cannot be placed; "

@@ -13,7 +13,6 @@ from nomadpy.jobspec.findings.vault import VaultFindings
 MAX_FINDINGS = 100
 
 _WITHOUT_SUPPORT = {
-    "CSIPluginConfig": "csi_plugin has no effect, because CSI is not supported; use host volumes",
     "Schedule": "schedule has no effect, so the task runs all the time; use a periodic job",
 }
 """Blocks of groups and tasks that are stored and never acted on."""

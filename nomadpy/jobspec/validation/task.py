@@ -9,6 +9,7 @@ from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors
 from nomadpy.jobspec.validation.service import task_service_errors
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
+from nomadpy.models.csi.plugin import PLUGIN_TYPES
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.jobs.task import Task
@@ -51,6 +52,30 @@ def task_errors(task: Task, group: TaskGroup, job_type: str) -> list[str]:
         problems.append(format_errors(service_errors))
     problems += _blocks(task)
     problems += _identity_errors(task)
+    problems += _csi_plugin_errors(task)
+    return problems
+
+
+def _csi_plugin_errors(task: Task) -> list[str]:
+    plugin = task.csi_plugin_config
+    if plugin is None:
+        return []
+    problems: list[str] = []
+    if not 1 <= len(plugin.id) <= 128 or not plugin.id.isprintable():
+        problems.append("csi_plugin must have an id of 1 to 128 printable characters")
+    if plugin.type not in PLUGIN_TYPES:
+        problems.append(
+            f"csi_plugin type must be one of {', '.join(PLUGIN_TYPES)}, not {go_quote(plugin.type)}"
+        )
+    problems += [
+        f"csi_plugin directory {go_quote(path)} must be an absolute path below /"
+        for path in (plugin.mount_dir, plugin.stage_publish_base_dir)
+        if not path.startswith("/") or not path.strip("/") or ".." in path.split("/")
+    ]
+    if f"{plugin.stage_publish_base_dir}/".startswith(f"{plugin.mount_dir.rstrip('/')}/"):
+        problems.append("csi_plugin stage_publish_base_dir must not be inside mount_dir")
+    if plugin.health_timeout < 0:
+        problems.append("csi_plugin health_timeout must not be negative")
     return problems
 
 

@@ -3,6 +3,7 @@
 from nomadpy.models.calls.base import *
 from nomadpy.models.calls.catalog import *
 from nomadpy.models.calls.cluster import *
+from nomadpy.models.calls.csi import *
 from nomadpy.models.calls.diagnostics import *
 from nomadpy.models.calls.from_agents import *
 from nomadpy.models.calls.identities import *

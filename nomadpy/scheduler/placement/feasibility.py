@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.models.csi.volume import csi_requests
 from nomadpy.models.jobs.constraint import Affinity, Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import host_requests, source_of
@@ -43,9 +44,8 @@ class ReadyNodes(msgspec.Struct):
 class Requirements(msgspec.Struct, frozen=True):
     """A task group's node requirements, collected from the job, the group, and its tasks.
 
-    escaped: a constraint uses a node-unique value, so nodes in the same class may differ. proxied: the group has
-    services that older clients would expose to everyone, or upstreams that they do not support. unmet: a
-    requirement that no node can meet because this scheduler does not assign it (CSI volumes), or "".
+    escaped: a constraint uses a node-unique value or the group has CSI volumes, so nodes in the same class may differ. proxied: the group has
+    services that older clients would expose to everyone, or upstreams that they do not support.
     """
 
     constraints: tuple[Constraint, ...]
@@ -53,7 +53,6 @@ class Requirements(msgspec.Struct, frozen=True):
     network_modes: tuple[str, ...]
     host_volumes: tuple[tuple[str, bool], ...]
     escaped: bool
-    unmet: str
     devices: tuple[DeviceRequest, ...] = ()
     proxied: bool = False
 
@@ -100,8 +99,8 @@ def requirements(job: Job, group: TaskGroup, index: int = 0) -> Requirements:
         host_volumes=tuple(
             (source_of(volume, index), volume.read_only) for volume in host_requests(group)
         ),
-        escaped=any("unique." in one.l_target or "unique." in one.r_target for one in constraints),
-        unmet=_unmet(group),
+        escaped=any("unique." in one.l_target or "unique." in one.r_target for one in constraints)
+        or any(csi_requests(group)),
         devices=devices.requests(tasks),
         proxied=any(
             service.meshed
@@ -153,8 +152,6 @@ class Feasibility:
 
     def _node_problem(self, node: Node) -> str:
         """What a class does not tell: the health of drivers, host volumes, networks."""
-        if self._wanted.unmet:
-            return self._wanted.unmet
         for driver in self._wanted.drivers:
             if not has_driver(node, driver):
                 return "missing drivers"
@@ -209,14 +206,6 @@ def resolve(target: str, node: Node) -> str | None:
     if name.startswith("meta."):
         return (node.meta or {}).get(name[5:])
     return None
-
-
-def _unmet(group: TaskGroup) -> str:
-    """Leaving the group unplaced is better than running it without a volume that its tasks depend on."""
-    for volume in (group.volumes or {}).values():
-        if volume.type == "csi":
-            return f"missing CSI Volume {volume.source}"
-    return ""
 
 
 def _weight(affinity: Affinity) -> int:

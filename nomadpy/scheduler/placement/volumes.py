@@ -35,6 +35,7 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.scheduler.capacity.plan_fit import NodePlan
 from nomadpy.scheduler.placement.cluster import NodeState
+from nomadpy.scheduler.placement.csi_volumes import CSIRules
 from nomadpy.scheduler.snapshot import Snapshot
 
 MISSING = "missing compatible host volumes"
@@ -43,7 +44,7 @@ MISSING = "missing compatible host volumes"
 
 def per_alloc(group: TaskGroup) -> bool:
     """Whether each allocation of the group asks for a volume of its own, so that nodes differ by allocation."""
-    return any(request.per_alloc for request in host_requests(group))
+    return any(request.per_alloc for request in (group.volumes or {}).values())
 
 
 def sticky(group: TaskGroup) -> bool:
@@ -151,17 +152,21 @@ class VolumeRules:
         self._job = job
         self._claims = claims
         self._requests = [(source_of(one, index), one) for one in host_requests(group)]
+        self._csi = CSIRules(snapshot, job, group, index)
         self.aim = Aim()
 
     def __bool__(self) -> bool:
-        return bool(self._requests)
+        return bool(self._requests or self._csi)
 
     def problem(self, state: NodeState) -> str:
         """Why no allocation may go to the node as it is now, or ""."""
-        return MISSING if self.why(state) else ""
+        return MISSING if self._host_problem(state) else self._csi.problem(state)
 
     def why(self, state: NodeState) -> str:
         """The same in a sentence about the node."""
+        return self._host_problem(state) or self._csi.problem(state)
+
+    def _host_problem(self, state: NodeState) -> str:
         for source, request in self._requests:
             found = lacks(
                 self._snapshot, self._job, state.node, source, request, state.holders

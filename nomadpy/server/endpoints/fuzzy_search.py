@@ -14,10 +14,10 @@ from nomadpy.models.replies import FuzzyMatch, FuzzySearchResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
 from nomadpy.runtime.errors import ValidationError
+from nomadpy.server.csi.views import plugin_refs
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.search import (
     CONTEXTS,
-    EMPTY,
     check_context,
     ids_by_prefix,
     permitted,
@@ -95,7 +95,7 @@ def _search(
     cut = {kind: len(found) > LIMIT for kind, found in matches.items()}
     return FuzzySearchResponse(
         matches={kind: found[:LIMIT] for kind, found in matches.items()},
-        truncations=dict.fromkeys((*CONTEXTS, *EMPTY), False) | cut,
+        truncations=dict.fromkeys(CONTEXTS, False) | cut,
         index=snapshot.index,
         known_leader=True,
     )
@@ -115,6 +115,9 @@ def _names(
     if "nodes" in chosen:
         for node in snapshot.nodes():
             yield "nodes", node.name, (node.id,)
+    if "plugins" in chosen:
+        for plugin in plugin_refs(snapshot):
+            yield "plugins", plugin.id, ()
     if "node_pools" in chosen:
         for pool in visible_pools(call, snapshot.node_pools()):
             yield "node_pools", pool.name, ()

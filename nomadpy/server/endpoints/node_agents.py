@@ -10,6 +10,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
+from nomadpy.models.csi.plugin import plugin_health
 from nomadpy.models.nodes.node import Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
@@ -104,6 +105,7 @@ class NodeAgents:
                 or known.computed_class != now.computed_class
                 # These are not part of the node class, and a system job may be waiting for them.
                 or known.host_volumes != now.host_volumes
+                or plugin_health(known) != plugin_health(now)
                 or (pressure_of(known) and not pressure_of(now))
             )
         )

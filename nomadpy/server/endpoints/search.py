@@ -10,6 +10,7 @@ from nomadpy.models.replies import SearchResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
 from nomadpy.runtime.errors import PermissionDeniedError, ValidationError
+from nomadpy.server.csi.views import plugin_refs
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, visible_to
@@ -28,10 +29,14 @@ CONTEXTS = (
     "vars",
     "host_volumes",
     "scaling_policy",
+    "plugins",
+    "volumes",
 )
-# API contexts for object types that do not exist here. They match nothing.
-EMPTY = ("plugins", "volumes")
-_NEEDS = {"vars": "variables:list", "host_volumes": "namespace:host-volume-read"}
+_NEEDS = {
+    "vars": "variables:list",
+    "host_volumes": "namespace:host-volume-read",
+    "volumes": "namespace:csi-list-volume",
+}
 _BY_ROW = frozenset({"namespaces", "node_pools"})
 """Object types that anyone can list, with results filtered per caller."""
 
@@ -71,9 +76,9 @@ class Search:
 
 def check_context(context: str) -> str:
     """The kind of objects that is searched; "all" where none was named. Raises ValidationError for an unknown one."""
-    if context not in (*CONTEXTS, *EMPTY, "all", ""):
+    if context not in (*CONTEXTS, "all", ""):
         raise ValidationError(
-            f"context must be one of {[*CONTEXTS, *EMPTY]} or 'all' for all contexts; got \"{context}\""
+            f"context must be one of {list(CONTEXTS)} or 'all' for all contexts; got \"{context}\""
         )
     return context or "all"
 
@@ -83,7 +88,7 @@ def permitted(call: CallContext, namespace: str, context: str) -> tuple[str, ...
 
     Raises PermissionDeniedError when there are none.
     """
-    asked = (*CONTEXTS, *EMPTY) if context == "all" else (context,)
+    asked = CONTEXTS if context == "all" else (context,)
     rights = call.principal.rights
     if rights.management:
         return asked
@@ -91,6 +96,8 @@ def permitted(call: CallContext, namespace: str, context: str) -> tuple[str, ...
     def sees(kind: str) -> bool:
         if kind == "nodes":
             return rights.allows("node:read")
+        if kind == "plugins":
+            return rights.allows("plugin:list")
         if kind == "vars":
             return namespace == ALL_NAMESPACES or rights.lists_variables(namespace)
         if kind in _BY_ROW or namespace == ALL_NAMESPACES:
@@ -107,8 +114,6 @@ def ids_by_prefix(
     snapshot: Snapshot, call: CallContext, request: calls.Read, context: str, *, most: int = LIMIT
 ) -> list[str]:
     """Ids of one kind that begin with the request's ID; one more than `most` when there are more."""
-    if context in EMPTY:
-        return []
     prefix = request.id
     visible = visible_to(call, request.options, _NEEDS.get(context, "namespace:read-job"))
     # UUIDs are looked up by whole bytes, so a trailing odd digit is ignored.
@@ -132,6 +137,10 @@ def ids_by_prefix(
         "namespaces": lambda: (n.name for n in visible_namespaces(call, snapshot.namespaces())),
         "host_volumes": lambda: (
             v.id for v in visible.select(lambda name: snapshot.host_volumes(name, prefix))
+        ),
+        "plugins": lambda: (plugin.id for plugin in plugin_refs(snapshot)),
+        "volumes": lambda: (
+            v.id for v in visible.select(lambda name: snapshot.csi_volumes(name, prefix))
         ),
         "scaling_policy": lambda: (
             policy.id for job, policy in snapshot.scaling_policies() if visible.shows(job)

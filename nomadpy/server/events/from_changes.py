@@ -14,6 +14,7 @@ import msgspec
 
 from nomadpy.models import event
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.csi.volume import VolumeSpec, spec_fields
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -51,6 +52,8 @@ TYPES = {
     "HostVolumeUpsert": "HostVolumeRegistered",
     "HostVolumeOperationSet": "HostVolumeOperationUpdated",
     "HostVolumeDelete": "HostVolumeDeleted",
+    "CSIVolumeSet": "CSIVolumeRegistered",
+    "CSIVolumeDelete": "CSIVolumeDeregistered",
     "VariableSet": "VariableUpdated",
     "VariableLock": "VariableUpdated",
     "VariableUnlock": "VariableUpdated",
@@ -308,6 +311,13 @@ _KINDS: dict[str, _Kind] = {
     schema.NODE_POOLS.name: _Kind("NodePool", "NodePool", _name),
     schema.HOST_VOLUMES.name: _Kind(
         "HostVolume", "Volume", _id, also=lambda row: [row.id, row.name, row.plugin_id]
+    ),
+    schema.CSI_VOLUMES.name: _Kind(
+        "CSIVolume",
+        "Volume",
+        _id,
+        lambda row, _: VolumeSpec(**spec_fields(row)),
+        also=lambda row: [row.id, row.name, row.plugin_id],
     ),
     schema.VARIABLES.name: _Kind(
         "Variable", "Metadata", lambda row: str(row.path), lambda row, _: variable_metadata(row)

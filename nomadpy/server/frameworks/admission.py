@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.frameworks.framework import ZERO, Framework, FrameworkRole, Size, job_names
 from nomadpy.models.jobs.job import proxied_services_of
 from nomadpy.models.nodes.node import DEFAULT_POOL
@@ -175,6 +176,8 @@ def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launc
         raw, core.settings, core.snapshot(), namespace=framework.namespace, new_id=core.entropy.uuid
     ).job
     (group,) = job.task_groups or []
+    if next(plugin_blocks(job), None):
+        raise InvalidRequestError("framework tasks cannot be CSI plugins; run the plugin as a job")
     if proxied_services_of(job) or any(one.sticky for one in (group.volumes or {}).values()):
         raise InvalidRequestError(
             "framework tasks cannot use proxy blocks, connect blocks or sticky volumes; run this "

@@ -28,11 +28,14 @@ from nomadpy.jobspec.validation.limits import size_errors
 from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs
 from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.consul.catalog import CATALOG_FORMAT
+from nomadpy.models.csi.plugin import plugin_blocks
+from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
 from nomadpy.models.network.ingress import INGRESS_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
+from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
 from nomadpy.server.job_admission.default_provider import with_consul_provider
@@ -111,6 +114,7 @@ def admit(
         )
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     broken += cycle_error(job, snapshot.job)
+    broken += plugin_errors(snapshot, job)
     is_new_policy = job.network_policy and not (previous and previous.network_policy)
     if is_new_policy and not cluster_network(snapshot).enabled:
         broken.append(
@@ -176,6 +180,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
             INGRESS_FORMAT if any(one.ingress for one in proxied_services_of(job)) else 0
         ),
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
+        "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [

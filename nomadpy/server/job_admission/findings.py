@@ -72,6 +72,11 @@ class _CurrentCluster(Cluster):
         return SharedRights()
 
     def has(self, kind: str, name: str) -> bool | None:
+        if kind == "csi_volume":
+            readable = self._rights.allows("namespace:csi-mount-volume", self._namespace)
+            return (
+                self._snapshot.csi_volume(self._namespace, name) is not None if readable else None
+            )
         # Without any node, everything is missing; the scheduler reports that once.
         if not self._rights.allows("node:read") or not self._snapshot.node_count():
             return None

@@ -29,6 +29,7 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.server.core import Core
+from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.identity.task_authority import is_needed
 from nomadpy.server.kv.values import Values
 from nomadpy.server.leader.duty import Duty
@@ -177,6 +178,8 @@ class KeyRotation(Duty):
                 await core.propose(KVReseal(entries=entries))
                 done += len(entries)
                 continue
+            for key in old:
+                await VolumeSecrets(core, self._keyring).reseal(key.key_id)
             batch = self._batch(snapshot, old, active, damaged)
             # An empty one ends the state of keys that nothing uses any more.
             await core.propose(VariableReseal(variables=batch))

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from nomadpy.agent.agent import Agent, AgentConfig
+from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.drivers.base import TaskConfig
 from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.agent.hooks.order import HookOrder
@@ -60,6 +61,7 @@ class RealClient(SimClient):
         self.effects = SideEffects()
         self.driver = ScriptedDriver("mock_driver", self._script)
         self.storage: ProcessStorage | None = None
+        self.csi_host: PluginHost | None = None
         # Allocations of which a record was lost, or a task by a power cut.
         self.lost: set[str] = set()
         self._process: Agent | None = None
@@ -114,6 +116,7 @@ class RealClient(SimClient):
             state=storage.state,
             directories=storage.directories,
             credentials=NoCredentials(),
+            csi_host=self.csi_host,
             more_hooks=HookOrder(
                 allocs=(AllocEffects("alloc-effect", self.effects, entropy, is_calm),),
                 tasks=(TaskEffects("task-effect", self.effects, entropy, is_calm),),

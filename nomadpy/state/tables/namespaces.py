@@ -54,7 +54,7 @@ def left_in(tx: Reads, name: str) -> list[str]:
         found.append("has non-terminal jobs in regions")
     if tx.rows(schema.ALLOCS).total(name).get(PRESENT):
         found.append("has non-terminal allocations in regions")
-    if any(True for _ in tx.host_volumes(name)):
+    if any(True for _ in tx.host_volumes(name)) or any(True for _ in tx.csi_volumes(name)):
         found.append("has volumes associated with it in regions")
     if any(True for _ in tx.variables(name)):
         found.append("has variables associated with it in regions")

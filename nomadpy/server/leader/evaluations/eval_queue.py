@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from nomadpy.fsm.commands import EvalUpsert
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.csi.plugin import plugin_health
 from nomadpy.models.nodes.host_volume import READY
 from nomadpy.models.nodes.node import Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -127,6 +128,12 @@ class EvalQueue(Duty):
         ):
             # Evaluations may have waited for this volume, or for the claim on it to end.
             self._wake_all(index)
+        elif change.table == "csi_volumes" or (
+            change.table == "csi_attachments"
+            and before is not None
+            and len(before.granted) > len(after.granted if after else ())
+        ):
+            self._wake_all(index)
         elif change.table == "jobs" and (after is None or after.stop):
             gone = after or before
             self.blocked.untrack(gone.namespace, gone.id)
@@ -180,6 +187,9 @@ class EvalQueue(Duty):
     def _node_changed(self, before: Node | None, after: Node | None, index: int) -> None:
         if after is None:
             return
+        if plugin_health(before) != plugin_health(after):
+            # A controller on any node, even an ineligible one, makes volumes usable on all nodes.
+            self._wake_all(index)
         usable = _usable(after)
         was = (
             before is not None

@@ -49,7 +49,7 @@ class Drainer(Duty):
         """
         allocs_changed = False
         for change in changes.changes:
-            if change.table in ("allocs", "services"):
+            if change.table in ("allocs", "services", "csi_attachments"):
                 allocs_changed = True
             elif change.table == "nodes":
                 node = change.after

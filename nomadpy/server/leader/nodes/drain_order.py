@@ -14,6 +14,7 @@ import msgspec
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.task import Task
@@ -25,6 +26,8 @@ from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 
 _FORCED = "migrating now because the drain deadline has passed"
+CSI_GRACE_NS = 120 * 10**9
+"""How long after the deadline a CSI plugin stays to unmount the volumes of the allocations that were just stopped."""
 
 
 class Remaining(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,9 +87,15 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
     forced = _forced(node, now_ns)
     others: list[Allocation] = []
     system: list[Allocation] = []
+    plugins: list[Remaining] = []
+    needed = _plugins_in_use(snapshot, node, now_ns)
     for alloc in snapshot.allocs_by_node(node.id):
         # What matters is that the tasks have exited on the node, not that the servers told them to.
         if alloc.client_status in CLIENT_TERMINAL or alloc.job is None:
+            continue
+        ignored = strategy.ignore_system_jobs and alloc.job.type in new_evaluations.SYSTEM_TYPES
+        if needed and not ignored and (waiting := _needed_plugin(node, alloc, needed)):
+            plugins.append(waiting)
             continue
         (system if alloc.job.type in new_evaluations.SYSTEM_TYPES else others).append(alloc)
     if strategy.ignore_system_jobs:
@@ -108,7 +117,40 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
             _moving(node, alloc)
             or Remaining(alloc=alloc, leaves=leaves, reason="system", text=text)
         )
-    return found
+    return found + plugins
+
+
+def _plugins_in_use(snapshot: Snapshot, node: Node, now_ns: int) -> set[tuple[str, str]]:
+    """Return the namespace and ID of each plugin that has volumes attached to the node."""
+    if 0 < _csi_deadline_ns(node) <= now_ns:
+        return set()
+    volumes = (
+        snapshot.csi_volume(row.namespace, row.volume_id)
+        for row in snapshot.csi_attachments_by_node(node.id)
+        if row.state != "waiting"
+    )
+    return {(v.plugin_namespace, v.plugin_id) for v in volumes if v is not None}
+
+
+def _needed_plugin(node: Node, alloc: Allocation, needed: set[tuple[str, str]]) -> Remaining | None:
+    """A volume cannot be unmounted without its plugin, so the plugin stops last, whatever its job type."""
+    for group, block in plugin_blocks(alloc.job):
+        if group.name == alloc.task_group and (alloc.namespace, block.id) in needed:
+            return _moving(node, alloc) or Remaining(
+                alloc=alloc,
+                reason="system",
+                text="CSI plugin; stops after its volumes are detached from the node",
+                look_again_ns=_csi_deadline_ns(node),
+            )
+    return None
+
+
+def _csi_deadline_ns(node: Node) -> int:
+    """Return when plugins stop even if their volumes are attached, or 0 for never."""
+    strategy = node.drain_strategy
+    if strategy is None or strategy.deadline == 0:
+        return 0
+    return max(to_ns(strategy.force_deadline), to_ns(strategy.started_at)) + CSI_GRACE_NS
 
 
 def shown(one: Remaining, node: Node) -> DrainingAllocation:

@@ -1,0 +1,1 @@
+"""CSI on a client: plugin supervision, the gRPC client, and volume mounts."""

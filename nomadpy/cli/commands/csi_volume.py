@@ -1,0 +1,358 @@
+"""The CSI side of the `volume` commands, and the commands that only CSI volumes have."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from urllib.parse import quote
+
+from nomadpy.api_client.client import Client, Query
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job.status import allocs_table
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace, say_none
+from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table
+
+SECRET = many("secret", "A secret for the plugin. Can be repeated.", "key=value")
+
+_COLUMNS = "ID|Name|Namespace|Plugin ID|Schedulable|Access Mode"
+_SNAPSHOTS = "/v1/volumes/snapshot"
+
+
+@command(
+    "volume deregister [options] <volume>",
+    "Remove a CSI volume from the cluster. Its storage and data are kept.",
+    flags=(
+        Flag(
+            "force",
+            "Also drop the claims of allocations that have finished or are lost, without detaching "
+            "the volume. Make sure that their nodes can no longer write to it.",
+        ),
+    ),
+    operands=(1, 1),
+)
+def deregister(call: Call) -> int:
+    """Deregister a CSI volume."""
+    volume = find_volume(call.client, call.operand())
+    query = {**in_namespace(volume), "force": "true" if call.options.on("force") else None}
+    call.client.delete(_path(volume["ID"]), query, doing="deregistering volume")
+    say(f'Successfully deregistered volume "{volume["ID"]}"!')
+    return 0
+
+
+@command(
+    "volume detach [options] <volume> <node>",
+    "Detach a CSI volume from a node where no allocation uses it.\n\n"
+    "Volumes are detached automatically, unless that could let two nodes write to one. "
+    "`volume status` shows when you need this command.",
+    flags=(
+        Flag(
+            "force",
+            "Confirm that the node is powered off or cannot reach the storage. If it is still "
+            "writing, the data will be corrupted.",
+        ),
+    ),
+    operands=(2, 2),
+    examples=("nomadpy volume detach -force database 4f2a9c1e",),
+)
+def detach(call: Call) -> int:
+    """Detach a CSI volume from a node."""
+    volume, node = _whole(call.client, find_volume(call.client, call.operand())), call.operand(1)
+    # The node may have been garbage collected, so look among the attachments first.
+    held = [
+        one["NodeID"]
+        for one in volume.get("Attachments") or []
+        if node and (one["NodeID"].startswith(node) or one["NodeName"] == node)
+    ]
+    query = {
+        **in_namespace(volume),
+        "node": held[0] if len(held) == 1 else full_node_id(call.client, node),
+        "force": "true" if call.options.on("force") else None,
+    }
+    call.client.delete(f"{_path(volume['ID'])}/detach", query, doing="detaching volume")
+    say(f'Volume "{volume["ID"]}" is detached from node {node}')
+    return 0
+
+
+@command(
+    "volume snapshot create [options] <volume> [<name>]",
+    "Create a snapshot of a CSI volume with its storage provider.",
+    flags=(
+        many("parameter", "A parameter for the plugin. Can be repeated.", "key=value"),
+        SECRET,
+        VERBOSE,
+    ),
+    operands=(1, 2),
+)
+def snapshot_create(call: Call) -> int:
+    """Snapshot a CSI volume."""
+    volume = find_volume(call.client, call.operand())
+    wanted = {
+        "SourceVolumeID": volume["ID"],
+        "PluginID": volume["PluginID"],
+        "Name": call.operand(1),
+        "Parameters": _pairs(call, "parameter"),
+        "Secrets": _pairs(call, "secret"),
+    }
+    answer = call.client.put(
+        _SNAPSHOTS, {"Snapshots": [wanted]}, in_namespace(volume), doing="snapshotting volume"
+    )
+    say(_snapshots_table(answer["Snapshots"]))
+    return 0
+
+
+@command(
+    "volume snapshot list [options]",
+    "List the snapshots that a CSI plugin's storage provider has.",
+    flags=(
+        text("plugin", "The plugin to query. Required if there is more than one.", "id"),
+        SECRET,
+        number("per-page", "The number of results per page."),
+        text("page-token", "The pagination token to start from.", "token"),
+        JSON,
+        VERBOSE,
+    ),
+)
+def snapshot_list(call: Call) -> int:
+    """List snapshots of CSI volumes."""
+    query = {
+        "plugin_id": call.options.text("plugin") or _only_plugin(call.client),
+        "per_page": call.options.number("per-page"),
+        "next_token": call.options.text("page-token") or None,
+    }
+    answer = _with_secrets(call, "GET", _SNAPSHOTS, query, "querying snapshots")
+    if call.formatted(answer["Snapshots"]):
+        return 0
+    say(_snapshots_table(answer["Snapshots"]) if answer["Snapshots"] else "No snapshots")
+    if answer["NextToken"]:
+        say(f"\nFor more results, add: -page-token={answer['NextToken']}")
+    return 0
+
+
+@command(
+    "volume snapshot delete [options] <plugin> <snapshot>",
+    "Delete a snapshot from a CSI plugin's storage provider.",
+    flags=(SECRET,),
+    operands=(2, 2),
+)
+def snapshot_delete(call: Call) -> int:
+    """Delete a snapshot of a CSI volume."""
+    query = {"plugin_id": call.operand(), "snapshot_id": call.operand(1)}
+    _with_secrets(call, "DELETE", _SNAPSHOTS, query, "deleting snapshot")
+    say(f'Successfully deleted snapshot "{call.operand(1)}"!')
+    return 0
+
+
+# -- for volume.py ----------------------------------------------------------------------------------------
+
+
+def write(call: Call, volume: dict[str, Any], *, create: bool) -> int:
+    """Create or register the volume of a specification."""
+    volume["ID"] = call.options.text("id") or volume.get("ID")
+    if not volume["ID"]:
+        raise CliError('The specification needs an id, such as: id = "database"')
+    query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
+    path = _path(volume["ID"]) + ("/create" if create else "")
+    doing = "creating volume" if create else "registering volume"
+    made = call.client.put(path, {"Volumes": [volume]}, query, doing=doing)["Volumes"][0]
+    if made["CreateIndex"] != made["ModifyIndex"]:
+        say(f'Volume "{made["ID"]}" updated (capacity {size(made["Capacity"])})')
+    elif create:
+        say(f"Created external volume {made['ExternalID']} with ID {made['ID']}")
+    else:
+        say(f'Volume "{made["ID"]}" registered')
+    return 0
+
+
+def delete(call: Call, volume: Row) -> int:
+    """Delete a volume and its storage."""
+    if call.options.on("force"):
+        raise UsageError("-force applies only to host volumes. See: nomadpy volume detach -help")
+    path = f"{_path(volume['ID'])}/delete"
+    _with_secrets(call, "DELETE", path, in_namespace(volume), "deleting volume")
+    say(f'Successfully deleted volume "{volume["ID"]}"!')
+    return 0
+
+
+def list_volumes(client: Client, query: Query | None = None) -> list[Row]:
+    """Return the CSI volumes of the namespace."""
+    rows: list[Row] = client.get(
+        "/v1/volumes", {"type": "csi", **(query or {})}, doing="querying volumes"
+    )
+    return rows
+
+
+def visible_volumes(client: Client, query: Query | None = None) -> list[Row]:
+    """The same, but empty for a token that can only read host volumes."""
+    try:
+        return list_volumes(client, query)
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return []
+
+
+def find_volume(client: Client, wanted: str) -> Row:
+    """Return the volume with this ID or unique ID prefix. Raises CliError."""
+    rows = list_volumes(client, {"prefix": wanted})
+    found = [row for row in rows if row["ID"] == wanted] or rows
+    if len(found) == 1:
+        return found[0]
+    if found:
+        raise CliError(f"{wanted!r} matches multiple volumes.\n\n{volumes_table(found)}")
+    raise CliError(
+        f'No CSI volume matches the ID or prefix "{wanted}". To list volumes, run: '
+        f"{proposed(client.settings, 'volume status')}"
+    )
+
+
+def volumes_table(rows: list[Row]) -> str:
+    """Format rows of the volume list."""
+    fields = ("ID", "Name", "Namespace", "PluginID")
+    return table(
+        _COLUMNS,
+        [
+            [*(row[name] for name in fields), _bool(row["Schedulable"]), row["AccessMode"]]
+            for row in rows
+        ],
+    )
+
+
+def show_list(call: Call, rows: list[Row]) -> int:
+    """Print a list of volumes."""
+    if not call.formatted(rows):
+        if rows:
+            say(volumes_table(rows))
+        else:
+            say_none(call.client, "No CSI volumes")
+    return 0
+
+
+def show(call: Call, row: Row) -> int:
+    """Print a volume, its attachments, and what each is waiting for."""
+    volume = _whole(call.client, row)
+    if call.formatted(volume):
+        return 0
+    problem = volume.get("StatusDescription")
+    say(
+        pairs(
+            [
+                ("ID", volume["ID"]),
+                ("Name", volume["Name"]),
+                ("Namespace", volume["Namespace"]),
+                ("External ID", volume["ExternalID"]),
+                ("Capacity", size(volume["Capacity"])),
+                ("Plugin ID", volume["PluginID"]),
+                ("Provider", volume["Provider"]),
+                ("Version", volume["ProviderVersion"]),
+                (
+                    "Schedulable",
+                    _bool(volume["Schedulable"]) + (f" ({problem})" if problem else ""),
+                ),
+                ("Controllers Healthy", volume["ControllersHealthy"]),
+                ("Controllers Expected", volume["ControllersExpected"]),
+                ("Nodes Healthy", volume["NodesHealthy"]),
+                ("Nodes Expected", volume["NodesExpected"]),
+                ("Access Mode", volume["AccessMode"]),
+                ("Attachment Mode", volume["AttachmentMode"]),
+            ]
+        )
+    )
+    if call.options.on("short"):
+        return 0
+    if volume["Topologies"]:
+        section("Topologies", "\n".join(segments_of(one) for one in volume["Topologies"]))
+    _show_attachments(volume.get("Attachments") or [], call.id_length)
+    users = volume["Allocations"]
+    section(
+        "Allocations", allocs_table(users, call.id_length) if users else "No allocations placed"
+    )
+    return 0
+
+
+def segments_of(topology: Row | None) -> str:
+    """Format a topology's segments."""
+    segments = (topology or {}).get("Segments") or {}
+    return ", ".join(f"{key}={value}" for key, value in sorted(segments.items()))
+
+
+def _show_attachments(attachments: list[Row], length: int) -> None:
+    if not attachments:
+        return
+    rows = [
+        [
+            short(one["NodeID"], length),
+            one["NodeName"],
+            one["State"],
+            ", ".join(short(alloc_id, length) for alloc_id in one["AllocIDs"]),
+        ]
+        for one in attachments
+    ]
+    section("Attachments", table("Node ID|Node Name|State|Allocations", rows))
+    lines = []
+    for one in attachments:
+        if one["WaitingFor"]:
+            lines.append(f"{one['NodeName']}: waiting for {one['WaitingFor']}")
+            lines += [f"  {one['Resolution']}"] if one["Resolution"] else []
+    if lines:
+        section("Waiting", "\n".join(lines))
+
+
+def _snapshots_table(snapshots: list[Row]) -> str:
+    return table(
+        "Snapshot ID|Volume ID|Size|Create Time|Ready?",
+        [
+            [
+                one["ID"],
+                one["SourceVolumeID"] or one["ExternalSourceVolumeID"],
+                size(one["SizeBytes"]),
+                stamp(one["CreateTime"] * 10**9),
+                _bool(one["IsReady"]),
+            ]
+            for one in snapshots
+        ],
+    )
+
+
+def _only_plugin(client: Client) -> str:
+    plugins = client.get("/v1/plugins", {"type": "csi"}, doing="querying plugins")
+    if len(plugins) != 1:
+        raise UsageError(
+            "Specify the plugin with -plugin. To list plugins, run: nomadpy plugin status"
+        )
+    return str(plugins[0]["ID"])
+
+
+def _pairs(call: Call, flag: str) -> dict[str, str]:
+    given = [one.partition("=") for one in call.options.many(flag)]
+    if not all(key and equals for key, equals, _ in given):
+        raise UsageError(f"-{flag} must be in the form key=value.")
+    return {key: value for key, _, value in given}
+
+
+def _with_secrets(call: Call, method: str, path: str, query: Query, doing: str) -> Any:
+    secrets = [f"{key}={value}" for key, value in _pairs(call, "secret").items()]
+    if any("," in one or not (one.isascii() and one.isprintable()) for one in secrets):
+        raise UsageError(
+            "-secret is sent in a header, so it must be printable ASCII without commas."
+        )
+    headers = {"X-Nomad-CSI-Secrets": ",".join(secrets)} if secrets else None
+    answer = call.client.raw(method, path, query=query, headers=headers)
+    if not 200 <= answer.status < 300:
+        raise call.client.failed(answer, doing)
+    return json.loads(answer.body) if answer.body.strip() else None
+
+
+def _whole(client: Client, row: Row) -> Row:
+    volume: Row = client.get(_path(row["ID"]), in_namespace(row), doing="querying volume")
+    return volume
+
+
+def _path(volume_id: str) -> str:
+    return f"/v1/volume/csi/{quote(volume_id, safe='')}"
+
+
+def _bool(value: bool) -> str:
+    return "true" if value else "false"

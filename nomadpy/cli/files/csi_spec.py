@@ -1,0 +1,140 @@
+"""Parse CSI volume specifications, and hold the example for `volume init -type=csi`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.files.spec_values import Spec, as_blocks, as_bytes, as_map, as_text, named
+
+_WORDS = {
+    "id": "ID",
+    "name": "Name",
+    "namespace": "Namespace",
+    "plugin_id": "PluginID",
+    "external_id": "ExternalID",
+    "snapshot_id": "SnapshotID",
+    "clone_id": "CloneID",
+}
+_SIZES = {"capacity_min": "RequestedCapacityMin", "capacity_max": "RequestedCapacityMax"}
+_MAPS = {"secrets": "Secrets", "parameters": "Parameters", "context": "Context"}
+_CAPABILITY = {"access_mode": "AccessMode", "attachment_mode": "AttachmentMode"}
+_BLOCKS = ("capability", "mount_options", "topology_request")
+
+EXAMPLE_HCL = """# A volume that a CSI plugin provides. Jobs refer to it by its ID.
+id        = "example"
+name      = "example"
+namespace = "default"
+type      = "csi"
+plugin_id = "example-plugin"
+
+# For `volume register`: the storage provider's ID for an existing volume.
+# external_id = "vol-0123456789"
+
+# For `volume create`. To expand the volume, raise capacity_min and run the command again.
+capacity_min = "10GiB"
+capacity_max = "20GiB"
+
+# How jobs can access the volume. At least one block is required.
+# access_mode: single-node-reader-only, single-node-writer, multi-node-reader-only,
+# multi-node-single-writer, multi-node-multi-writer
+capability {
+  access_mode     = "single-node-writer"
+  attachment_mode = "file-system"
+}
+
+mount_options {
+  fs_type     = "ext4"
+  mount_flags = ["noatime"]
+}
+
+# Passed to the plugin unchanged. Secrets are stored encrypted and never shown.
+# parameters { type = "ssd" }
+# secrets { password = "..." }
+"""
+
+EXAMPLE_JSON: Spec = {
+    "id": "example",
+    "name": "example",
+    "namespace": "default",
+    "type": "csi",
+    "plugin_id": "example-plugin",
+    "capacity_min": "10GiB",
+    "capacity_max": "20GiB",
+    "capability": [{"access_mode": "single-node-writer", "attachment_mode": "file-system"}],
+    "mount_options": {"fs_type": "ext4", "mount_flags": ["noatime"]},
+}
+
+
+def csi_volume(raw: Spec, name: str) -> Spec:
+    """Convert a parsed file without its `type` to a volume in wire case. Raises CliError."""
+    found: Spec = {}
+    legacy = {key: raw.pop(key) for key in _CAPABILITY if key in raw}
+    for key, value in raw.items():
+        if key in _WORDS:
+            found[_WORDS[key]] = as_text(value, name, key)
+        elif key in _SIZES:
+            found[_SIZES[key]] = as_bytes(value, name, key)
+        elif key in _MAPS:
+            found[_MAPS[key]] = _strings(value, name, key)
+        elif key == "capability":
+            found["RequestedCapabilities"] = [
+                named(one, _CAPABILITY, name, key) for one in as_blocks(value, name, key)
+            ]
+        elif key == "mount_options":
+            found["MountOptions"] = _mount_options(_merged(value, name, key), name)
+        elif key == "topology_request":
+            found["RequestedTopologies"] = _topology_request(_merged(value, name, key), name)
+        else:
+            from nomadpy.hcl.suggest import did_you_mean
+
+            known = (*_WORDS, *_SIZES, *_MAPS, *_BLOCKS, "type")
+            hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
+            raise CliError(f"{name}: unknown CSI volume field {key!r}. {hint.strip()}")
+    # Files for Nomad 1.0 give their only capability at the top level.
+    capabilities = found.setdefault("RequestedCapabilities", [])
+    if legacy and (capability := named(legacy, _CAPABILITY, name, "the file")) not in capabilities:
+        capabilities.append(capability)
+    return found
+
+
+def _merged(value: Any, name: str, what: str) -> Spec:
+    blocks = as_blocks(value, name, what)
+    return {key: item for block in blocks for key, item in as_map(block, name, what).items()}
+
+
+def _strings(value: Any, name: str, what: str) -> dict[str, str]:
+    return {k: as_text(v, name, f"{what}.{k}") for k, v in _merged(value, name, what).items()}
+
+
+def _only(block: Spec, fields: tuple[str, ...], name: str, what: str) -> Spec:
+    for key in block:
+        if key not in fields:
+            raise CliError(
+                f"{name}: unknown field {key!r} in {what}. Valid fields: {', '.join(fields)}"
+            )
+    return block
+
+
+def _mount_options(block: Spec, name: str) -> Spec:
+    flags = _only(block, ("fs_type", "mount_flags"), name, "mount_options").get("mount_flags", [])
+    if not isinstance(flags, list):
+        raise CliError(f"{name}: mount_options.mount_flags must be a list of strings")
+    return {
+        "FSType": as_text(block.get("fs_type", ""), name, "mount_options.fs_type"),
+        "MountFlags": [as_text(flag, name, "mount_options.mount_flags") for flag in flags],
+    }
+
+
+def _topology_request(block: Spec, name: str) -> Spec:
+    found: Spec = {}
+    for kind, value in _only(block, ("required", "preferred"), name, "topology_request").items():
+        listed = _only(_merged(value, name, kind), ("topology",), name, kind).get("topology", [])
+        topologies = [
+            _only(as_map(one, name, "topology"), ("segments",), name, "topology")
+            for one in as_blocks(listed, name, "topology")
+        ]
+        found[kind.title()] = [
+            {"Segments": _strings(one.get("segments", {}), name, "segments")} for one in topologies
+        ]
+    return found

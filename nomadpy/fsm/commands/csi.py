@@ -1,0 +1,30 @@
+"""Commands for CSI volumes. `cas` is the modify index of the row that the proposer saw, or 0 for none."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.csi.attachment import Attachment
+from nomadpy.models.csi.volume import StoredVolume
+
+
+class CSIVolumeSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=103):
+    """Store a volume."""
+
+    volume: StoredVolume
+    cas: int = 0
+
+
+class CSIVolumeDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=104):
+    """Remove a volume. `force` also drops the attachments whose allocations have finished."""
+
+    namespace: str
+    volume_id: str
+    force: bool = False
+
+
+class CSIAttachmentSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=105):
+    """Store an attachment's next state. One that is waiting and has no claims is removed."""
+
+    attachment: Attachment
+    cas: int = 0

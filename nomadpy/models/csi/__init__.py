@@ -1,0 +1,1 @@
+"""CSI volumes, plugins and attachments."""

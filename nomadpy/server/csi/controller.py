@@ -1,0 +1,123 @@
+"""Call CSI controller plugins through the clients that run them."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+
+from nomadpy.models import calls
+from nomadpy.models.csi.capability import Message, volume_capability
+from nomadpy.models.csi.plugin import PluginRef, healthy_controllers
+from nomadpy.models.csi.volume import Credentials, VolumeSpec
+from nomadpy.models.nodes.node import CSIControllerInfo, CSITopology
+from nomadpy.rpc.methods import csi
+from nomadpy.runtime.errors import DefiniteError, IndefiniteError
+from nomadpy.server.core import Core
+from nomadpy.server.forward import Router
+
+T = TypeVar("T")
+
+CALL_TIMEOUT_S = 70.0
+"""A plugin has a minute, and the way there takes time too."""
+
+
+class Topology(msgspec.Struct, frozen=True):
+    segments: dict[str, str] = {}
+
+
+class Volume(msgspec.Struct, frozen=True):
+    """csi.v1.Volume."""
+
+    volume_id: str
+    capacity_bytes: int = 0
+    volume_context: dict[str, str] = {}
+    accessible_topology: list[Topology] = []
+    content_source: dict[str, dict[str, str]] = {}
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """csi.v1.Snapshot."""
+
+    snapshot_id: str
+    source_volume_id: str = ""
+    size_bytes: int = 0
+    creation_time: str = ""
+    ready_to_use: bool = False
+
+
+class Controllers:
+    """Picks a controller for each call."""
+
+    def __init__(self, core: Core, router: Router) -> None:
+        self._core = core
+        self._router = router
+
+    def abilities(self, plugin: PluginRef) -> CSIControllerInfo:
+        """Return what the plugin's controller supports. Raises DefiniteError if none is healthy."""
+        available = healthy_controllers(self._core.snapshot(), plugin)
+        if not available:
+            raise _unavailable(plugin)
+        return available[0].info.controller_info or CSIControllerInfo()
+
+    async def call(
+        self,
+        plugin: PluginRef,
+        method: str,
+        request: Message,
+        reply: type[T],
+        *,
+        step: calls.CSIStep | None = None,
+        attempt: int = 0,
+    ) -> T:
+        """Call a method of the Controller service. Raises NomadError.
+
+        Calls go to the first healthy controller, because most plugins serialize operations on a volume only within one
+        process. attempt: selects a later controller, after the first one has failed repeatedly.
+        """
+        available = healthy_controllers(self._core.snapshot(), plugin)
+        if not available:
+            raise _unavailable(plugin)
+        call = calls.CSIControllerCall(
+            node_id=available[attempt % len(available)].node.id,
+            plugin_namespace=plugin.namespace,
+            plugin_id=plugin.id,
+            method=method,
+            payload=request,
+            step=step,
+        )
+        answer = await self._router.call(csi.CONTROLLER, call, timeout_s=CALL_TIMEOUT_S)
+        try:
+            return msgspec.convert(answer.payload, reply, strict=False)
+        except msgspec.ValidationError as error:
+            raise IndefiniteError(
+                f'plugin "{plugin.id}" returned an invalid response to {method}: {error}',
+                status=502,
+            ) from error
+
+
+def capabilities_of(volume: VolumeSpec, credentials: Credentials) -> list[Message]:
+    """Return the volume's capabilities as CSI messages."""
+    return [
+        volume_capability(
+            one.access_mode, one.attachment_mode, fs_type_of(volume), credentials.mount_flags
+        )
+        for one in volume.requested_capabilities or ()
+    ]
+
+
+def fs_type_of(volume: VolumeSpec) -> str:
+    """Return the volume's file system type, or "" for the plugin's default."""
+    return volume.mount_options.fs_type if volume.mount_options else ""
+
+
+def topology_messages(topologies: list[CSITopology] | None) -> list[Message]:
+    """Return topologies as CSI messages."""
+    return [{"segments": one.segments or {}} for one in topologies or ()]
+
+
+def _unavailable(plugin: PluginRef) -> DefiniteError:
+    return DefiniteError(
+        f'plugin "{plugin.id}" has no healthy controller: check `nomadpy plugin status {plugin.id}`',
+        status=503,
+    )

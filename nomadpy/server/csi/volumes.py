@@ -1,0 +1,292 @@
+"""CSIVolume.Create, Register, Deregister and Delete: manage volumes and their storage.
+
+The controller is called before the state changes. CSI operations are idempotent, so a request that fails halfway can be
+repeated.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.fsm.commands import CSIVolumeDelete, CSIVolumeSet
+from nomadpy.models import calls
+from nomadpy.models.csi.capability import Message
+from nomadpy.models.csi.volume import (
+    REDACTED,
+    Credentials,
+    CSIVolume,
+    CSIVolumesBody,
+    StoredVolume,
+    spec_fields,
+)
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.job import CSIMountOptions
+from nomadpy.models.nodes.node import CSITopology
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import csi
+from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
+from nomadpy.server.csi import controller, rules, views
+from nomadpy.server.csi.decide import plugin_of
+from nomadpy.server.csi.secrets import VolumeSecrets
+from nomadpy.server.csi.storage import check_snapshot_owner, unsupported
+from nomadpy.server.endpoints.base import Services, commit, written
+from nomadpy.state.tables.csi import check_unique
+
+
+class _Created(msgspec.Struct, frozen=True):
+    volume: controller.Volume
+
+
+class _Validated(msgspec.Struct, frozen=True):
+    confirmed: dict[str, Any] | None = None
+    message: str = ""
+
+
+class _Expanded(msgspec.Struct, frozen=True):
+    capacity_bytes: int = 0
+    node_expansion_required: bool = False
+
+
+class CSIVolumes:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._controllers = controller.Controllers(services.core, services.router)
+        self._secrets = VolumeSecrets(services.core, services.keyring)
+        register = services.router.register
+        register(csi.CREATE, self.create)
+        register(csi.REGISTER, self.register)
+        register(csi.DEREGISTER, self.deregister)
+        register(csi.DELETE, self.delete)
+
+    async def create(self, _: CallContext, request: calls.CSIVolumeWrite) -> Answer:
+        """Create storage and register it, or update and expand existing volumes."""
+        return await self._write(request, registering=False)
+
+    async def register(self, _: CallContext, request: calls.CSIVolumeWrite) -> Answer:
+        """Register existing storage, or update and expand existing volumes."""
+        return await self._write(request, registering=True)
+
+    async def deregister(self, _: CallContext, request: calls.Write) -> Answer:
+        """Remove a volume from the cluster and keep its storage; flags: force."""
+        command = CSIVolumeDelete(
+            namespace=request.options.namespace,
+            volume_id=request.id,
+            force=request.flags.get("force") == "true",
+        )
+        return await commit(self._core, command, request.options)
+
+    async def delete(self, _: CallContext, request: calls.CSISecretWrite) -> Answer:
+        """Delete a volume and its storage."""
+        await self._queries.consistent()
+        volume = views.existing_volume(self._core.snapshot(), request.options.namespace, request.id)
+        plugin = plugin_of(volume)
+        if not self._controllers.abilities(plugin).supports_create_delete:
+            raise unsupported(plugin, "deleting volumes", "use `nomadpy volume deregister`")
+        secrets = {**self._secrets.read(volume).secrets, **request.secrets}
+        # No allocation can claim the volume from here on.
+        marked = await self._core.propose(
+            CSIVolumeSet(volume=replace(volume, deleting=True), cas=volume.modify_index)
+        )
+        message = {"volume_id": volume.external_id, "secrets": secrets}
+        try:
+            await self._controllers.call(plugin, "DeleteVolume", message, dict)
+        except DefiniteError:
+            await self._core.propose(CSIVolumeSet(volume=volume, cas=marked.index))
+            raise
+        command = CSIVolumeDelete(namespace=volume.namespace, volume_id=volume.id)
+        return await commit(self._core, command, request.options)
+
+    async def _write(self, request: calls.CSIVolumeWrite, *, registering: bool) -> Answer:
+        self._core.require_format(CSIVolumeSet)
+        if not 1 <= len(request.payload) <= rules.MAX_PER_REQUEST:
+            raise InvalidRequestError(
+                f"missing volume definition: the body needs 1 to {rules.MAX_PER_REQUEST} Volumes"
+            )
+        namespace = request.options.namespace
+        for wanted in request.payload:
+            rules.check_volume(wanted, registering=registering)
+        await self._queries.consistent()
+        if self._core.snapshot().namespace(namespace) is None:
+            raise InvalidRequestError(f'namespace "{namespace}" does not exist')
+        shown, index = [], 0
+        for wanted in request.payload:
+            index = await self._store(replace(wanted, namespace=namespace), registering=registering)
+            snapshot = self._core.snapshot()
+            volume = views.existing_volume(snapshot, namespace, wanted.id)
+            plugin = views.plugin_view(snapshot, plugin_of(volume))
+            shown.append(views.volume_view(snapshot, volume, plugin))
+        return written(CSIVolumesBody(volumes=shown), index)
+
+    async def _store(self, wanted: CSIVolume, *, registering: bool) -> int:
+        snapshot = self._core.snapshot()
+        before = snapshot.csi_volume(wanted.namespace, wanted.id)
+        credentials = self._credentials(wanted, before)
+        volume = _stored(wanted, credentials)
+        if before is not None:
+            if before.deleting:
+                raise InvalidRequestError(
+                    f'volume "{before.id}" is being deleted: run `nomadpy volume delete` again'
+                )
+            rules.check_update(snapshot, before, wanted)
+            volume = _updated(before, volume)
+            if volume.requested_capabilities != before.requested_capabilities:
+                await self._validate(volume, credentials)
+            volume = await self._expand(volume, credentials)
+        else:
+            plugin = views.find_plugin(snapshot, wanted.plugin_id)
+            volume = replace(volume, plugin_namespace=plugin.namespace)
+            if registering:
+                check_unique(snapshot, volume)
+                await self._validate(volume, credentials)
+            else:
+                volume = await self._create(volume, credentials)
+        sealed = self._secrets.seal(volume, credentials)
+        cas = before.modify_index if before else 0
+        return (await self._core.propose(CSIVolumeSet(volume=sealed, cas=cas))).index
+
+    def _credentials(self, wanted: CSIVolume, before: StoredVolume | None) -> Credentials:
+        """Reads never return credentials, so an update keeps those that it omits or sends back redacted."""
+        flags = (wanted.mount_options.mount_flags if wanted.mount_options else None) or []
+        redacted = flags == [REDACTED]
+        kept = Credentials()
+        if before is not None and (redacted or wanted.secrets is None):
+            kept = self._secrets.read(before)
+        return Credentials(
+            secrets=kept.secrets if wanted.secrets is None else wanted.secrets,
+            mount_flags=kept.mount_flags if redacted else flags,
+        )
+
+    async def _create(self, volume: StoredVolume, credentials: Credentials) -> StoredVolume:
+        plugin = plugin_of(volume)
+        if not self._controllers.abilities(plugin).supports_create_delete:
+            raise unsupported(plugin, "creating volumes", "use `nomadpy volume register`")
+        message: Message = {
+            "name": volume.name,
+            "volume_capabilities": controller.capabilities_of(volume, credentials),
+            "parameters": volume.parameters or {},
+            "secrets": credentials.secrets,
+            **await self._content_source(volume, credentials),
+        }
+        if volume.requested_capacity_min or volume.requested_capacity_max:
+            message["capacity_range"] = _capacity_range(volume)
+        if asked := volume.requested_topologies:
+            message["accessibility_requirements"] = {
+                "requisite": controller.topology_messages(asked.required),
+                "preferred": controller.topology_messages(asked.preferred),
+            }
+        made = (await self._controllers.call(plugin, "CreateVolume", message, _Created)).volume
+        return replace(
+            volume,
+            external_id=made.volume_id,
+            capacity=made.capacity_bytes,
+            context={**(volume.context or {}), **made.volume_context} or None,
+            topologies=[CSITopology(segments=t.segments) for t in made.accessible_topology] or None,
+        )
+
+    async def _content_source(self, volume: StoredVolume, credentials: Credentials) -> Message:
+        plugin, snapshot = plugin_of(volume), self._core.snapshot()
+        if volume.snapshot_id:
+            await check_snapshot_owner(
+                self._core,
+                self._controllers,
+                plugin,
+                volume.snapshot_id,
+                volume.namespace,
+                credentials.secrets,
+            )
+            return {"volume_content_source": {"snapshot": {"snapshot_id": volume.snapshot_id}}}
+        if not volume.clone_id:
+            return {}
+        if not self._controllers.abilities(plugin).supports_clone:
+            raise unsupported(plugin, "cloning volumes", "remove clone_id")
+        source = snapshot.csi_volume_by_external_id(plugin.id, volume.clone_id)
+        if source is None or source.namespace != volume.namespace:
+            raise InvalidRequestError(
+                f'clone_id "{volume.clone_id}" is not the external ID of a volume in this namespace'
+            )
+        return {"volume_content_source": {"volume": {"volume_id": source.external_id}}}
+
+    async def _validate(self, volume: StoredVolume, credentials: Credentials) -> None:
+        plugin = plugin_of(volume)
+        view = views.plugin_view(self._core.snapshot(), plugin)
+        if not view.controller_required:
+            return
+        message = {
+            "volume_id": volume.external_id,
+            "volume_context": volume.context or {},
+            "volume_capabilities": controller.capabilities_of(volume, credentials),
+            "parameters": volume.parameters or {},
+            "secrets": credentials.secrets,
+        }
+        method = "ValidateVolumeCapabilities"
+        reply = await self._controllers.call(plugin, method, message, _Validated)
+        # Some plugins return an empty response for success.
+        if reply.confirmed is None and reply.message:
+            raise InvalidRequestError(
+                f'plugin "{plugin.id}" rejected the volume\'s capabilities: {reply.message[:500]}'
+            )
+
+    async def _expand(self, volume: StoredVolume, credentials: Credentials) -> StoredVolume:
+        if volume.requested_capacity_min <= volume.capacity:
+            return volume
+        plugin = plugin_of(volume)
+        if not self._controllers.abilities(plugin).supports_expand:
+            raise unsupported(plugin, "expanding volumes", "keep capacity_min as it was")
+        message = {
+            "volume_id": volume.external_id,
+            "capacity_range": _capacity_range(volume),
+            "volume_capability": controller.capabilities_of(volume, credentials)[0],
+            "secrets": credentials.secrets,
+        }
+        reply = await self._controllers.call(plugin, "ControllerExpandVolume", message, _Expanded)
+        return replace(
+            volume,
+            capacity=reply.capacity_bytes or volume.requested_capacity_min,
+            expand_on_node=volume.expand_on_node or reply.node_expansion_required,
+        )
+
+
+def _stored(wanted: CSIVolume, credentials: Credentials) -> StoredVolume:
+    """Return a request's volume without its credentials."""
+    volume = StoredVolume(**spec_fields(wanted))
+    options = wanted.mount_options and CSIMountOptions(
+        fs_type=wanted.mount_options.fs_type,
+        mount_flags=[REDACTED] if credentials.mount_flags else None,
+    )
+    required = wanted.requested_topologies.required if wanted.requested_topologies else None
+    return replace(
+        volume,
+        name=wanted.name or wanted.id,
+        mount_options=options,
+        topologies=wanted.topologies or required,
+        capacity=wanted.capacity or wanted.requested_capacity_min,
+    )
+
+
+def _updated(before: StoredVolume, wanted: StoredVolume) -> StoredVolume:
+    """Return the volume with the fields that an update can change. The context from the plugin is kept."""
+    # A plugin may report 0 for "unknown", which must not look like a request to expand.
+    unchanged = wanted.requested_capacity_min <= before.requested_capacity_min
+    return replace(
+        before,
+        name=wanted.name,
+        mount_options=wanted.mount_options,
+        context={**(before.context or {}), **(wanted.context or {})} or None,
+        capacity=before.capacity or (wanted.requested_capacity_min if unchanged else 0),
+        requested_capabilities=wanted.requested_capabilities,
+        requested_capacity_min=wanted.requested_capacity_min,
+        requested_capacity_max=wanted.requested_capacity_max,
+    )
+
+
+def _capacity_range(volume: StoredVolume) -> Message:
+    return {
+        "required_bytes": volume.requested_capacity_min,
+        "limit_bytes": volume.requested_capacity_max,
+    }

@@ -1,0 +1,1 @@
+"""CSI volumes under faults: real clients, simulated plugins and storage."""
