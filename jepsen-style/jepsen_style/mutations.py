@@ -30,14 +30,17 @@ from nomadpy.models.access.variable import Written
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.models.csi.attachment import Attachment
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.server.csi import decide, views
 from nomadpy.server.reads.query import Found
 from nomadpy.server.server import Server
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import node_subnets
+from nomadpy.state.engine.snapshot import Snapshot
 
 KIT_CA = "nomadpy fault-injection kit CA"
 
@@ -57,6 +60,8 @@ SERVER_MUTATIONS = {
     "skip-fsync": "acknowledge writes without fsync; a power failure exposes it",
     "bless-deployment": "report every failed deployment as successful",
     "reuse-subnet": "assign every node the first subnet of the cluster network",
+    "csi-skip-detach": "release the CSI volumes of a lost node without detaching them",
+    "csi-silent-wait": "give no reason for what a CSI claim is waiting for",
 }
 AGENT_MUTATIONS = {
     "forget-task": "fail to recover tasks after an agent restart",
@@ -109,6 +114,10 @@ def break_server(server: Server, name: str) -> None:
         _go_back(server)
     elif name == "reuse-subnet":
         _replace(node_subnets, "_free", _first_subnet)
+    elif name == "csi-skip-detach":
+        _skip_detach()
+    elif name == "csi-silent-wait":
+        _replace(views, "decide", lambda _snapshot, _row: decide.Step(action="wait"))
     else:
         propose = {
             "drop-acknowledged-write": _drop_writes,
@@ -315,6 +324,19 @@ def _with_plans(propose: Propose, change: Callable[[Plan], Plan]) -> Propose:
         return await propose(command, **options)
 
     return broken
+
+
+def _skip_detach() -> None:
+    correct = decide.decide
+
+    def broken(snapshot: Snapshot, row: Attachment) -> decide.Step:
+        node = snapshot.node(row.node_id)
+        if row.state == "waiting" or node is None or node.status != "down":
+            return correct(snapshot, row)
+        released = decide.detached(msgspec.structs.replace(row, claims=()))
+        return decide.Step(action="write", row=released)
+
+    _replace(decide, "decide", broken)
 
 
 def _bless(_: Server, propose: Propose) -> Propose:

@@ -81,7 +81,7 @@ def test_an_unknown_command_is_named_with_the_nearest(
     ("line", "why"),
     [
         (["license", "get"], "available only in Nomad Enterprise"),
-        (["volume", "snapshot", "list"], "CSI volumes are not available"),
+        (["operator", "raft", "info"], "use a different format"),
     ],
 )
 def test_a_command_that_only_nomad_has_says_why(

@@ -48,16 +48,11 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
     for task in tasks:
         if task["Driver"] not in DRIVERS:
             yield "driver", f'driver "{re.escape(task["Driver"])}"'
-        if task.get("CSIPluginConfig"):
-            yield "CSI", "csi_plugin"
         if any(one["Provider"] not in ("nomad", "vault") for one in task.get("Secrets") or ()):
             yield "secret provider", "secret provider"
         for template in task.get("Templates") or ():
             for name in functions_of(template) & CONNECT_FUNCTIONS:
                 yield "Connect", f"function '{name}'|syntax error"
-    for group in job["TaskGroups"]:
-        if any(one["Type"] == "csi" for one in (group.get("Volumes") or {}).values()):
-            yield "CSI", 'type "csi"'
     for holder in (*job["TaskGroups"], *tasks):
         for service in holder.get("Services") or ():
             yield from _in_service(service)

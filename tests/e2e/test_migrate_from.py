@@ -239,14 +239,13 @@ def test_what_a_real_nomad_answered_is_taken_and_then_found_equal(
     assert nomad.tokens == {None}
 
 
-def test_jobs_that_need_csi_are_named_and_consul_jobs_are_copied(
+def test_invalid_jobs_are_named_and_consul_jobs_are_copied(
     nomad: Recorded, new: RealCluster, migrate: Migrate
 ) -> None:
     base = recording("services_and_search", "job")
     (its,) = base["TaskGroups"]
     consul = {"LTarget": "${attr.consul.version}", "RTarget": ">= 1.8.0", "Operand": "semver"}
     changes = {
-        "CSI": {"Volumes": {"a": {"Type": "csi", "Source": "a"}}},
         "negative": {"Count": -1},
     }
     for word, change in changes.items():

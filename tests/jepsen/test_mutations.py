@@ -159,3 +159,16 @@ def test_the_product_contains_no_deliberate_faults() -> None:
         text = file.read_text()
         assert file.name != "mutations.py"
         assert [word for word in words if word in text] == [], file
+
+
+@pytest.mark.real_time
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("mutation", "reason"),
+    [("csi-skip-detach", "attached to"), ("csi-silent-wait", "without a reason")],
+)
+def test_unsafe_or_silent_csi_attachments_are_found_out(tmp_path, mutation, reason) -> None:
+    found = refute(tmp_path, mutation, "csi", "--nemesis", "partition-agents", seconds=90)["csi"]
+    assert found.valid is False
+    assert reason in found.summary

@@ -66,7 +66,6 @@ def service(**fields):
         ),
         (service(Connect={"SidecarTask": {"Driver": "docker"}}), "sidecar_task has no effect"),
         ({"Consul": {"Partition": "p"}}, "consul.partition has no effect"),
-        ({"CSIPluginConfig": {"ID": "nfs"}}, "CSI is not supported"),
         ({"Secrets": [{"Name": "s", "Provider": "vault", "Path": "p"}]}, 'provider "vault"'),
         ({"Driver": "dokcer"}, 'use driver = "docker"'),
         ({"Config": {"args": ["${NOMAD_TASK_DIR}"]}}, "command is required"),

@@ -47,6 +47,7 @@ EXTENDED = {
     "e2e/test_names.py": "agent/dns/test_name_server.py",
     "e2e/test_restore_into_new_servers.py": "simulation/test_restores.py",
     "e2e/test_storage.py": "agent/alloc_dir/test_ephemeral_disk.py",
+    "e2e/test_csi.py": "agent/csi/test_plugin_host.py",
     "e2e/test_imports.py": "importers/test_compose.py",
     "e2e/test_operations_drill.py": "server/peers/test_quorum.py",
     "e2e/test_two_regions.py": "simulation/test_regions.py",

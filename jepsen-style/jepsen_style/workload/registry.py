@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from jepsen_style.workload.addresses import Addresses
 from jepsen_style.workload.capacity import Capacity
+from jepsen_style.workload.csi import CSI
 from jepsen_style.workload.deployments import Deploy
 from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.placement import Placement
@@ -15,5 +16,5 @@ from nomadpy.faults.workloads.registry import API_WORKLOADS
 
 WORKLOADS: dict[str, type[Workload]] = {
     **API_WORKLOADS,
-    **{w.name: w for w in (Placement, Capacity, Survive, Deploy, Leaks, Subnets, Addresses, Soak)},
+    **{w.name: w for w in (Placement, Capacity, Survive, Deploy, Leaks, Subnets, Addresses, CSI, Soak)},
 }

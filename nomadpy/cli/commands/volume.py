@@ -303,13 +303,12 @@ def _as_csi(call: Call) -> Row | None:
     listed = csi_volume.visible_volumes(call.client, {"prefix": wanted})
     if all(row["ID"] != wanted for row in listed):
         return None
-    try:
-        find_volume(call.client, wanted)
-    except CliError:
-        return csi_volume.find_volume(call.client, wanted)
-    raise UsageError(
-        f'"{wanted}" matches a host volume and a CSI volume. Add -type=host or -type=csi.'
-    )
+    hosts = call.client.get("/v1/volumes", {"type": "host"}, doing="querying volumes")
+    if any(wanted in (row["ID"], row["Name"]) for row in hosts):
+        raise UsageError(
+            f'"{wanted}" is both a host volume and a CSI volume. Add -type=host or -type=csi.'
+        )
+    return csi_volume.find_volume(call.client, wanted)
 
 
 def _list_query(call: Call) -> Query:

@@ -40,8 +40,7 @@ class Attachment(Wire, frozen=True, kw_only=True):
     usage: how the node uses the volume, which outlasts the claims until the volume is detached; None while waiting.
     generation: changes with every new controller operation, so that a delayed call can be recognized. external_node_id and
     uses_controller are saved because the node and its plugin may be gone when the volume must be detached. capacity: the
-    size that the node's file system has. confirmed_off: an operator confirmed that the node cannot write. error: why the
-    current step last failed.
+    size that the node's file system has. error: why the current step last failed.
     """
 
     namespace: str
@@ -55,7 +54,6 @@ class Attachment(Wire, frozen=True, kw_only=True):
     uses_controller: bool = False
     publish_context: dict[str, str] | None = None
     capacity: int = 0
-    confirmed_off: bool = False
     error: str = ""
     create_index: int = 0
     modify_index: int = 0

@@ -97,8 +97,8 @@ class CSIVolume(VolumeSpec, frozen=True, kw_only=True):
     secrets: dict[str, str] | None = None
     access_mode: str = ""
     attachment_mode: str = ""
-    read_allocs: dict[str, None] | None = None
-    write_allocs: dict[str, None] | None = None
+    read_allocs: dict[str, Any] | None = None
+    write_allocs: dict[str, Any] | None = None
     allocations: list[AllocationListStub] | None = None
     schedulable: bool = False
     provider: str = ""

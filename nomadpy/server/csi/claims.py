@@ -24,7 +24,6 @@ from nomadpy.rpc.methods import csi
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import (
     ConflictError,
-    DeadlineError,
     InvalidRequestError,
     NotFoundError,
 )
@@ -125,14 +124,16 @@ class Claims:
         if row is None:
             return Answer(index=snapshot.index)
         _check_unused(snapshot, row, force=force)
-        if force and row.state != "waiting":
-            log.warning("operator confirmed that node is off", volume=request.id, node_id=node_id)
-            confirmed = replace(decide.detaching(snapshot, row), confirmed_off=True)
-            await self._core.propose(CSIAttachmentSet(attachment=confirmed, cas=row.modify_index))
+        if force:
+            log.warning("operator forced a volume detach", volume=request.id, node_id=node_id)
+            command = CSIAttachmentSet(
+                attachment=decide.confirmed(snapshot, row), cas=row.modify_index
+            )
+            await self._core.propose(command, request_id=request.options.request_id)
 
         def settled(now: Snapshot) -> bool:
             row = now.csi_attachment(key)
-            return row is None or decide.decide(now, row).action == "wait"
+            return row is None or row.state == "waiting" or decide.decide(now, row).action == "wait"
 
         await self._until(settled, DETACH_WAIT_S)
         snapshot = self._core.snapshot()
@@ -140,8 +141,10 @@ class Claims:
         if row is None or row.state == "waiting":
             return Answer(index=snapshot.index)
         status = attachment_status(snapshot, row)
-        kind = ConflictError if settled(snapshot) else DeadlineError
-        raise kind(f"the volume is still waiting for {status.waiting_for}. {status.resolution}")
+        # An indefinite error would be retried, which an operator's confirmation must not be.
+        raise ConflictError(
+            f"the volume is still waiting for {status.waiting_for}. {status.resolution}"
+        )
 
     async def _until(self, condition: Callable[[Snapshot], bool], timeout_s: float) -> None:
         with contextlib.suppress(TimeoutError):

@@ -82,6 +82,18 @@ def detaching(snapshot: Snapshot, row: Attachment) -> Attachment:
     )
 
 
+def confirmed(snapshot: Snapshot, row: Attachment) -> Attachment:
+    """Return the state after an operator confirmed the step that the attachment is stuck on.
+
+    Confirming that the node is off skips only the unmount. If the detach were skipped too, the storage would stay attached
+    with nothing left to retry it.
+    """
+    if row.state in ("attaching", "attached"):
+        return detaching(snapshot, row)
+    is_stuck = row.error or decide(snapshot, row).action == "wait"
+    return detached(row) if row.state == "detaching" and is_stuck else row
+
+
 def unmounted(row: Attachment, claim: Claim) -> Attachment:
     """Return the state after the node unmounted the volume for one claim."""
     claims = tuple(one for one in row.claims if one.key != claim.key)
@@ -105,7 +117,7 @@ def claim_obstacle(snapshot: Snapshot, row: Attachment, claim: Claim) -> Step | 
     if node is None or node.status != "ready":
         return _wait(
             f"the volume to be released from node {name}, which is not responding",
-            _confirm(other),
+            "" if other.state == "detaching" else _confirm(other),
         )
     running = [c.alloc_id[:8] for c in other.granted if not is_finished(snapshot, c)]
     if running:
@@ -215,9 +227,10 @@ def _fits_attachment(row: Attachment, claim: Claim) -> bool:
 def _detach(snapshot: Snapshot, volume: StoredVolume, row: Attachment) -> Step:
     step = _controller_step(snapshot, volume, row, "detach")
     if step.action == "wait" or row.error:
-        if row.confirmed_off:
-            return _write(detached(row))
-        return replace(step, resolution=f"{_check_plugin(plugin_of(volume))} {_confirm(row)}")
+        manual = "If you have detached the volume with the provider's tools"
+        return replace(
+            step, resolution=f"{_check_plugin(plugin_of(volume))} {_confirm(row, manual)}"
+        )
     return step
 
 
@@ -267,10 +280,12 @@ def _check_plugin(plugin: PluginRef) -> str:
     return f"Check the plugin with `nomadpy plugin status {plugin.id}`."
 
 
-def _confirm(row: Attachment) -> str:
+def _confirm(
+    row: Attachment, condition: str = "If the node is powered off or cannot reach the storage"
+) -> str:
     namespace = "" if row.namespace == "default" else f" -namespace={row.namespace}"
     volume = f"'{row.volume_id}'" if "[" in row.volume_id else row.volume_id
     return (
-        "If the node is powered off or cannot reach the storage, confirm it with "
+        f"{condition}, confirm it with "
         f"`nomadpy volume detach -force{namespace} {volume} {row.node_id[:8]}`."
     )

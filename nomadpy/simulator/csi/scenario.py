@@ -187,7 +187,7 @@ class _Scenario:
                 host = self._hosts.get(row.node_id)
                 if (
                     host is None
-                    or "detach -force" not in attachment_status(snapshot, row).resolution
+                    or "is powered off" not in attachment_status(snapshot, row).resolution
                 ):
                     continue
                 is_off = not host.alive and not host.tasks()

@@ -168,7 +168,7 @@ async def test_isolated_git_does_not_use_the_agents_ssh_keys(host, web, monkeypa
 VOLUMES = [
     ({"source": "/etc"}, {}, "not on this node"),
     ({"source": "data", "per_alloc": True}, {}, "not on this node"),
-    ({"source": "data", "type": "csi"}, {}, "does not support csi volumes"),
+    ({"source": "data", "type": "csi"}, {}, "not on this node"),
     ({"source": "data"}, {"volume": "/etc"}, "not declared in the group"),
     ({"source": "agent"}, {}, "the agent's files"),
     ({"source": "swapped"}, {}, "a symlink points outside"),

@@ -63,7 +63,7 @@ def test_names_are_filled_in_and_propagation_is_taken_over() -> None:
     [
         ({"source": "gone"}, {}, "volume 'gone' is not on this node"),
         ({"per_alloc": True, "source": "fixed"}, {}, r"volume 'fixed\[2\]' is not on this node"),
-        ({"type": "csi"}, {}, "does not support csi volumes"),
+        ({"type": "csi"}, {}, "volume 'data' is not on this node"),
         ({}, {"volume": "w"}, "volume 'w' is not declared in the group"),
         ({}, {"destination": ""}, "'data': the mount has no destination"),
         ({}, {"propagation_mode": "shared"}, "'data': 'shared' is not a propagation mode"),

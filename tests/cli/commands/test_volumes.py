@@ -120,7 +120,7 @@ def test_sizes_are_decimal_unless_they_say_otherwise(text: str, bytes_: int) -> 
             "unknown field 'mode' in capability. Valid fields: access_mode",
         ),
         ('capacity_min = "much"', 'capacity_min must be a size such as "10GiB"'),
-        ('type = "csi"', 'unsupported type "csi"'),
+        ('type = "nfs"', 'unsupported type "nfs"'),
         ("name = [1]", "name must be a string"),
         ("parameters = 3", "parameters must be a block"),
         ('name = "x', "spec:1"),
@@ -201,11 +201,16 @@ def test_register_is_sent_and_said(
     assert out.startswith(f"==> Registered host volume data with ID {ID}\n")
 
 
+def hosts(*rows):
+    """Answer the list of host volumes with these, and that of CSI volumes with none."""
+    return lambda query, _: list(rows) if query["type"] == "host" else []
+
+
 def test_status_lists_volumes_and_shows_one(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     parameters = {**VOLUME, "Parameters": {"mode": "0700"}}
-    with answering({LIST: [STUB, OTHER], READ: parameters}, monkeypatch) as agent:
+    with answering({LIST: hosts(STUB, OTHER), READ: parameters}, monkeypatch) as agent:
         out = run(capsys, "volume", "status", "-type=host", "-node-pool=default")[1]
         assert out.splitlines() == [
             "ID        Name  Namespace  Plugin ID  Node ID   Node Pool  State",
@@ -227,7 +232,7 @@ def test_status_lists_volumes_and_shows_one(
         assert (status, "matches multiple volumes" in err) == (1, True)
         status, _, err = run(capsys, "volume", "status", "zz")
         assert (status, 'No volume matches the ID, prefix, or name "zz"' in err) == (1, True)
-        assert run(capsys, "volume", "status", "-type=csi")[0] == 1
+        assert run(capsys, "volume", "status", "-type=nfs")[0] == 1
     with answering({LIST: []}, monkeypatch):
         assert run(capsys, "volume", "status")[1] == "No dynamic host volumes\n"
 
@@ -236,7 +241,7 @@ def test_delete_names_the_volume_and_says_so(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     route = f"DELETE /v1/volume/host/{ID}/delete"
-    with answering({LIST: [STUB], route: {"Index": 9}}, monkeypatch) as agent:
+    with answering({LIST: hosts(STUB), route: {"Index": 9}}, monkeypatch) as agent:
         out = run(capsys, "volume", "delete", "data")[1]
         assert out == f'Successfully deleted volume "{ID}"!\n'
         run(capsys, "volume", "delete", "-force", ID)

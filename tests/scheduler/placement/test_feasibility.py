@@ -193,10 +193,6 @@ def test_a_host_volume_must_be_there_and_writable() -> None:
             ),
             "missing devices",
         ),
-        (
-            make_group(volumes={"v": VolumeRequest(name="v", type="csi", source="data")}),
-            "missing CSI Volume data",
-        ),
     ],
 )
 def test_what_cannot_be_assigned_is_placed_nowhere(group: TaskGroup, reason: str) -> None:

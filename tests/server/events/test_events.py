@@ -276,6 +276,9 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.KVApply), ""),
     (of(c.KVReseal), ""),
     (of(c.WebCertificatesWrite), ""),
+    (of(c.CSIVolumeSet), "CSIVolumeRegistered: CSIVolume/db"),
+    (of(c.CSIVolumeDelete), "CSIVolumeDeregistered: CSIVolume/db"),
+    (of(c.CSIAttachmentSet), ""),
     (of(c.SessionCreate), ""),
     (of(c.SessionInvalidate), ""),
     (of(c.LockDelayEnd), ""),
@@ -298,6 +301,8 @@ _TASK = FrameworkTask(
 )
 _LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
 FIRST = {
+    c.CSIVolumeDelete: of(c.CSIVolumeSet),
+    c.CSIAttachmentSet: of(c.CSIVolumeSet),
     c.SubnetClaim: of(c.ClusterNetworkSet),
     c.FrameworkKill: _LAUNCH,
     c.FrameworkDelete: _LAUNCH,

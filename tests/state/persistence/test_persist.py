@@ -21,6 +21,8 @@ from nomadpy.fsm.commands import (
     CertificatesRevoke,
     ClusterMetadataSet,
     ClusterNetworkSet,
+    CSIAttachmentSet,
+    CSIVolumeSet,
     FrameworkRoleUpsert,
     FrameworkUpsert,
     HostVolumeUpsert,
@@ -67,6 +69,8 @@ from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.consul.sessions import Session
+from nomadpy.models.csi.attachment import Attachment
+from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
@@ -145,6 +149,14 @@ def full() -> Snapshot:
     _add_cluster_network(m)
     certificate = StoredCertificate(namespace="default", kind="acme", name="a.test", jobs=("web",))
     m.run(WebCertificatesWrite(rows=[certificate]))
+    m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
+    m.run(
+        CSIAttachmentSet(
+            attachment=Attachment(
+                namespace="default", volume_id="db", node_id="n1", state="detaching"
+            )
+        )
+    )
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 

@@ -42,6 +42,8 @@ from nomadpy.models.consul.catalog import (
 )
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.consul.sessions import Session
+from nomadpy.models.csi.attachment import Attachment, Claim
+from nomadpy.models.csi.volume import CSIVolumeCapability, StoredVolume
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkRole,
@@ -607,6 +609,42 @@ COMMANDS: list[c.Command] = [
         host_path="/volumes/v1",
         capacity_bytes=1,
     ),
+    c.CSIVolumeSet(
+        volume=StoredVolume(
+            namespace="default",
+            id="db",
+            plugin_id="ebs",
+            plugin_namespace="default",
+            external_id="vol-1",
+            capacity=1 << 30,
+            requested_capabilities=[
+                CSIVolumeCapability(access_mode="single-node-writer", attachment_mode="file-system")
+            ],
+        )
+    ),
+    c.CSIAttachmentSet(
+        attachment=Attachment(
+            namespace="default",
+            volume_id="db",
+            node_id="n1",
+            state="attached",
+            claims=(
+                Claim(
+                    alloc_id="a1",
+                    name="data",
+                    access_mode="single-node-writer",
+                    attachment_mode="file-system",
+                    writes=True,
+                    granted=True,
+                ),
+            ),
+            generation=7,
+            external_node_id="i-1",
+            uses_controller=True,
+            publish_context={"device": "/dev/xvdb"},
+        )
+    ),
+    c.CSIVolumeDelete(namespace="default", volume_id="db", force=True),
 ]
 
 

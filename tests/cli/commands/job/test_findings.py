@@ -84,8 +84,7 @@ def test_without_an_agent_each_finding_has_its_line_and_a_fix(capsys, tmp_path, 
     assert (status, out) == (0, "Job validation successful\n")
     assert "Cluster checks were skipped" in err
     found = by_line(err)
-    assert sorted(found) == [4, 11, 14, 17, 24, 29, 30]
-    assert 'use type = "host"' in found[4]
+    assert sorted(found) == [11, 14, 17, 24, 29, 30]
     assert "Connect certificates" in found[11]
     assert 'driver = "exec"' in found[14]
     assert "use NAME.service.consul" in found[17]

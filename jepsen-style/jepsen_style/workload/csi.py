@@ -1,0 +1,144 @@
+"""A workload that moves a writer and its single-writer CSI volume between nodes."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import sys
+from pathlib import Path
+from typing import Any, ClassVar
+
+from jepsen_style.workload.on_agents import QUICK_NODES, RESTART_SOON, OnAgents
+from nomadpy.faults.checkers.result import Result, refuted
+from nomadpy.faults.history import History
+from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient
+from nomadpy.runtime.entropy import Entropy
+
+PLUGIN = Path(__file__).resolve().parents[3] / "docs/plugins/directory_csi.py"
+_WRITER = {"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}
+_SCRIPT = 'while :; do echo "$NODE $NOMAD_ALLOC_ID" >> data/log; sleep 0.1; done'
+
+
+class CSI(OnAgents):
+    """The storage accepts any number of attachments, and a task on a partitioned node keeps writing."""
+
+    name: ClassVar[str] = "csi"
+    about: ClassVar[str] = "move a writer on a CSI volume: one writer, and a reason for every wait"
+    configuration: ClassVar[dict[str, str]] = {"server": QUICK_NODES}
+    pace_s: ClassVar[float] = 0.5
+
+    def __init__(self, prefix: str, reads: Reads = "default") -> None:
+        super().__init__(prefix, reads)
+        self._version = 0
+        self._ready = False
+
+    def request(self, worker: int, source: Entropy) -> Request:
+        if worker == 0 and not self._ready:
+            return Request(f="set-up")
+        if worker == 0 and (not self._version or source.uniform(0, 1) < 0.04):
+            self._version += 1
+            return Request(f="update", value=self._version)
+        return Request(f="read")
+
+    def learn(self, worker: int, request: Request, outcome: Outcome) -> None:  # noqa: ARG002
+        self._ready |= request.f == "set-up" and outcome.type == "ok"
+
+    def perform(self, client: NodeClient, request: Request) -> Outcome:
+        if request.f == "set-up":
+            return self._set_up(client)
+        if request.f == "update":
+            return self.register(client, self._writer_job(request.value))
+        volume = self.ask(client, self._volume_path)
+        attachments = volume.body["Attachments"] if volume.status == 200 else []
+        waits = [[one["State"], one["WaitingFor"]] for one in attachments]
+        return Outcome(type="ok", value={"attachments": waits, **self._read_storage()})
+
+    def finals(self) -> list[Request]:
+        return [Request(f="read")]
+
+    def check(self, history: History) -> list[Result]:
+        return [check_csi(history)]
+
+    def clean(self, client: NodeClient) -> int:
+        """The plugin must outlive the writer, to unmount its volume."""
+        volume = self.ask(client, self._volume_path)
+        if volume.status == 200:
+            self.purge(client, "writer")
+            client.send("DELETE", self._volume_path)
+            return 1
+        return super().clean(client)
+
+    @property
+    def _volume_path(self) -> str:
+        return f"/v1/volume/csi/{self.job_id('data')}"
+
+    @property
+    def _storage(self) -> Path:
+        return self.cluster.folder / "csi-storage"
+
+    def _set_up(self, client: NodeClient) -> Outcome:
+        command = [sys.executable, str(PLUGIN), str(self._storage), "${node.unique.name}"]
+        plugin = self.job(
+            "plugin", kind="system", command=command, memory_mb=200, RestartPolicy=RESTART_SOON
+        )
+        block = {"ID": self.prefix, "Type": "monolith"}
+        plugin["TaskGroups"][0]["Tasks"][0]["CSIPluginConfig"] = block
+        self.register(client, plugin)
+        volume = {
+            "ID": self.job_id("data"),
+            "PluginID": self.prefix,
+            "RequestedCapabilities": [_WRITER],
+            "Parameters": {"multi_attach": "true"},
+            "Secrets": {"token": CANARY},
+        }
+        answer = client.send("PUT", f"{self._volume_path}/create", {"Volumes": [volume]})
+        if answer.status == 200:
+            return Outcome(type="ok", version=answer.index)
+        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+
+    def _writer_job(self, version: int) -> dict[str, Any]:
+        job = self.job(
+            "writer",
+            command=["/bin/sh", "-c", _SCRIPT],
+            env={"VERSION": str(version), "NODE": "${node.unique.name}"},
+            Volumes={"data": {"Type": "csi", "Source": self.job_id("data"), **_WRITER}},
+            RestartPolicy=RESTART_SOON,
+        )
+        mount = {"Volume": "data", "Destination": "data"}
+        job["TaskGroups"][0]["Tasks"][0]["VolumeMounts"] = [mount]
+        return job
+
+    def _read_storage(self) -> dict[str, list[str]]:
+        """Return the nodes that the storage is attached to, and the writers in the order of their turns."""
+        try:
+            volumes = json.loads((self._storage / "state.json").read_text())["volumes"]
+            ((volume_id, volume),) = volumes.items()
+            lines = (self._storage / volume_id / "log").read_text().split("\n")[:-1]
+        except (OSError, ValueError):
+            return {"attached": [], "writers": []}
+        writers = [line for line, _ in itertools.groupby(lines)]
+        return {"attached": volume["attached"], "writers": writers[-50:]}
+
+
+def check_csi(history: History) -> Result:
+    """Check that the volume never had two attachments or alternating writers, and that every wait had a reason."""
+    writers: dict[str, None] = {}
+    for call in history.calls("read"):
+        if call.outcome != "ok":
+            continue
+        seen = call.done.value
+        if len(seen["attached"]) > 1:
+            return refuted("csi", "", (f"attached to {seen['attached']}", [call]))
+        if len(set(seen["writers"])) < len(seen["writers"]):
+            return refuted("csi", "", ("two allocations wrote at the same time", [call]))
+        if any(state != "attached" and not reason for state, reason in seen["attachments"]):
+            return refuted("csi", "", ("a claim waited without a reason", [call]))
+        writers |= dict.fromkeys(seen["writers"])
+    nodes = len({writer.split()[0] for writer in writers})
+    return Result(
+        checker="csi",
+        valid=True if len(writers) > 1 else None,
+        summary=f"{len(writers)} allocations on {nodes} nodes wrote, one at a time",
+        facts={"writers": len(writers), "nodes": nodes},
+    )
