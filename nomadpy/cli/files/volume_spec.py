@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.errors import CliError
@@ -117,10 +118,10 @@ def read_spec(text: str, *, name: str) -> Spec:
 
 
 def _backup(value: Any, name: str) -> Spec:
-    blocks = _blocks(value, name, "backup")
+    blocks = as_blocks(value, name, "backup")
     if len(blocks) != 1:
         raise CliError(f"{name}: a volume can have only one backup block")
-    made = _named(blocks[0], _BACKUP, name, "backup")
+    made = named(blocks[0], _BACKUP, name, "backup")
     if "Keep" in made and not re.fullmatch(r"[0-9]{1,9}", made["Keep"]):
         raise CliError(f"{name}: backup.keep must be a number of backups")
     return made | {"Keep": int(made["Keep"])} if "Keep" in made else made
