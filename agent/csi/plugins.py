@@ -19,6 +19,7 @@ from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NomadError
 
 CALL_TIMEOUT_S = 60.0
 PROBE_TIMEOUT_S = 10.0
+REPORT_INTERVAL_NS = 10 * 10**9
 MAX_TEXT = 256
 MAX_SEGMENTS = 32
 
@@ -38,7 +39,10 @@ _HTTP_STATUS = {
 
 @dataclass(kw_only=True, eq=False)
 class Plugin:
-    """One plugin task. root: the host directory for its mounts. seen_root: the same directory as the task sees it."""
+    """One plugin task. root: the host directory for its mounts. seen_root: the same directory as the task sees it.
+
+    problem: why the last probe failed, which `info` may not show yet.
+    """
 
     ref: PluginRef
     kind: str
@@ -49,6 +53,7 @@ class Plugin:
     info: CSIInfo
     provider: str = ""
     version: str = ""
+    problem: str = ""
 
     def serves(self, kind: str) -> bool:
         """Whether it is a "controller" or a "node" plugin; a monolith is both."""
@@ -124,9 +129,12 @@ class NodePlugins:
             info = plugin.info if plugin.info.healthy else await self._fingerprint(plugin)
         except NomadError as error:
             info = replace(plugin.info, healthy=False, health_description=error.message[:MAX_TEXT])
-        # Each change registers the node again, so a changing error text alone is reported only once.
-        if info.healthy != plugin.info.healthy or not plugin.info.health_description:
-            plugin.info = replace(info, update_time=gotime.from_ns(self._clock.now_ns()))
+        # Each report registers the node again, so an error text that keeps changing is rate limited.
+        now_ns = self._clock.now_ns()
+        is_due = now_ns - gotime.to_ns(plugin.info.update_time) > REPORT_INTERVAL_NS
+        plugin.problem = "" if info.healthy else info.health_description
+        if info.healthy != plugin.info.healthy or (is_due and info != plugin.info):
+            plugin.info = replace(info, update_time=gotime.from_ns(now_ns))
             self._changed()
 
     async def _ask(self, plugin: Plugin, method: str) -> Message:

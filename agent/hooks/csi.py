@@ -86,8 +86,9 @@ class CSIPluginHook(TaskHook):
             await plugins.probe(plugin)
             while not plugin.info.healthy:
                 if self._clock.monotonic() > deadline_s:
-                    problem = plugin.info.health_description
-                    subject.restart(f"CSI plugin did not become healthy: {problem}", failed=True)
+                    subject.restart(
+                        f"CSI plugin did not become healthy: {plugin.problem}", failed=True
+                    )
                     return
                 await asyncio.sleep(STARTING_INTERVAL_S)
                 await plugins.probe(plugin)

@@ -29,8 +29,8 @@ from nomadpy.fsm.commands import Applied, Command
 from nomadpy.models.access.variable import Written
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.kv import SealedOperation
-from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.csi.attachment import Attachment
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
@@ -38,9 +38,9 @@ from nomadpy.runtime.errors import ConfigError
 from nomadpy.server.csi import decide, views
 from nomadpy.server.reads.query import Found
 from nomadpy.server.server import Server
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import node_subnets
-from nomadpy.state.engine.snapshot import Snapshot
 
 KIT_CA = "nomadpy fault-injection kit CA"
 

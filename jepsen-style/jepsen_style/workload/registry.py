@@ -16,5 +16,8 @@ from nomadpy.faults.workloads.registry import API_WORKLOADS
 
 WORKLOADS: dict[str, type[Workload]] = {
     **API_WORKLOADS,
-    **{w.name: w for w in (Placement, Capacity, Survive, Deploy, Leaks, Subnets, Addresses, CSI, Soak)},
+    **{
+        w.name: w
+        for w in (Placement, Capacity, Survive, Deploy, Leaks, Subnets, Addresses, CSI, Soak)
+    },
 }

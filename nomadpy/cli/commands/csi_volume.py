@@ -177,7 +177,7 @@ def delete(call: Call, volume: Row) -> int:
 
 
 def list_volumes(client: Client, query: Query | None = None) -> list[Row]:
-    """Return the CSI volumes of the namespace."""
+    """Return the volumes of the namespace: CSI volumes, unless the query has another type."""
     rows: list[Row] = client.get(
         "/v1/volumes", {"type": "csi", **(query or {})}, doing="querying volumes"
     )
@@ -185,7 +185,7 @@ def list_volumes(client: Client, query: Query | None = None) -> list[Row]:
 
 
 def visible_volumes(client: Client, query: Query | None = None) -> list[Row]:
-    """The same, but empty for a token that can only read host volumes."""
+    """The same, but empty for a token that cannot list that type."""
     try:
         return list_volumes(client, query)
     except ApiError as error:

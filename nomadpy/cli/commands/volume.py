@@ -116,9 +116,8 @@ def status(call: Call) -> int:
         return csi_volume.show_list(call, csi_volume.list_volumes(call.client, query))
     both = not kind and not query["node_pool"]
     csi_rows = csi_volume.visible_volumes(call.client, query) if both else []
-    rows: list[Row] = call.client.get(
-        "/v1/volumes", {"type": "host", **query}, doing="querying volumes"
-    )
+    list_hosts = csi_volume.visible_volumes if csi_rows else csi_volume.list_volumes
+    rows = list_hosts(call.client, {"type": "host", **query})
     if call.formatted(rows + csi_rows):
         return 0
     if rows:
@@ -303,7 +302,7 @@ def _as_csi(call: Call) -> Row | None:
     listed = csi_volume.visible_volumes(call.client, {"prefix": wanted})
     if all(row["ID"] != wanted for row in listed):
         return None
-    hosts = call.client.get("/v1/volumes", {"type": "host"}, doing="querying volumes")
+    hosts = csi_volume.visible_volumes(call.client, {"type": "host"})
     if any(wanted in (row["ID"], row["Name"]) for row in hosts):
         raise UsageError(
             f'"{wanted}" is both a host volume and a CSI volume. Add -type=host or -type=csi.'

@@ -191,3 +191,17 @@ async def test_confirming_that_a_node_is_off_does_not_skip_a_failing_detach_the_
             await w.world.write(csi.UNPUBLISH, "db", flags=flags)
         await w.world.write(csi.UNPUBLISH, "db", flags=flags)
         await w.released()
+
+
+async def test_an_unhealthy_plugin_reports_its_current_error():
+    async with csi_world(1) as w:
+        for status in ("UNAVAILABLE", "FAILED_PRECONDITION"):
+            w.storage.failing["Probe"] = status
+            await w.until(
+                lambda status=status: (
+                    status
+                    in w.world.state.node(w.clients[0].node_id)
+                    .csi_node_plugins["block"]
+                    .health_description
+                )
+            )
