@@ -40,7 +40,8 @@ _LOG_FORMAT = (
     "%ci [%tr] %b/%s %ST %B %Ta %tsc %HM %{+Q,+E}[var(txn.site)] %{+Q,+E}[var(txn.path)] %HV"
 )
 """Without the query string, which often has secrets."""
-_FORWARDED = "^(x[-_]forwarded[-_]|forwarded$|x[-_]real[-_]ip$)"
+_FORWARDED = ("forwarded", "real-ip", "real_ip")
+"""Parts of header names. Many frameworks treat underscores like hyphens, and a regular expression would be slower."""
 _DOT_SEGMENT = r"(/|%2f|%5c|\\)(\.|%2e){2}(/|%2f|%5c|\\|;|$)"
 _NOT_HTTPS = "!{ req.hdr(x-forwarded-proto) -m str https }"
 _BUFFERED_BYTES = 13_000
@@ -265,7 +266,7 @@ class _Writer:
     def _forwarded_headers(self) -> Iterator[str]:
         trusted = self._settings.trusted_proxies
         untrusted = f" unless {{ src -f {self._file(trusted)} }}" if trusted else ""
-        yield f"http-request del-header '{_FORWARDED}' -m reg{untrusted}"
+        yield from (f"http-request del-header {part} -m sub{untrusted}" for part in _FORWARDED)
         yield "option forwardfor"
         for name, value in (
             ("Proto", "%[ssl_fc,iif(https,http)]"),
