@@ -198,6 +198,13 @@ class _Tracer:
         known = [one for one in ends if one is not None]
         if len(known) < len(ends):
             return _blocked("route", "a node has no subnet: see `nomadpy network status`")
+        for one in known:
+            if contains("127.0.0.0/8", one.endpoint.address):
+                return _blocked(
+                    "route",
+                    f"node {one.node_name} announces the loopback address {one.endpoint.address}: "
+                    "set client { cluster_network { address } }",
+                )
         between = f"between {known[0].node_name} and {known[1].node_name}"
         if all(one.endpoint.public_key for one in known):
             return _passed("route", f"WireGuard {between}")

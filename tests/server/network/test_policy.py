@@ -196,6 +196,9 @@ async def test_check_names_the_step_that_blocks_a_path():
         assert last_step("other/api") == last_step("10.160.1.3") == ("policy", False)
         assert last_step("192.0.2.7") == ("egress", True)
         assert last_step("198.51.100.7:443") == ("egress", False)
+        endpoint = Endpoint(address="127.0.0.1", vxlan=True)
+        await world.call(overlay.CLAIM, calls.SubnetClaimRequest(endpoint=endpoint, **second.proof))
+        assert last_step("db:5432") == ("route", False)
 
 
 async def test_check_tells_a_caller_nothing_about_a_namespace_that_it_cannot_read():
