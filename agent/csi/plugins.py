@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -113,7 +114,9 @@ class NodePlugins:
         except StatusError as error:
             text, status = str(error), error.status
         for secret in sorted(_sensitive(request), key=len, reverse=True):
-            text = text.replace(secret, REDACTED)
+            # Replacing a very short secret inside other words would both garble the text and reveal it.
+            edge = r"\b" if len(secret) < 6 and secret.isalnum() else ""
+            text = re.sub(f"{edge}{re.escape(secret)}{edge}", REDACTED, text)
         kind = DefiniteError if status in _HTTP_STATUS else IndefiniteError
         raise kind(
             f'plugin "{plugin.ref.id}": {method.partition("/")[2]} failed: {text[:1000]}',

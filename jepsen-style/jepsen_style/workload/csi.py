@@ -34,12 +34,12 @@ class CSI(OnAgents):
         self._ready = False
 
     def request(self, worker: int, source: Entropy) -> Request:
-        if worker == 0 and not self._ready:
-            return Request(f="set-up")
-        if worker == 0 and (not self._version or source.uniform(0, 1) < 0.04):
-            self._version += 1
-            return Request(f="update", value=self._version)
-        return Request(f="read")
+        if not self._ready:
+            return Request(f="set-up" if worker == 0 else "read")
+        roll = source.uniform(0, 1)
+        # Most updates change nothing, so that the writer stays long enough to be partitioned.
+        self._version += roll < 0.004
+        return Request(f="update", value=self._version) if roll < 0.4 else Request(f="read")
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:  # noqa: ARG002
         self._ready |= request.f == "set-up" and outcome.type == "ok"
@@ -80,11 +80,19 @@ class CSI(OnAgents):
     def _set_up(self, client: NodeClient) -> Outcome:
         command = [sys.executable, str(PLUGIN), str(self._storage), "${node.unique.name}"]
         plugin = self.job(
-            "plugin", kind="system", command=command, memory_mb=200, RestartPolicy=RESTART_SOON
+            "plugin",
+            kind="system",
+            command=command,
+            cpu=500,
+            memory_mb=200,
+            RestartPolicy=RESTART_SOON,
         )
-        block = {"ID": self.prefix, "Type": "monolith"}
+        block = {"ID": self.prefix, "Type": "monolith", "HealthTimeout": 120 * 10**9}
         plugin["TaskGroups"][0]["Tasks"][0]["CSIPluginConfig"] = block
         self.register(client, plugin)
+        found = self.ask(client, f"/v1/plugin/csi/{self.prefix}")
+        if found.status != 200 or not found.body["ControllersHealthy"]:
+            return Outcome(type="fail", error="the plugin is not healthy yet")
         volume = {
             "ID": self.job_id("data"),
             "PluginID": self.prefix,

@@ -6,6 +6,7 @@ repeated.
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from nomadpy.fsm.commands import CSIVolumeDelete, CSIVolumeSet
 from nomadpy.models import calls
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.capability import Message
 from nomadpy.models.csi.volume import (
     REDACTED,
@@ -32,8 +34,12 @@ from nomadpy.server.csi import controller, rules, views
 from nomadpy.server.csi.decide import plugin_of
 from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.csi.storage import check_snapshot_owner, unsupported
-from nomadpy.server.endpoints.base import Services, commit, written
+from nomadpy.server.endpoints.base import Services, appears, commit, written
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import CSI_ATTACHMENTS
 from nomadpy.state.tables.csi import check_unique
+
+RELEASE_WAIT_S = 8.0
 
 
 class _Created(msgspec.Struct, frozen=True):
@@ -74,6 +80,7 @@ class CSIVolumes:
 
     async def deregister(self, _: CallContext, request: calls.Write) -> Answer:
         """Remove a volume from the cluster and keep its storage; flags: force."""
+        await self._await_release(request)
         command = CSIVolumeDelete(
             namespace=request.options.namespace,
             volume_id=request.id,
@@ -83,7 +90,7 @@ class CSIVolumes:
 
     async def delete(self, _: CallContext, request: calls.CSISecretWrite) -> Answer:
         """Delete a volume and its storage."""
-        await self._queries.consistent()
+        await self._await_release(request)
         volume = views.existing_volume(self._core.snapshot(), request.options.namespace, request.id)
         plugin = plugin_of(volume)
         if not self._controllers.abilities(plugin).supports_create_delete:
@@ -101,6 +108,18 @@ class CSIVolumes:
             raise
         command = CSIVolumeDelete(namespace=volume.namespace, volume_id=volume.id)
         return await commit(self._core, command, request.options)
+
+    async def _await_release(self, request: calls.Write) -> None:
+        """Give a volume whose jobs were just stopped a moment to be detached."""
+
+        def is_settled(snapshot: Snapshot) -> bool:
+            rows = snapshot.csi_attachments(request.options.namespace, request.id)
+            allocs = (snapshot.alloc(claim.alloc_id) for row in rows for claim in row.claims)
+            return not rows or any(alloc and not terminal(alloc) for alloc in allocs)
+
+        await self._queries.consistent()
+        with contextlib.suppress(TimeoutError):
+            await appears(self._core, CSI_ATTACHMENTS.name, is_settled, timeout_s=RELEASE_WAIT_S)
 
     async def _write(self, request: calls.CSIVolumeWrite, *, registering: bool) -> Answer:
         self._core.require_format(CSIVolumeSet)

@@ -205,3 +205,12 @@ async def test_an_unhealthy_plugin_reports_its_current_error():
                     .health_description
                 )
             )
+
+
+async def test_a_volume_can_be_deleted_right_after_its_job_is_stopped():
+    async with csi_world(1) as w:
+        await w.database()
+        await w.world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="db"))
+        await w.until(lambda: not w.live())
+        await w.world.call(csi.DELETE, calls.CSISecretWrite(id="db"))
+        assert w.storage.attached == {}
