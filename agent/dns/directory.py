@@ -8,6 +8,7 @@
 | `INDEX.NAME[.NAMESPACE].service.nomad` | those of the allocation with the index; failing ones where no other has it |
 | `NAME[.NAMESPACE].proxy.nomad` | the node's proxy, for services that have a port there |
 | `NAME[.NAMESPACE].virtual.nomad` | the service's virtual address |
+| `NAME.STACK.NAMESPACE.virtual.nomad` | that of the service `STACK-NAME`, with hyphens for the dots and underscores in NAME |
 | `[PREFIX.]NAME[.NAMESPACE].alloc.nomad` | as for `service`, but the allocations' addresses in the cluster network |
 | `HEX.addr.nomad` | the address itself; targets of SRV |
 """
@@ -136,7 +137,8 @@ class Directory:
 
     def _find_virtual(self, labels: tuple[str, ...]) -> Entry | None:
         if len(labels) > 2:
-            return None
+            *name, stack, namespace = labels
+            labels = ("-".join((stack, *name)).replace("_", "-"), namespace)
         if places := self._virtual.get((labels[1] if len(labels) == 2 else DEFAULT, labels[0])):
             return Entry(places)
         return _NOTHING if len(labels) == 1 and labels[0] in self._virtual_namespaces else None

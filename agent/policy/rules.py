@@ -31,11 +31,15 @@ _SERVER = "ct reply ip saddr"
 """The destination after DNAT."""
 _VERDICTS = "ipv4_addr : verdict"
 _CLOSED = ("closed", "")
+_ISOLATED = ("isolated", "")
 FILTER_CHAINS = (("ip", "forward"), ("bridge", "from_port"))
 """A base chain of each table that always has a `drop` rule."""
 
 Group = tuple[str, str]
-"""("named", ENTRY): the jobs that an `allow_from` entry matches. ("allows", ENTRY): those that have it. _CLOSED: those with any."""
+"""("named", ENTRY): the jobs that an `allow_from` entry matches. ("allows", ENTRY): those that have it.
+
+_CLOSED: those with any. _ISOLATED: those with `isolate`.
+"""
 
 
 def ruleset(member: Member, ports: Collection[Port], view: View) -> Ruleset:
@@ -50,24 +54,31 @@ def ruleset(member: Member, ports: Collection[Port], view: View) -> Ruleset:
 
 
 def backends(ports: Collection[Port], view: View) -> dict[str, list[str]]:
-    """Return the healthy instances of each virtual address that one of the node's allocations may connect to."""
+    """Return the healthy instances of each virtual address that one of the node's allocations may connect to.
+
+    An address without any gets its standby instances.
+    """
     callers = list({one.profile: None for one in map(view.endpoint_of, ports) if one})
     reachable: dict[Profile, bool] = {}
     found: dict[str, list[str]] = {}
+    standby: dict[str, list[str]] = {}
     for one in view.endpoints.values():
-        if one.serves and one.profile not in reachable:
+        if (one.serves or one.standby) and one.profile not in reachable:
             reachable[one.profile] = any(
                 may_connect(caller, one.profile, isolated=view.isolated) for caller in callers
             )
         for address in one.serves if reachable.get(one.profile) else ():
             found.setdefault(address, []).append(one.address)
-    return {address: sorted(instances) for address, instances in found.items()}
+        for address in one.standby if reachable.get(one.profile) else ():
+            standby.setdefault(address, []).append(one.address)
+    return {address: sorted(instances) for address, instances in (standby | found).items()}
 
 
 class _Builder:
     def __init__(self, member: Member, view: View) -> None:
         self._member = member
         self._view = view
+        self._any_isolated = any(one.profile.isolate for one in view.endpoints.values())
         self._groups: dict[Group, Set] = {}
         self.chains = _base_chains(member)
         self.sets: dict[Name, Set] = {}
@@ -134,8 +145,11 @@ class _Builder:
         return [*rules, "goto refuse"]
 
     def _peers(self, profile: Profile) -> list[str]:
-        groups = [("named", profile.names[1]), *(("allows", name) for name in profile.names)]
-        rules = [f"{_SERVER} {self._set(group)} return" for group in groups]
+        verdicts = [(("allows", name), "return") for name in profile.names]
+        if self._any_isolated:
+            verdicts += [(("named", profile.names[0]), "return"), (_ISOLATED, "drop")]
+        verdicts.append((("named", profile.names[1]), "return"))
+        rules = [f"{_SERVER} {self._set(group)} {verdict}" for group, verdict in verdicts]
         # Dropped and not rejected: the destination may be about to appear in the view, and TCP retries.
         return [*rules, "drop" if self._view.isolated else f"{_SERVER} {self._set(_CLOSED)} drop"]
 
@@ -144,7 +158,7 @@ class _Builder:
             return []
         if EVERYONE in profile.allow_from:
             return [f"{_CLIENT} {self._member.config.cidr} return", "drop"]
-        entries = dict.fromkeys((profile.names[1], *profile.allow_from))
+        entries = dict.fromkeys((profile.implied_entry, *profile.allow_from))
         return [*(f"{_CLIENT} {self._set(('named', one))} return" for one in entries), "drop"]
 
     def _set(self, group: Group) -> str:
@@ -158,6 +172,8 @@ def _groups_of(profile: Profile) -> Iterable[Group]:
     yield from (("allows", entry) for entry in profile.allow_from)
     if profile.allow_from:
         yield _CLOSED
+    if profile.isolate:
+        yield _ISOLATED
 
 
 def _digest(value: object) -> str:

@@ -193,6 +193,28 @@ class Port:
         self.static = static or self.static
 
 
+class Ingress(NamedTuple):
+    """An HTTP route to an endpoint. The fields are those of the `ingress` block, and empty ones take its defaults."""
+
+    host_names: tuple[str, ...]
+    paths: tuple[str, ...] = ()
+    strip_path: bool = False
+    redirect: bool = True
+    certificate: str = ""
+    protocol: str = ""
+    sticky: bool = False
+    max_body_mb: int = 0
+    timeout_s: float = 0
+
+
+class NetworkPolicy(NamedTuple):
+    """A job's `network_policy` block. egress: the allowed CIDR blocks, or None for no restriction."""
+
+    allow_from: tuple[str, ...] = ()
+    isolate: bool = False
+    egress: tuple[str, ...] | None = None
+
+
 @dataclass
 class Endpoint:
     """A group's port as seen by its callers.
@@ -212,6 +234,7 @@ class Endpoint:
     web_names: list[str] = field(default_factory=list)
     members: list[str] = field(default_factory=list)
     original: str = ""
+    routes: list[Ingress] = field(default_factory=list)
 
 
 class Rule(NamedTuple):
@@ -317,3 +340,4 @@ class Workload:
     namespace: str = ""
     priority: int = 0
     schedule: Schedule | None = None
+    policy: NetworkPolicy | None = None

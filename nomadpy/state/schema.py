@@ -321,7 +321,7 @@ ALLOC_ENDPOINTS: TableSpec[str, AllocEndpoint] = TableSpec(
         "namespace": attrgetter("profile.namespace"),
         "job": attrgetter("profile.namespace", "job_id"),
         "has_allow_from": lambda row: bool(row.profile.allow_from) or None,
-        "serves": lambda row: bool(row.serves) or None,
+        "serves": lambda row: bool(row.serves or row.standby) or None,
     },
 )
 """By address."""

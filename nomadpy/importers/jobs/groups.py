@@ -12,6 +12,7 @@ from nomadpy.importers.model import (
     Check,
     Endpoint,
     Group,
+    Ingress,
     Rule,
     Scaling,
     Update,
@@ -160,11 +161,34 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         for number, (task, check) in enumerate(checks, 1):
             service.blocks.append(_check(check, task, number, restarts=check.restarts and at == 0))
         yield service
+        # A service has one `ingress` block, so each route gets a service of its own.
+        for index, route in enumerate(endpoint.routes, 1):
+            route_name = slug(endpoint.service, f"route{index}", longest=63)
+            routed = Block("service", name=route_name, port=endpoint.label)
+            routed.blocks.append(_ingress(route))
+            for number, (task, check) in enumerate(checks, 1):
+                routed.blocks.append(_check(check, task, number, restarts=False))
+            yield routed
         if endpoint.members:
             member = member_service(endpoint.service, reference("NOMAD_ALLOC_INDEX"))
             yield Block("service", name=member, port=endpoint.label)
     if names.upstreams:
         yield _upstreams(name, workload.namespace, names)
+
+
+def _ingress(route: Ingress) -> Block:
+    return Block(
+        "ingress",
+        host_names=list(route.host_names),
+        paths=list(route.paths),
+        strip_path=route.strip_path or None,
+        redirect=None if route.redirect else False,
+        certificate=route.certificate,
+        protocol=route.protocol,
+        sticky=route.sticky or None,
+        max_body_mb=route.max_body_mb or None,
+        timeout=duration(route.timeout_s) if route.timeout_s else None,
+    )
 
 
 def _upstreams(name: str, namespace: str, names: Names) -> Block:

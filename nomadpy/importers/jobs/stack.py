@@ -135,6 +135,12 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
             prohibit_overlap=not schedule.overlap or None,
             enabled=None if schedule.enabled else False,
         )
+    if policy := workload.policy:
+        rules = block.add(
+            "network_policy", isolate=policy.isolate or None, allow_from=sorted(policy.allow_from)
+        )
+        if policy.egress is not None:
+            rules.add("egress", allow=list(policy.egress))
     for group in workload.groups:
         variables = Variables(workload.namespace, workload.id, group.name)
         names = names_for(group, workload.namespace, routes)

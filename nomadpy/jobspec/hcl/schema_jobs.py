@@ -113,6 +113,7 @@ BLOCKS = {
     "NetworkPolicy": """
         allow_from AllowFrom list string omitted
         egress Egress Egress omitted
+        isolate Isolate bool omitted
     """,
     "Egress": """
         allow Allow list string omitted

@@ -25,11 +25,11 @@ def network_policy_errors(job: Job) -> list[str]:
         for name, entries in (("allow_from", sources), ("egress: allow", blocks))
         if len(entries) > MAX_ENTRIES
     ]
-    if not sources and policy.egress is None:
+    if not sources and policy.egress is None and not policy.isolate:
         problems.append("the block has no effect: set allow_from or add an egress block")
     problems += [
         f'allow_from entries must have the form "NAMESPACE/JOB", "NAMESPACE/*" or "*"; got '
-        f"{go_quote(entry)}. Jobs in the same namespace can always connect"
+        f"{go_quote(entry)}. Jobs in the same namespace can connect unless isolate is set"
         for entry in sources[:MAX_ENTRIES]
         if not _SOURCE.fullmatch(entry)
     ]

@@ -9,6 +9,8 @@ from nomadpy.models.base import Wire
 EVERYONE = "*"
 VIRTUAL_ZONE = "virtual"
 """The zone under `nomad` whose names resolve to virtual addresses."""
+FALLBACK_TAG = "nomadpy.fallback"
+"""A service tag: while no instance is healthy, the virtual address leads to the failing ones."""
 
 
 class Egress(Wire, frozen=True, kw_only=True, omit_defaults=True):
@@ -21,11 +23,12 @@ class NetworkPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A job's `network_policy` block. This is an extension to Nomad.
 
     allow_from: who may connect besides the job's own namespace, as "NAMESPACE/JOB", "NAMESPACE/*" or "*".
-    egress: None leaves it unrestricted.
+    egress: None leaves it unrestricted. isolate: whether other jobs in its namespace also need an `allow_from` entry.
     """
 
     allow_from: list[str] | None = None
     egress: Egress | None = None
+    isolate: bool = False
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -35,15 +38,24 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     job: str
     allow_from: tuple[str, ...] = ()
     egress: tuple[str, ...] | None = None
+    isolate: bool = False
 
     @property
     def names(self) -> tuple[str, str, str]:
         """The `allow_from` entries that match this job, most specific first."""
         return f"{self.namespace}/{self.job}", f"{self.namespace}/*", EVERYONE
 
+    @property
+    def implied_entry(self) -> str:
+        """The `allow_from` entry that it has without listing it: its namespace or, with `isolate`, only itself."""
+        return self.names[0 if self.isolate else 1]
+
 
 class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The allocation that has an address. serves: the virtual addresses of which it is a healthy instance."""
+    """The allocation that has an address. serves: the virtual addresses of which it is a healthy instance.
+
+    standby: those of which it is a failing instance with FALLBACK_TAG.
+    """
 
     address: str
     alloc_id: str
@@ -51,6 +63,7 @@ class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     job_id: str
     profile: Profile
     serves: tuple[str, ...] = ()
+    standby: tuple[str, ...] = ()
 
 
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,7 +100,7 @@ class NetworkCheck(Wire, frozen=True, kw_only=True):
 
 def is_isolated(profile: Profile, *, by_default: bool) -> bool:
     """Whether other namespaces need an `allow_from` entry to connect to a job."""
-    return by_default or bool(profile.allow_from)
+    return by_default or profile.isolate or bool(profile.allow_from)
 
 
 def matching_entry(source: Profile, destination: Profile) -> str:
@@ -98,7 +111,7 @@ def matching_entry(source: Profile, destination: Profile) -> str:
 def may_connect(source: Profile, destination: Profile, *, isolated: bool) -> bool:
     """Whether policy allows a connection. isolated: whether the cluster isolates namespaces by default."""
     return (
-        source.namespace == destination.namespace
+        destination.implied_entry in source.names
         or not is_isolated(destination, by_default=isolated)
         or bool(matching_entry(source, destination))
     )

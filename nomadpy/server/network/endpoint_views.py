@@ -41,7 +41,7 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
             row.node_id == self.node_id
             or not self.sources.isdisjoint(row.profile.names)
             or not self.names.isdisjoint(allow_from)
-            or (not self.isolated and bool(row.serves or allow_from))
+            or (not self.isolated and bool(row.serves or row.standby or allow_from))
         )
 
     def selections(self) -> list[tuple[str, str | bool]]:

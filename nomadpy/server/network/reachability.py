@@ -111,7 +111,9 @@ class _Tracer:
         reads = self._reads
         rows = select(reads.rows(SERVICES), "lowercase_name", (namespace, name.lower()))
         endpoints = (endpoint_of(reads, one) for one in dict.fromkeys(row.alloc_id for row in rows))
-        return [one for one in endpoints if one is not None and address in one.serves]
+        bound = list(filter(None, endpoints))
+        healthy = [one for one in bound if address in one.serves]
+        return healthy or [one for one in bound if address in one.standby]
 
     def _instances(self, namespace: str, name: str) -> list[_Target]:
         address = virtual_address(self._reads, namespace, name)
@@ -179,13 +181,16 @@ class _Tracer:
 
     def _policy(self, source: policy.Profile, destination: policy.Profile) -> CheckStep:
         if not policy.may_connect(source, destination, isolated=self._config.isolate_namespaces):
+            who = (
+                f'job "{source.job}"' if destination.isolate else f'namespace "{source.namespace}"'
+            )
             return _blocked(
                 "policy",
-                f'job "{destination.job}" does not accept connections from namespace '
-                f'"{source.namespace}": add "{source.names[0]}" to allow_from in its network_policy',
+                f'job "{destination.job}" does not accept connections from {who}: '
+                f'add "{source.names[0]}" to allow_from in its network_policy',
             )
-        if source.namespace == destination.namespace:
-            return _passed("policy", "same namespace")
+        if destination.implied_entry in source.names:
+            return _passed("policy", "same job" if destination.isolate else "same namespace")
         entry = policy.matching_entry(source, destination)
         return _passed(
             "policy", f'allow_from "{entry}"' if entry else "namespaces are not isolated"

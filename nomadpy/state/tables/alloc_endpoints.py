@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.network.policy import AllocEndpoint, Profile
+from nomadpy.models.network.policy import FALLBACK_TAG, AllocEndpoint, Profile
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, NotFoundError
 from nomadpy.state import schema
@@ -53,6 +53,7 @@ def profile_of(job: Job) -> Profile:
         job=job.parent_id or job.id,
         allow_from=tuple(sorted({*((policy.allow_from if policy else None) or ())})),
         egress=egress,
+        isolate=policy is not None and policy.isolate,
     )
 
 
@@ -91,12 +92,14 @@ def follow(tx: Transaction) -> None:
 
 
 def _put(tx: Transaction, row: AllocEndpoint) -> None:
-    serves = set()
+    serves, standby = set(), set()
     for service in tx.services_by_alloc(row.alloc_id):
         address = virtual_addresses.assign(tx, service.namespace, service.service_name)
         if address and not service.status:
             serves.add(address)
-    row = replace(row, serves=tuple(sorted(serves)))
+        elif address and FALLBACK_TAG in (service.tags or ()):
+            standby.add(address)
+    row = replace(row, serves=tuple(sorted(serves)), standby=tuple(sorted(standby)))
     if row != tx.rows(ALLOC_ENDPOINTS).get(row.address):
         tx.put(ALLOC_ENDPOINTS, row.address, row)
 

@@ -14,7 +14,7 @@ from nomadpy.agent.policy import nft_script, rules
 from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
 from nomadpy.agent.policy.view import Port, View
 from nomadpy.models.network.overlay import ClusterNetwork
-from nomadpy.models.network.policy import AllocEndpoint, Profile
+from nomadpy.models.network.policy import AllocEndpoint, Profile, may_connect
 from tests.support.network_namespaces import own_network
 
 pytestmark = pytest.mark.real_time
@@ -27,6 +27,7 @@ PROFILES = [
     Profile(namespace="ops", job="probe", egress=("192.0.2.0/24", "198.51.100.1/32")),
     Profile(namespace="bank", job="db", allow_from=("*",), egress=()),
 ]
+PRIVATE = Profile(namespace="shop", job="db", allow_from=("shop/api",), isolate=True)
 
 
 def endpoint(address, profile=WEB, serves=()):
@@ -104,6 +105,32 @@ def test_a_virtual_address_leads_only_to_instances_that_a_local_job_may_reach():
     remote = [endpoint(f"10.160.1.{n}", one, (f"10.159.0.{n}",)) for n, one in enumerate(PROFILES)]
     services = ruleset([port(2)], [endpoint("10.160.0.2"), *remote]).sets["ip", "services"]
     assert list(services.elements) == ["10.159.0.0", "10.159.0.1", "10.159.0.3"]
+
+
+def test_an_isolated_job_admits_only_itself_and_the_jobs_that_it_lists():
+    callers = [PRIVATE, Profile(namespace="shop", job="api"), WEB]
+    assert [may_connect(one, PRIVATE, isolated=False) for one in callers] == [True, True, False]
+    known = [endpoint(f"10.160.0.{n}", one) for n, one in enumerate(callers, 2)]
+    built = ruleset([port(2), port(4)], known, isolated=False)
+    inbound = built.sets["ip", "destinations"].elements["10.160.0.2"].removeprefix("goto ")
+    *admitting, last = built.chains["ip", inbound].rules
+    sets = [built.sets["ip", one.partition("@")[2].split()[0]] for one in admitting]
+    assert ([list(one.elements) for one in sets], last) == (
+        [["10.160.0.2"], ["10.160.0.3"]],
+        "drop",
+    )
+    with own_network():
+        PolicyKernel().load(built)
+
+
+def test_standby_instances_serve_only_while_none_is_healthy():
+    known = [endpoint("10.160.0.2"), replace(endpoint("10.160.1.2"), standby=("10.159.0.1",))]
+    for more, expected in (
+        ((), "10.160.1.2"),
+        ([endpoint("10.160.1.3", WEB, ("10.159.0.1",))], "10.160.1.3"),
+    ):
+        view = View(endpoints={one.address: one for one in (*known, *more)})
+        assert rules.backends([port(2)], view) == {"10.159.0.1": [expected]}
 
 
 @pytest.mark.parametrize(

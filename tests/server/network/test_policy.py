@@ -155,6 +155,7 @@ async def test_a_virtual_address_lasts_until_the_job_is_purged_and_has_only_heal
         address = virtual_address(world.state, "default", "db")
         directory = Directory(names_of(world.state))
         assert directory.find("virtual", ("db", "default"), "").places[0].address == address
+        assert directory.find("virtual", ("db", "shop", "default"), "") is None
         assert directory.find("service", ("db",), "") is None
         for status, serves in (("", (address,)), ("critical", ())):
             await first.serve(db, "db", status=status)
