@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.drivers.config_schema import problems
+from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.jobspec.findings.blocks import Block
 from nomadpy.jobspec.parsing.suggestions import likely_key
 
@@ -56,6 +56,20 @@ def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
         value = config.get(problem.partition(":")[0])
         if "unknown field" in problem or "${" not in str(value):
             yield f"config: {problem}"
+    if driver in ("podman", "qemu") and not problems(dict(config), schema):
+        yield from (f"config: {one}" for one in _value_problems(driver, config) if "${" not in one)
+
+
+def _value_problems(driver: str, config: Mapping[str, Any]) -> list[str]:
+    """What every node rejects, including the options that Nomad supports and we do not."""
+    if driver == "podman":
+        from nomadpy.agent.drivers.podman import translation
+
+        return translation.config_errors(dict(config))
+    from nomadpy.agent.drivers.qemu import command_line
+    from nomadpy.agent.drivers.qemu.config import QemuPolicy, QemuTaskConfig
+
+    return command_line.config_errors(decode(dict(config), QemuTaskConfig), QemuPolicy())
 
 
 def _source_problems(source: str) -> Iterator[str]:

@@ -48,6 +48,8 @@ def _in_blocks(job: dict) -> Iterator[Blocker]:
     for task in tasks:
         if task["Driver"] not in DRIVERS:
             yield "driver", f'driver "{re.escape(task["Driver"])}"'
+        if task["Driver"] == "qemu" and '"-netdev", "bridge' in json.dumps(task["Config"]):
+            yield "QEMU bridge helper", "-netdev bridge"
         if any(one["Provider"] not in ("nomad", "vault") for one in task.get("Secrets") or ()):
             yield "secret provider", "secret provider"
         for template in task.get("Templates") or ():

@@ -15,6 +15,7 @@ from nomadpy.agent.drivers.qemu import command_line
 from nomadpy.agent.drivers.qemu import driver as qemu_driver
 from nomadpy.agent.drivers.qemu.config import QemuTaskConfig
 from nomadpy.agent.drivers.registry import build
+from nomadpy.agent.task_checks import config_problems
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.guests import vm_task, write_disk
@@ -56,6 +57,14 @@ def arguments(task):
 def test_the_command_line_is_nomads(tmp_path, config, expected):
     task = vm_task(tmp_path, {**config, "args": ["-snapshot"]}, memory_mb=200, ports=[SSH])
     assert arguments(task) == expected
+
+
+def test_job_validation_names_what_no_node_supports_but_not_what_is_unknown_yet():
+    args = ["-netdev", "bridge,id=a"]
+    (found,) = config_problems("qemu", {"image_path": "a", "args": args, "emulator": "${meta.e}"})
+    assert "`-netdev bridge` is not supported" in found
+    (found,) = config_problems("podman", {"image": "a", "init_path": "/x", "shm_size": "${meta.s}"})
+    assert "init_path is not supported" in found
 
 
 def test_in_a_group_network_qemu_listens_on_the_mapped_port(tmp_path):
