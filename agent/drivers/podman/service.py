@@ -171,7 +171,7 @@ def _give_to_user_of(pid: int, secrets: str) -> None:
     except psutil.Error as error:
         raise OSError(f"cannot inspect the container's process: {error}") from error
     owners = (0, os.lstat(secrets).st_uid)
-    if owners[1] == uid:
+    if uid in owners:
         return
     for _, directories, files, parent in os.fwalk(secrets):
         for name in (".", *directories, *files):
