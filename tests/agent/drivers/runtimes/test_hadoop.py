@@ -1,0 +1,148 @@
+"""The jobs of docs/hadoop with a real Hadoop from Maven Central."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from nomadpy.demo.client import until
+from tests.support.agent.exec_tasks import open_to_all
+from tests.support.real_cluster import real_cluster
+from tests.support.word_counts import LOOPBACK, counts_in, kill_node, write_text
+
+FILES = Path(__file__).parents[4] / "docs" / "hadoop"
+PATIENCE_S = 900
+MAPS = 4
+# A dozen JVMs start on one machine; without the optimizing compiler they take much less CPU.
+QUICK_JAVA = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+SHELL = "org.apache.hadoop.fs.FsShell"
+CLIENT = """
+client {{
+  cpu_total_compute = 4000
+  chroot_env {{
+    "/bin"   = "/bin"
+    "/etc"   = "/etc"
+    "/lib"   = "/lib"
+    "/lib64" = "/lib64"
+    "/usr"   = "/usr"
+    "{root}/files" = "/files"
+  }}
+  host_volume "hadoop" {{ path = "{root}/volume" }}
+}}
+"""
+
+
+@pytest.fixture
+def files(tmp_path, monkeypatch):
+    """What the tasks see as /files: Hadoop in `jars`, and the application."""
+    monkeypatch.setenv("JAVA_TOOL_OPTIONS", QUICK_JAVA)
+    directory = open_to_all(tmp_path) / "files"
+    directory.mkdir()
+    fetch = ["mvn", "-B", "-q", "-f", FILES / "pom.xml", "dependency:copy-dependencies"]
+    fetch.append(f"-DoutputDirectory={directory}/jars")
+    # Maven checks for updates even if it has every file, which takes minutes without a network.
+    if subprocess.run([*fetch, "--offline"], capture_output=True, check=False).returncode:
+        subprocess.run(fetch, check=True)
+    for command in (
+        ["javac", "-proc:none", "-cp", "jars/*", "-d", ".", FILES / "WordCount.java"],
+        ["jar", "cf", "wordcount.jar", "WordCount.class"],
+    ):  # fmt: skip
+        subprocess.run(command, cwd=directory, check=True)
+    return directory
+
+
+@pytest.fixture
+def cluster(files, tmp_path):
+
+    (tmp_path / "volume").mkdir()
+    (tmp_path / "volume").chmod(0o777)
+    with real_cluster(servers=1, client_extra=LOOPBACK + CLIENT.format(root=tmp_path)) as running:
+        run = ["job", "run", "-detach", "-var", "jars=/files/jars"]
+        sizes = ["-var", "heap_mb=160", "-var", "container_mb=512"]
+        master = ["-var", f"master_node={running.clients[0].name}"]
+        running.command(running.servers[0], *run, *sizes, *master, str(FILES / "cluster.hcl"))
+        running.command(running.servers[0], *run, *master, str(FILES / "submit.hcl"))
+        yield running
+        print(running.explain("hadoop"))
+        for log in running.folder.glob("client-*/data/alloc/*/alloc/logs/*.stderr.0"):
+            print(log, log.read_text()[-2500:])
+
+
+def dispatch(cluster, command, *payload):
+    words = ["job", "dispatch", "-detach", "-meta", f"command={command}", "hadoop-submit", *payload]
+    child = re.findall(
+        r"hadoop-submit/dispatch-[\w-]+", cluster.command(cluster.servers[0], *words)
+    )[0]
+
+    def started():
+        return [one for one in cluster.allocs(child) if one["ClientStatus"] != "pending"]
+
+    return until(started, seconds=PATIENCE_S, what=command, every_s=1)[0]
+
+
+def has_ended(cluster, alloc):
+    return cluster.alloc(alloc["ID"])["ClientStatus"] != "running"
+
+
+def output_of(cluster, alloc):
+    until(lambda: has_ended(cluster, alloc), seconds=PATIENCE_S, what="the client", every_s=1)
+    errors = cluster.logs(alloc, task="client", kind="stderr")
+    assert cluster.alloc(alloc["ID"])["ClientStatus"] == "complete", errors
+    return cluster.logs(alloc, task="client")
+
+
+def node_with_maps(cluster):
+    """A node other than the master's whose containers do not include the first, which is the ApplicationMaster."""
+    for node in cluster.clients[1:]:
+        containers = [
+            one.name for one in node.folder.glob("data/alloc/*/alloc/data/containers/*/*")
+        ]
+        if containers and not any(name.endswith("_000001") for name in containers):
+            return node.name
+    raise AssertionError("no worker has run a map")
+
+
+@pytest.mark.real_time
+@pytest.mark.long
+def test_a_word_count_is_exact_although_a_worker_is_killed_halfway(cluster, files):
+    expected = write_text(files / "text", 20_000)
+    cluster.wait_allocs("hadoop", "running", 4, seconds=PATIENCE_S)
+    (master,) = [one for one in cluster.allocs("hadoop") if one["TaskGroup"] == "master"]
+    for task, text in (
+        ("namenode", "Adding new storage ID"),
+        ("resourcemanager", "registered with capability"),
+    ):
+        until(
+            lambda task=task, text=text: cluster.logs(master, task=task, kind="stderr").count(text) >= 3,
+            seconds=PATIENCE_S, what=f"three workers at the {task}", every_s=1,
+        )  # fmt: skip
+    output_of(cluster, dispatch(cluster, f"{SHELL} -put /files/text /text"))
+    options = {
+        "mapreduce.input.fileinputformat.split.maxsize": os.path.getsize(files / "text") // MAPS
+        + 1,
+        "mapreduce.job.reduce.slowstart.completedmaps": 1,
+        "mapreduce.map.java.opts": QUICK_JAVA,
+        "mapreduce.reduce.java.opts": QUICK_JAVA,
+        "yarn.app.mapreduce.am.command-opts": f"-Xmx200m {QUICK_JAVA}",
+    }
+    flags = " ".join(f'-D "{name}={value}"' for name, value in options.items())
+    client = dispatch(cluster, f"WordCount {flags} /text /counts", str(files / "wordcount.jar"))
+
+    def progress():
+        return cluster.logs(client, task="client", kind="stderr")
+
+    until(
+        lambda: re.search(r"map (50|75)% reduce 0%", progress()) or has_ended(cluster, client),
+        seconds=PATIENCE_S, what="half of the maps", every_s=0.5,
+    )  # fmt: skip
+    assert not has_ended(cluster, client), progress()
+    kill_node(cluster, node_with_maps(cluster))
+    output_of(cluster, client)
+    assert int(re.search(r"Launched map tasks=(\d+)", progress())[1]) > MAPS
+    assert (
+        counts_in(output_of(cluster, dispatch(cluster, f"{SHELL} -cat /counts/part-*"))) == expected
+    )
