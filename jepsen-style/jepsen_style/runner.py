@@ -203,6 +203,8 @@ class Runner:
         """Everything but the verdict. Raises what went wrong in the kit itself; the history is closed in any case."""
         names = self.cluster.names
         self._await_writes()
+        if isinstance(self.workload, OnAgents):
+            self.workload.set_up()
         self._time = _Time()
         # What o'clock it was when the run's time began: for the nodes' logs.
         self._record(SCALES, "info", CLOCK, value=SystemClock().now_ns())

@@ -106,7 +106,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
                 ("deployments", "none", 30.0, "bless-deployment", "deploy"),
                 ("subnets", "none", 10.0, "reuse-subnet", "subnets"),
                 ("addresses", "none", 20.0, "reuse-address", "addresses"),
-                ("csi", "partition-agents", 90.0, "csi-skip-detach", "csi"),
+                ("csi", "partition-agents,kill-agent", 90.0, "csi-skip-detach", "csi"),
                 ("csi", "partition-agents", 60.0, "csi-silent-wait", "csi"),
                 ("survive", "kill-agent", 30.0, "forget-task", "survive"),
                 ("leaks", "none", 20.0, "leak-process", "leaks"),

@@ -169,6 +169,8 @@ def test_the_product_contains_no_deliberate_faults() -> None:
     [("csi-skip-detach", "attached to"), ("csi-silent-wait", "without a reason")],
 )
 def test_unsafe_or_silent_csi_attachments_are_found_out(tmp_path, mutation, reason) -> None:
-    found = refute(tmp_path, mutation, "csi", "--nemesis", "partition-agents", seconds=90)["csi"]
+    found = refute(
+        tmp_path, mutation, "csi", "--nemesis", "partition-agents,kill-agent", seconds=90
+    )["csi"]
     assert found.valid is False
     assert reason in found.summary

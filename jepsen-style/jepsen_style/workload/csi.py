@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from jepsen_style.workload.on_agents import QUICK_NODES, RESTART_SOON, OnAgents
+from nomadpy.demo.client import until
 from nomadpy.faults.checkers.result import Result, refuted
 from nomadpy.faults.history import History
 from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Request
@@ -16,6 +18,7 @@ from nomadpy.faults.workloads.client import NodeClient
 from nomadpy.runtime.entropy import Entropy
 
 PLUGIN = Path(__file__).resolve().parents[3] / "docs/plugins/directory_csi.py"
+START_S = 120.0
 _WRITER = {"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}
 _SCRIPT = 'while :; do echo "$NODE $NOMAD_ALLOC_ID" >> data/log; sleep 0.1; done'
 
@@ -31,22 +34,31 @@ class CSI(OnAgents):
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
         self._version = 0
-        self._ready = False
 
-    def request(self, worker: int, source: Entropy) -> Request:
-        if not self._ready:
-            return Request(f="set-up" if worker == 0 else "read")
+    def set_up(self) -> None:
+        with contextlib.closing(self.cluster.client(self.cluster.names[0], 30.0)) as client:
+            self.register(client, self._plugin_job())
+            until(
+                lambda: self._plugins_are_healthy(client), seconds=START_S, what="the CSI plugins"
+            )
+            volume = {
+                "ID": self.job_id("data"),
+                "PluginID": self.prefix,
+                "RequestedCapabilities": [_WRITER],
+                "Parameters": {"multi_attach": "true"},
+                "Secrets": {"token": CANARY},
+            }
+            client.send("PUT", f"{self._volume_path}/create", {"Volumes": [volume]})
+            self.register(client, self._writer_job(0))
+            until(lambda: self._read_storage()["writers"], seconds=START_S, what="the first write")
+
+    def request(self, worker: int, source: Entropy) -> Request:  # noqa: ARG002
         roll = source.uniform(0, 1)
         # Most updates change nothing, so that the writer stays long enough to be partitioned.
         self._version += roll < 0.004
         return Request(f="update", value=self._version) if roll < 0.4 else Request(f="read")
 
-    def learn(self, worker: int, request: Request, outcome: Outcome) -> None:  # noqa: ARG002
-        self._ready |= request.f == "set-up" and outcome.type == "ok"
-
     def perform(self, client: NodeClient, request: Request) -> Outcome:
-        if request.f == "set-up":
-            return self._set_up(client)
         if request.f == "update":
             return self.register(client, self._writer_job(request.value))
         volume = self.ask(client, self._volume_path)
@@ -77,33 +89,22 @@ class CSI(OnAgents):
     def _storage(self) -> Path:
         return self.cluster.folder / "csi-storage"
 
-    def _set_up(self, client: NodeClient) -> Outcome:
-        command = [sys.executable, str(PLUGIN), str(self._storage), "${node.unique.name}"]
-        plugin = self.job(
+    def _plugins_are_healthy(self, client: NodeClient) -> bool:
+        found = self.ask(client, f"/v1/plugin/csi/{self.prefix}")
+        return found.status == 200 and found.body["NodesHealthy"] == len(self.cluster.agent_names)
+
+    def _plugin_job(self) -> dict[str, Any]:
+        job = self.job(
             "plugin",
             kind="system",
-            command=command,
+            command=[sys.executable, str(PLUGIN), str(self._storage), "${node.unique.name}"],
             cpu=500,
             memory_mb=200,
             RestartPolicy=RESTART_SOON,
         )
-        block = {"ID": self.prefix, "Type": "monolith", "HealthTimeout": 120 * 10**9}
-        plugin["TaskGroups"][0]["Tasks"][0]["CSIPluginConfig"] = block
-        self.register(client, plugin)
-        found = self.ask(client, f"/v1/plugin/csi/{self.prefix}")
-        if found.status != 200 or not found.body["ControllersHealthy"]:
-            return Outcome(type="fail", error="the plugin is not healthy yet")
-        volume = {
-            "ID": self.job_id("data"),
-            "PluginID": self.prefix,
-            "RequestedCapabilities": [_WRITER],
-            "Parameters": {"multi_attach": "true"},
-            "Secrets": {"token": CANARY},
-        }
-        answer = client.send("PUT", f"{self._volume_path}/create", {"Volumes": [volume]})
-        if answer.status == 200:
-            return Outcome(type="ok", version=answer.index)
-        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+        block = {"ID": self.prefix, "Type": "monolith", "HealthTimeout": round(START_S * 1e9)}
+        job["TaskGroups"][0]["Tasks"][0]["CSIPluginConfig"] = block
+        return job
 
     def _writer_job(self, version: int) -> dict[str, Any]:
         job = self.job(

@@ -41,6 +41,9 @@ class OnAgents(Workload):
         """Give it the cluster whose machine it looks at, before the first request."""
         self._cluster = cluster
 
+    def set_up(self) -> None:
+        """Start whatever must be running before the first fault."""
+
     @property
     def cluster(self) -> OwnCluster:
         """The cluster under test; there is always one of the kit's own, for it has agents."""

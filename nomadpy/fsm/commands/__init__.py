@@ -133,10 +133,10 @@ Command = (
     | SubnetRelease
     | AllocAddressBind
     | WebCertificatesWrite
-    | HostVolumeOperationSet
     | CSIVolumeSet
     | CSIVolumeDelete
     | CSIAttachmentSet
+    | HostVolumeOperationSet
 )
 
 

@@ -598,17 +598,6 @@ COMMANDS: list[c.Command] = [
         ],
         deleted=[("default", "cluster", "old.example.org")],
     ),
-    c.HostVolumeOperationSet(
-        namespace="default",
-        id="v1",
-        before=None,
-        after=VolumeOperation(id="o1", kind="move", step="cleanup", backup_id="b1", node_id="n1"),
-        restore_incomplete=False,
-        node_id="n2",
-        node_pool="default",
-        host_path="/volumes/v1",
-        capacity_bytes=1,
-    ),
     c.CSIVolumeSet(
         volume=StoredVolume(
             namespace="default",
@@ -645,6 +634,17 @@ COMMANDS: list[c.Command] = [
         )
     ),
     c.CSIVolumeDelete(namespace="default", volume_id="db", force=True),
+    c.HostVolumeOperationSet(
+        namespace="default",
+        id="v1",
+        before=None,
+        after=VolumeOperation(id="o1", kind="move", step="cleanup", backup_id="b1", node_id="n1"),
+        restore_incomplete=False,
+        node_id="n2",
+        node_pool="default",
+        host_path="/volumes/v1",
+        capacity_bytes=1,
+    ),
 ]
 
 
