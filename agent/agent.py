@@ -25,6 +25,7 @@ from nomadpy.agent.garbage_collector import GarbageCollector, GarbageLimits
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
+from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.node.capacity import with_compute_for
 from nomadpy.agent.node.pressure import Pressure, PressureLimits
 from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
@@ -288,6 +289,7 @@ class Agent:
             clock=clock,
             entropy=entropy,
         )
+        self.images = NodeImages(caller, Path(config.data_dir) / "images", clock, self.credentials)
         self.devices = devices or Devices()
         signed = credentials or ServerCredentials(
             caller,
@@ -376,6 +378,7 @@ class Agent:
             unhealthy_check=self.services.unhealthy,
             observers=observers,
             before_removal=before_removal,
+            image_archive=self.images.archive,
         )
         self._entropy = entropy
         self.sync: AllocSync = AllocSync(
@@ -438,6 +441,7 @@ class Agent:
         """Serve this node's methods."""
         self._endpoints.register(registry)
         self.volumes.serve(registry)
+        self.images.serve(registry)
         if self._backups is not None:
             self._backups.serve(registry)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
@@ -485,6 +489,7 @@ class Agent:
                 group.create_task(self.registration.run(), name="registration")
                 group.create_task(self.identity.run(), name="node-identity")
                 group.create_task(self._garbage.run(), name="garbage")
+                group.create_task(self.images.run(), name="images")
                 if self._backups is not None:
                     group.create_task(self._backups.run(), name="volume-backups")
                 group.create_task(self.services.run(), name="services")

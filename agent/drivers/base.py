@@ -330,6 +330,10 @@ class Preparing(Protocol):
         """The items of a variable in the task's namespace, read with the task's identity. Raises NomadError."""
         ...
 
+    async def image_archive(self, reference: str, tag: str) -> AsyncIterator[bytes]:
+        """Fetch a cluster image of the task's namespace, as an archive that names it `tag`. Raises NomadError."""
+        ...
+
 
 @runtime_checkable
 class MakesReady(Protocol):

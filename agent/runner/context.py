@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
@@ -25,6 +25,7 @@ class RunnerContext:
 
     unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
     before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
+    image_archive: see NodeImages.archive.
     """
 
     drivers: Mapping[str, Driver]
@@ -35,6 +36,7 @@ class RunnerContext:
     entropy: Entropy
     node: Callable[[], Node]
     region: str
+    image_archive: Callable[[str, str, str], Awaitable[AsyncIterator[bytes]]]
     max_kill_timeout_s: float = 30.0
     hooks: HookOrder = field(default_factory=HookOrder)
     contacted: asyncio.Event = field(default_factory=asyncio.Event)

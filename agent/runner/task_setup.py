@@ -162,6 +162,10 @@ class TaskSetup:
             raise PermissionDeniedError(reason) from cause
         return msgspec.json.decode(answer.body, type=_Variable).items
 
+    async def image_archive(self, reference: str, tag: str) -> AsyncIterator[bytes]:
+        """See Preparing."""
+        return await self._context.image_archive(self.alloc.id, reference, tag)
+
     # -- for the runner ---------------------------------------------------------------------------
 
     def update(self, alloc: Allocation, task: Task) -> None:

@@ -134,6 +134,9 @@ COMMANDS: dict[str, Entry] = {
     "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
     "job usage": Entry("usage", "job_usage", "Show a job's usage history"),
     "job validate": Entry("job.plan", "validate", "Validate a job file"),
+    "image delete": Entry("image", "delete", "Delete an image from the cluster"),
+    "image list": Entry("image", "list_", "List the images stored in the cluster"),
+    "image push": Entry("image", "push", "Upload a local Docker image to the cluster"),
     "ingress certificate delete": Entry(
         "ingress.certificates", "delete", "Delete an uploaded certificate"
     ),

@@ -150,6 +150,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     regions whose servers can connect. With `restrict_privileged_ports`, a job outside the
     default namespace can claim a port below 1024 only if its namespace lists that port.
     `ingress_tags` lists the load balancers whose service tags create ingress routes: `traefik` and `fabio`.
+    `image_limit_mb` limits the size of each namespace's uploaded images.
     `auto_finalize_after` is how long all servers must run a new version before the upgrade is
     finalized (0 for never).
     """
@@ -223,6 +224,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     job_tracked_versions: int = 6
     restrict_privileged_ports: bool = False
     ingress_tags: list[str] = []
+    image_limit_mb: int = 20 * 1024
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * _S
     log_file: str = ""

@@ -238,6 +238,8 @@ def _server(config: Config) -> list[str]:
         )
     if server.job_max_count < 0:
         refuse("job_max_count", "must not be negative; 0 means no limit")
+    if server.image_limit_mb < 0:
+        refuse("image_limit_mb", "must not be negative; 0 disables image uploads")
     if not 1 <= server.raft_multiplier <= 10:
         refuse("raft_multiplier", "must be between 1 and 10")
     if server.auto_finalize_after < 0:

@@ -111,6 +111,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         root_key_rotation_s=server.root_key_rotation_threshold / 1e9,
         job_max_priority=server.job_max_priority,
         job_max_count=server.job_max_count,
+        image_limit_mb=server.image_limit_mb,
         task_certificate_ttl_s=server.task_certificate_ttl / 1e9,
         node_certificate_ttl_s=server.node_certificate_ttl / 1e9,
         auto_finalize_after_s=server.auto_finalize_after / 1e9,

@@ -93,6 +93,8 @@ from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
 from nomadpy.server.health.reads import HealthReads
 from nomadpy.server.health.webhook import HealthWebhook
 from nomadpy.server.identity.authenticate import Authenticator
+from nomadpy.server.images.endpoints import Images
+from nomadpy.server.images.keeper import ImageKeeper
 from nomadpy.server.ingress.endpoints import IngressRoutes
 from nomadpy.server.ingress.route_table import wanted_certificates
 from nomadpy.server.job_policies.enforcement import Enforcement
@@ -182,6 +184,7 @@ _ENDPOINTS = (
     KVSessions,
     RootKeys,
     WebCertificates,
+    Images,
     Joining,
     Revocations,
     HostVolumes,
@@ -284,6 +287,7 @@ class Server:
         self.duties.add(CaRotation(services))
         self.duties.add(VolumeOperations(self.core, self.router))
         self.duties.add(Attacher(services))
+        self.duties.add(ImageKeeper(self.core, self.router))
         self.duties.add(
             CertificateManager(
                 self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)

@@ -11,6 +11,7 @@ from nomadpy.config.integrations.identities import IdentitySettings
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.validation.limits import MAX_COUNT
 from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.models.images import DEFAULT_LIMIT_MB
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
@@ -146,6 +147,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     root_key_rotation_s: float = 720 * 3600.0
     job_max_priority: int = 100
     job_max_count: int = MAX_COUNT
+    image_limit_mb: int = DEFAULT_LIMIT_MB
     job_max_source_bytes: int = 1_000_000
     task_certificate_ttl_s: float = 86_400.0
     node_certificate_ttl_s: float = 90 * 86_400.0

@@ -39,6 +39,7 @@ from nomadpy.models.frameworks.framework import (
     FrameworkRole,
     FrameworkTask,
 )
+from nomadpy.models.images import Image, ImageKey, images_of
 from nomadpy.models.jobs.health import HealthNotification, HealthRecord, WebhookCounters
 from nomadpy.models.jobs.job import (
     Job,
@@ -242,7 +243,10 @@ JOB_VERSIONS: TableSpec[VersionKey, Job] = TableSpec(
     "job_versions",
     key_type=VersionKey,
     row_type=Job,
-    indexes={"job": lambda job: (job.namespace, job.id)},
+    indexes={
+        "job": lambda job: (job.namespace, job.id),
+        "uses_images": lambda job: job.namespace if any(images_of(job)) else None,
+    },
 )
 JOB_SUBMISSIONS: TableSpec[VersionKey, JobSubmission] = TableSpec(
     "job_submissions", key_type=VersionKey, row_type=JobSubmission
@@ -575,6 +579,9 @@ WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
         "root_key": lambda row: row.sealed and row.sealed.key_id,
     },
 )
+IMAGES: TableSpec[ImageKey, Image] = TableSpec(
+    "images", key_type=ImageKey, row_type=Image, indexes={"namespace": attrgetter("namespace")}
+)
 NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
     "node_authority", key_type=str, row_type=RootKey
 )
@@ -694,6 +701,7 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         LOCK_DELAYS,
         CSI_VOLUMES,
         CSI_ATTACHMENTS,
+        IMAGES,
     )
 }
 

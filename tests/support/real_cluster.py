@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -104,9 +104,19 @@ def on_node(name: str) -> Json:
 class RealCluster(LocalCluster):
     """A LocalCluster with the questions that tests ask. Leaving it ends daemons, tasks and containers."""
 
-    def __init__(self, folder: Path, docker: Docker | None, **options: Any) -> None:
+    def __init__(
+        self, folder: Path, docker: Docker | None, docker_hosts: Sequence[str] = (), **options: Any
+    ) -> None:
+        """docker_hosts: a separate Docker endpoint for each client."""
         super().__init__(folder, docker_host=docker.endpoint if docker else "", **options)
         self.docker = docker
+        self._docker_hosts = docker_hosts
+
+    def configuration(self, daemon: Daemon) -> str:
+        """See LocalCluster."""
+        if self._docker_hosts and daemon in self.clients:
+            self._docker_host = self._docker_hosts[self.clients.index(daemon)]
+        return super().configuration(daemon)
 
     @property
     def any_api(self) -> ApiClient:

@@ -628,6 +628,10 @@ class _Alone:
             f"variable {path!r} can only be read before the task starts", recoverable=True
         )
 
+    async def image_archive(self, reference: str, tag: str) -> AsyncIterator[bytes]:  # noqa: ARG002
+        """See Preparing."""
+        raise DriverError(f"{reference} was removed before the task started", recoverable=True)
+
 
 async def _guarded(follower: LogFollower, task_id: str) -> None:
     try:

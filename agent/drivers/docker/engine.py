@@ -14,7 +14,7 @@ import ssl
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
-from typing import Any
+from typing import IO, Any
 from urllib.parse import quote, urlsplit
 
 import aiohttp
@@ -210,12 +210,16 @@ class DockerEngine:
         """Load images from a tar file of the host."""
         file = await asyncio.to_thread(open, path, "rb")
         with file:
-            async with self._answer(
-                "POST", "/images/load", {"quiet": "1"}, data=file, timeout_s=None
-            ) as answer:
-                async for message in _json_lines(answer):
-                    if reason := _failure(message):
-                        raise EngineError(reason)
+            await self.load_archive(file)
+
+    async def load_archive(self, data: IO[bytes] | AsyncIterator[bytes]) -> None:
+        """Load images from a tar stream."""
+        async with self._answer(
+            "POST", "/images/load", {"quiet": "1"}, data=data, timeout_s=None
+        ) as answer:
+            async for message in _json_lines(answer):
+                if reason := _failure(message):
+                    raise EngineError(reason)
 
     # -- streams -------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ COMMON = ("run", "plan", "status", "stop", "logs", "exec", "agent", "ui")
 
 # A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
-    "Workloads": "job alloc deployment eval service var volume stack scaling recommendation",
+    "Workloads": "job alloc deployment eval service var volume image stack scaling recommendation",
     "Cluster management": "cluster node server namespace quota rebalance operator system",
     "Security": "acl login tls sentinel setup",
     "Monitoring and troubleshooting": "top waste doctor monitor event agent-info",
@@ -28,6 +28,7 @@ GROUPS = {
     "event": "Stream cluster events",
     "framework": "Manage scheduling frameworks and their roles",
     "job": "Run, inspect, scale, and revert jobs",
+    "image": "Store container images in the cluster",
     "ingress": "Manage HTTPS ingress",
     "kv": "Read and write the Consul-compatible KV store",
     "namespace": "Manage namespaces",

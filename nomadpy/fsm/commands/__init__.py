@@ -20,6 +20,7 @@ from nomadpy.fsm.commands.cluster import *
 from nomadpy.fsm.commands.csi import *
 from nomadpy.fsm.commands.frameworks import *
 from nomadpy.fsm.commands.health import *
+from nomadpy.fsm.commands.images import *
 from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
@@ -137,6 +138,9 @@ Command = (
     | CSIVolumeDelete
     | CSIAttachmentSet
     | HostVolumeOperationSet
+    | ImagePush
+    | ImageUpdate
+    | ImageDelete
 )
 
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from nomadpy.fsm import commands
 from nomadpy.models.access.variable import HeldLock
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import host_volumes, operator, variables, web_certificates
+from nomadpy.state.tables import host_volumes, images, operator, variables, web_certificates
 
 
 def apply_variable_set(tx: Transaction, c: commands.VariableSet) -> object:
@@ -69,3 +69,17 @@ def apply_volume_claim_delete(tx: Transaction, c: commands.VolumeClaimDelete) ->
 
 def apply_web_certificates_write(tx: Transaction, c: commands.WebCertificatesWrite) -> None:
     web_certificates.write(tx, c.rows, c.deleted)
+
+
+def apply_image_push(tx: Transaction, c: commands.ImagePush) -> None:
+    images.push(tx, c.image, c.limit_bytes)
+
+
+def apply_image_update(tx: Transaction, c: commands.ImageUpdate) -> None:
+    images.update(
+        tx, c.key, c.create_index, added=c.added, removed=c.removed, unused_since=c.unused_since
+    )
+
+
+def apply_image_delete(tx: Transaction, c: commands.ImageDelete) -> None:
+    images.delete(tx, c.key, c.modify_index)

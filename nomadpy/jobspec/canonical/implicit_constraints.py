@@ -8,12 +8,13 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec import vault_paths
+from nomadpy.models.images import images_of_group
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE
-from nomadpy.models.nodes.node import CONNECT_LISTENERS, FEATURES_ATTRIBUTE
+from nomadpy.models.nodes.node import CLUSTER_IMAGES, CONNECT_LISTENERS, FEATURES_ATTRIBUTE
 
 SERVICE_DISCOVERY = Constraint(
     l_target="${attr.nomad.service_discovery}", r_target="true", operand="="
@@ -21,6 +22,9 @@ SERVICE_DISCOVERY = Constraint(
 SERVICE_CHECKS = Constraint(l_target="${attr.nomad.version}", r_target=">= 1.4.0", operand="semver")
 LISTENERS = Constraint(
     l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=CONNECT_LISTENERS, operand="set_contains"
+)
+IMAGES = Constraint(
+    l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=CLUSTER_IMAGES, operand="set_contains"
 )
 VIRTUAL_NAMES = Constraint(l_target="${attr.consul.resolve_dns}", r_target="true", operand="=")
 CLUSTER_NETWORK = Constraint(l_target=f"${{attr.{BACKEND_ATTRIBUTE}}}", operand="is_set")
@@ -87,6 +91,8 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
             require(SERVICE_CHECKS)
     if any(service.ingress_gateway or service.exposed_paths for service in _services(group)):
         require(LISTENERS)
+    if any(images_of_group(group)):
+        require(IMAGES)
     if any(service.transparent_proxy for service in _services(group)):
         require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):

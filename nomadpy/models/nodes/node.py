@@ -22,7 +22,8 @@ ORDERED_PRESTART = "ordered-prestart"
 REDIRECTED_UPSTREAMS = "redirected-upstreams"
 CONNECT_LISTENERS = "connect-listeners"
 """Ingress gateways and exposed paths."""
-FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS}"
+CLUSTER_IMAGES = "cluster-images"
+FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES}"
 
 
 PRESSURE_ATTRIBUTE = "unique.pressure"

@@ -37,6 +37,7 @@ from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
+from nomadpy.server.images.rules import image_errors
 from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
@@ -115,6 +116,7 @@ def admit(
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     broken += cycle_error(job, snapshot.job)
     broken += plugin_errors(snapshot, job)
+    broken += image_errors(snapshot, job)
     is_new_policy = job.network_policy and not (previous and previous.network_policy)
     if is_new_policy and not cluster_network(snapshot).enabled:
         broken.append(

@@ -26,6 +26,7 @@ from nomadpy.fsm.commands import (
     FrameworkRoleUpsert,
     FrameworkUpsert,
     HostVolumeUpsert,
+    ImagePush,
     JobHealthUpdate,
     JobPolicyUpsert,
     JobRegister,
@@ -72,6 +73,7 @@ from nomadpy.models.consul.sessions import Session
 from nomadpy.models.csi.attachment import Attachment
 from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
+from nomadpy.models.images import Blob, Image
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
 from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
@@ -149,6 +151,8 @@ def full() -> Snapshot:
     _add_cluster_network(m)
     certificate = StoredCertificate(namespace="default", kind="acme", name="a.test", jobs=("web",))
     m.run(WebCertificatesWrite(rows=[certificate]))
+    image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
+    m.run(ImagePush(image=image, limit_bytes=1))
     m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
     m.run(
         CSIAttachmentSet(

@@ -51,6 +51,7 @@ from nomadpy.models.frameworks.framework import (
     Size,
     TaskStatus,
 )
+from nomadpy.models.images import Blob, Image
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import JobSubmission
@@ -645,6 +646,24 @@ COMMANDS: list[c.Command] = [
         host_path="/volumes/v1",
         capacity_bytes=1,
     ),
+    c.ImagePush(
+        image=Image(
+            namespace="default",
+            name="web",
+            blobs=(Blob(digest="sha256:c", size=1), Blob(digest="sha256:l", size=2)),
+            upload_node="n1",
+            push_time=3,
+        ),
+        limit_bytes=4,
+    ),
+    c.ImageUpdate(
+        key=("default", "web", "sha256:c"),
+        create_index=1,
+        added="n1",
+        removed=["n2"],
+        unused_since=0,
+    ),
+    c.ImageDelete(key=("default", "web", "sha256:c"), modify_index=2),
 ]
 
 

@@ -2,6 +2,8 @@
 
 Only images that this client pulled are removed, so they are recorded in a file that survives restarts. An image is
 kept if any container uses it or if it has since been given another tag.
+
+An image that is stored in the cluster is loaded instead of pulled, under a tag that is specific to its namespace.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
+import hashlib
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -23,8 +26,10 @@ from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.image.auth import find_header
 from nomadpy.agent.drivers.docker.image.pulls import Pulls
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.models.images import PREFIX, parse_reference
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import NomadError, NotFoundError
 
 log = logs.get(__name__)
 
@@ -83,10 +88,15 @@ class Images:
         """
         await self.watch()
         name = image_name(config.image)
+        if name.startswith(PREFIX):
+            return Found(await self._from_cluster(name, task, config, preparing))
         if config.load:
             await self._load(task, config.load)
         warning = ""
         here = await self._engine.image(name)
+        if here is not None and _is_from_cluster(here):
+            # An image ID must not give access to another namespace's image, or reveal that it is here.
+            here = None
         if here is None or config.force_pull or self._is_foreign(str(here["Id"]), task):
             await self._pull(name, task, config, preparing)
         elif is_latest(name) and not config.load:
@@ -173,6 +183,44 @@ class Images:
         except (OSError, EngineError) as error:
             raise DriverError(f"Failed to load image {name!r}: {error}") from error
 
+    async def _from_cluster(
+        self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
+    ) -> str:
+        """Return the ID of a cluster image, loading it unless this client already did for the task's namespace."""
+        reference = parse_reference(name)
+        if reference is None or config.load:
+            raise DriverError(
+                f"invalid image {config.image!r}: use the reference that `nomadpy image push` prints, without `load`"
+            )
+        scope = hashlib.sha256(f"{task.namespace}/{reference.digest}".encode()).hexdigest()
+        tag = f"{PREFIX}{reference.name}:{scope[:32]}"
+        assert self._pulled is not None
+        # Docker's own tags prove nothing, because a task with `load` can set any tag.
+        for known in [image for image, pulled in self._pulled.items() if tag in pulled.names]:
+            if image := await self.take(known):
+                return image
+        preparing.tell("Loading image from the cluster")
+        limit = config.image_pull_timeout or self._policy.image_pull_timeout
+        try:
+            async with asyncio.timeout(seconds(limit, "image_pull_timeout") or None):
+                await self._engine.load_archive(await preparing.image_archive(name, tag))
+        except TimeoutError as error:
+            message = f"Failed to load `{name}` within {limit}; raise image_pull_timeout"
+            raise DriverError(message, recoverable=True) from error
+        except NomadError as error:
+            raise DriverError(
+                f"Failed to load `{name}`: {error.message}",
+                recoverable=not isinstance(error, NotFoundError),
+            ) from error
+        # With the containerd image store, an image's ID is not the digest of its configuration.
+        image = await self.take(reference.digest) or await self.take(tag)
+        if not image:
+            raise DriverError(f"`{name}` is still missing after loading it", recoverable=True)
+        before = self._pulled.get(image, Pulled(names=[]))
+        self._pulled[image] = msgspec.structs.replace(before, names=sorted({*before.names, tag}))
+        self._save()
+        return image
+
     async def _refresh(
         self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
     ) -> str:
@@ -230,7 +278,8 @@ class Images:
             # This client did not pull it.
             return
         names = known.names if known else []
-        namespaces = known.namespaces if known else owners
+        was_pulled = any(not one.startswith(PREFIX) for one in names)
+        namespaces = known.namespaces if known and was_pulled else owners
         self._pulled[image] = Pulled(names=sorted({*names, name}), namespaces=namespaces)
         self._save()
 
@@ -345,6 +394,12 @@ def image_name(image: str) -> str:
 def is_latest(name: str) -> bool:
     """Whether a name from `image_name` conventionally refers to a moving tag."""
     return "@" not in name and name.endswith(":latest")
+
+
+def _is_from_cluster(image: dict[str, Any]) -> bool:
+    """Whether an inspected image has no names other than those of cluster images."""
+    names = [*(image.get("RepoTags") or ()), *(image.get("RepoDigests") or ())]
+    return bool(names) and all(name.startswith(PREFIX) for name in names)
 
 
 def _load_ledger(path: Path | None) -> dict[str, Pulled]:

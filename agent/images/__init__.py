@@ -1,0 +1,1 @@
+"""This node's share of the images that are stored in the cluster."""

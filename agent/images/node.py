@@ -1,0 +1,246 @@
+"""Receive, serve, fetch and collect this node's image blobs.
+
+Clients have no RPC port, so a server relays each transfer between two of them over their mutual TLS connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tarfile
+import weakref
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.images.blobs import BlobStore
+from nomadpy.models.calls.images import BlobRequest, ImageSources, NodeImagesRequest, SyncResult
+from nomadpy.models.images import Blob, BlobProgress, Image
+from nomadpy.rpc.caller import Caller, Stream
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import images
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import (
+    ConflictError,
+    CorruptionError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+)
+
+log = logs.get(__name__)
+
+CALL_TIMEOUT_S = 15.0
+STALL_S = 10.0
+"""A peer that sends nothing for this long is skipped."""
+SYNC_S = 10.0
+"""How long one sync transfers data before it reports that it is busy."""
+AVOID_STALLED_S = 15.0
+AVOID_DAMAGED_S = 600.0
+COLLECT_S = 60.0
+
+
+class _RootFS(msgspec.Struct):
+    diff_ids: list[str] | None = None
+
+
+class _Config(msgspec.Struct):
+    rootfs: _RootFS
+
+
+class NodeImages:
+    """Makes no calls and creates no files until the node gets its first blob."""
+
+    def __init__(
+        self, caller: Caller, root: Path, clock: Clock, credentials: Callable[[], tuple[str, str]]
+    ) -> None:
+        """credentials: returns the node's ID and secret."""
+        self.blobs = BlobStore(root, clock)
+        self._caller = caller
+        self._clock = clock
+        self._credentials = credentials
+        self._written = asyncio.Event()
+        # Until when to skip a peer for one digest, or for all ("").
+        self._avoided: dict[tuple[str, str], float] = {}
+        self._fetching: weakref.WeakValueDictionary[tuple[str, str], asyncio.Lock] = (
+            weakref.WeakValueDictionary()
+        )
+
+    def serve(self, registry: Registry) -> None:
+        """Register this node's methods."""
+        registry.register(images.WRITE_BLOB, self.write)
+        registry.register(images.SYNC, lambda _, sources: self.sync(sources))
+        registry.register_stream(images.READ_BLOB, self.read)
+
+    async def run(self) -> None:
+        """Remove the blobs that the servers no longer assign to this node, until canceled."""
+        if not self.blobs.root.is_dir():
+            await self._written.wait()
+        while True:
+            await asyncio.sleep(COLLECT_S)
+            try:
+                if await self.blobs.files():
+                    request = self._request()
+                    kept = await self._caller.call(
+                        images.RETAINED, request, timeout_s=CALL_TIMEOUT_S
+                    )
+                    await self.blobs.collect(kept.digests)
+            except (NomadError, OSError) as error:
+                log.warning("failed to collect image blobs", error=str(error))
+
+    async def write(self, _: CallContext, request: BlobRequest) -> BlobProgress:
+        """Store an uploaded chunk."""
+        end = await self._append(request.namespace, request.blob, request.offset, request.payload)
+        return BlobProgress(offset=end)
+
+    async def read(self, _: CallContext, request: BlobRequest, stream: Stream) -> None:
+        """Send a blob to a peer."""
+        async for data in self.blobs.read(request.namespace, request.blob, request.offset):
+            await stream.send(data)
+        await stream.finish()
+
+    async def sync(self, sources: ImageSources) -> SyncResult:
+        """Fetch an image's missing blobs from peers, for about SYNC_S. Raises InvalidRequestError for an invalid image."""
+        image, deadline_s = sources.image, self._clock.monotonic() + SYNC_S
+        missing, problem = [], ""
+        now_s = self._clock.monotonic()
+        self._avoided = {peer: end_s for peer, end_s in self._avoided.items() if end_s > now_s}
+        # Listing the absent blobs also protects the others from collection.
+        for blob in [one for one in dict.fromkeys(image.blobs) if not self._has(image, one)]:
+            for peer in sources.peers.get(blob.digest, ()):
+                if (peer, "") in self._avoided or (peer, blob.digest) in self._avoided:
+                    problem = f"a recent transfer from node {peer[:8]} failed"
+                    continue
+                try:
+                    await self._fetch(image, blob, peer, deadline_s)
+                except TimeoutError:
+                    problem = f"node {peer[:8]} stopped sending"
+                    self._avoided[peer, ""] = self._clock.monotonic() + AVOID_STALLED_S
+                except (CorruptionError, InvalidRequestError) as error:
+                    problem = f"node {peer[:8]} has a damaged copy: {error.message}"
+                    self._avoided[peer, blob.digest] = self._clock.monotonic() + AVOID_DAMAGED_S
+                    await self.blobs.discard_partial(image.namespace, blob)
+                except NomadError as error:
+                    problem = f"fetching from node {peer[:8]}: {error.message}"
+                else:
+                    if not self._has(image, blob):
+                        return SyncResult(busy=True)
+                    break
+            else:
+                missing.append(blob.digest)
+        if missing:
+            return SyncResult(missing=missing, problem=problem or "no ready node has a copy")
+        await self._check_layers(image)
+        return SyncResult()
+
+    async def archive(self, alloc_id: str, reference: str, tag: str) -> AsyncIterator[bytes]:
+        """Fetch an image of an allocation's namespace, and return it as input for `docker load`.
+
+        Raises NotFoundError if the namespace has no such image. Other errors may be temporary.
+        """
+        while True:
+            request = self._request(alloc_id, reference)
+            sources = await self._caller.call(images.LOCATE, request, timeout_s=CALL_TIMEOUT_S)
+            result = await self.sync(sources)
+            if result.missing:
+                raise ConflictError(
+                    f"{result.problem}; if its nodes are lost, push the image again"
+                )
+            if not result.busy:
+                return self._tar(sources.image, tag)
+
+    def _request(self, alloc_id: str = "", reference: str = "") -> NodeImagesRequest:
+        node_id, secret_id = self._credentials()
+        return NodeImagesRequest(
+            node_id=node_id, secret_id=secret_id, alloc_id=alloc_id, reference=reference
+        )
+
+    def _has(self, image: Image, blob: Blob) -> bool:
+        return self.blobs.offset(image.namespace, blob) == blob.size
+
+    async def _append(self, namespace: str, blob: Blob, offset: int, data: bytes) -> int:
+        self._written.set()
+        return await self.blobs.append(namespace, blob, offset, data)
+
+    async def _fetch(self, image: Image, blob: Blob, peer: str, deadline_s: float) -> None:
+        """Continue a blob until it is complete or the deadline passes. Raises TimeoutError or NomadError."""
+        namespace = image.namespace
+        async with self._fetching.setdefault((namespace, blob.digest), asyncio.Lock()):
+            offset = self.blobs.offset(namespace, blob)
+            if offset == blob.size or self._clock.monotonic() >= deadline_s:
+                return
+            request = BlobRequest(node_id=peer, namespace=namespace, blob=blob, offset=offset)
+            async with (
+                asyncio.timeout(STALL_S) as stall,
+                self._caller.open(images.READ_BLOB, request) as stream,
+            ):
+                while (data := await stream.receive()) is not None:
+                    stall.reschedule(None)
+                    end = await self._append(namespace, blob, offset, data)
+                    offset += len(data)
+                    if end != offset or end == blob.size or self._clock.monotonic() >= deadline_s:
+                        return
+                    stall.reschedule(asyncio.get_running_loop().time() + STALL_S)
+            raise NotFoundError(f"blob {blob.digest} ended after {offset} bytes")
+
+    async def _check_layers(self, image: Image) -> None:
+        """Require the layers that the configuration lists.
+
+        Docker does not read a layer whose digest it already has. Without this check, a configuration could borrow
+        another namespace's layers.
+        """
+        config, *layers = image.blobs
+        text = b"".join([data async for data in self.blobs.read(image.namespace, config)])
+        try:
+            listed = _listed_layers(text)
+        except (ValueError, RecursionError) as error:
+            raise InvalidRequestError(f"invalid image configuration: {error}") from error
+        if listed != [layer.digest for layer in layers]:
+            raise InvalidRequestError(
+                "the image's layers differ from rootfs.diff_ids in its configuration; upload the uncompressed layers"
+            )
+
+    async def _tar(self, image: Image, tag: str) -> AsyncIterator[bytes]:
+        """Wrap the blobs in a new archive, so that the only tag in it is ours."""
+        config, *layers = (_file_name(blob) for blob in image.blobs)
+        manifest = json.dumps([{"Config": config, "RepoTags": [tag], "Layers": layers}]).encode()
+        yield _header("manifest.json", len(manifest)) + manifest + _padding(len(manifest))
+        for blob in dict.fromkeys(image.blobs):
+            yield _header(_file_name(blob), blob.size)
+            async for data in self.blobs.read(image.namespace, blob):
+                yield data
+            if padding := _padding(blob.size):
+                yield padding
+        yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _listed_layers(config: bytes) -> list[str]:
+    """Return `rootfs.diff_ids`. Raises ValueError."""
+
+    def unambiguous(pairs: list[tuple[str, object]]) -> dict[str, object]:
+        # Go matches keys without regard to case and merges duplicates, so Docker could see another list.
+        for wanted in ("rootfs", "diff_ids"):
+            keys = [key for key, _ in pairs if key.casefold() == wanted]
+            if len(keys) > 1 or (keys and keys != [wanted] and wanted == "diff_ids"):
+                raise ValueError(f"ambiguous key {keys[-1]!r}")
+        return dict(pairs)
+
+    parsed = json.loads(config, object_pairs_hook=unambiguous)
+    return msgspec.convert(parsed, _Config).rootfs.diff_ids or []
+
+
+def _file_name(blob: Blob) -> str:
+    return blob.digest.removeprefix("sha256:")
+
+
+def _header(name: str, size: int) -> bytes:
+    member = tarfile.TarInfo(name)
+    member.size = size
+    return member.tobuf()
+
+
+def _padding(size: int) -> bytes:
+    return bytes(-size % tarfile.BLOCKSIZE)

@@ -1,0 +1,31 @@
+"""Commands for cluster images. They carry metadata only."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.images import Image, ImageKey
+
+
+class ImagePush(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=107):
+    """Start or resume an upload to `image.upload_node`, within the namespace's limits."""
+
+    image: Image
+    limit_bytes: int
+
+
+class ImageUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=108):
+    """Record which nodes have a copy, or since when the image is unused. Ignored if the image was deleted."""
+
+    key: ImageKey
+    create_index: int
+    added: str = ""
+    removed: list[str] = []
+    unused_since: int | None = None
+
+
+class ImageDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=109):
+    """Delete an image that no job version refers to, unless it has changed since `modify_index`."""
+
+    key: ImageKey
+    modify_index: int

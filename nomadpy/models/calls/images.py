@@ -1,0 +1,63 @@
+"""Requests and replies for cluster images."""
+
+from __future__ import annotations
+
+from nomadpy.models.calls.base import Call
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.images import Blob, Image, ImageManifest
+
+
+class ImagePushRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    manifest: ImageManifest
+    options: WriteOptions = WriteOptions()
+
+
+class ImageChunk(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Part of a blob. image: `NAME@DIGEST`."""
+
+    image: str
+    digest: str
+    offset: int = 0
+    payload: bytes = b""
+    options: WriteOptions = WriteOptions()
+
+
+class NodeImagesRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A client's request. To locate an image, it also names the allocation that needs it."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str = ""
+    reference: str = ""
+
+
+class RetainedBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The digests that a node must keep, by namespace."""
+
+    digests: dict[str, list[str]] = {}
+
+
+class ImageSources(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Tells the node `node_id` where to fetch an image. peers: by blob digest, the nodes to try in order."""
+
+    node_id: str
+    image: Image
+    peers: dict[str, list[str]] = {}
+
+
+class SyncResult(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """missing: digests that no peer provided, for the reason in `problem`. busy: call again to continue."""
+
+    missing: list[str] = []
+    busy: bool = False
+    problem: str = ""
+
+
+class BlobRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Reads a node's blob from `offset`, or writes `payload` there."""
+
+    node_id: str
+    namespace: str
+    blob: Blob
+    offset: int = 0
+    payload: bytes = b""

@@ -1,0 +1,151 @@
+"""Container images that are stored in the cluster: their metadata, references and limits.
+
+An image is a list of blobs: its configuration, followed by its uncompressed layers. The configuration's digest identifies
+the image, and the configuration lists the digests of the layers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy.models.base import Wire
+from nomadpy.models.jobs.job import Job, TaskGroup
+
+IMAGES_FORMAT = 10
+
+PREFIX = "nomadpy.internal/"
+"""Starts every reference. The `.internal` domain is reserved, so no public registry has this name."""
+
+CHUNK_BYTES = 1 << 20
+"""The most that one upload request carries, which keeps heartbeats on the same connection prompt."""
+MAX_CONFIG_BYTES = 4 << 20
+MAX_IMAGE_BYTES = 10 << 30
+MAX_LAYERS = 128
+"""Docker's storage drivers allow no more."""
+MAX_NAME_LENGTH = 128
+MAX_IMAGES = 500
+"""Per namespace."""
+MAX_UPLOADS = 8
+"""Unfinished uploads per namespace."""
+DEFAULT_LIMIT_MB = 20 * 1024
+
+NAME = re.compile(r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*")
+"""One path component of a Docker repository name."""
+DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
+
+ImageKey = tuple[str, str, str]
+"""Namespace, name and digest."""
+
+
+class Blob(Wire, frozen=True, kw_only=True):
+    digest: str = ""
+    size: int = 0
+
+
+class Image(Wire, frozen=True, kw_only=True):
+    """A row of the images table.
+
+    nodes: those with a verified copy. upload_node: the one that is receiving an upload, or "". complete: an upload has
+    finished. unused_since: Unix nanoseconds, or 0 while a job version refers to the image.
+    """
+
+    namespace: str
+    name: str
+    blobs: tuple[Blob, ...]
+    nodes: tuple[str, ...] = ()
+    upload_node: str = ""
+    complete: bool = False
+    push_time: int = 0
+    unused_since: int = 0
+    create_index: int = 0
+    modify_index: int = 0
+
+    @property
+    def digest(self) -> str:
+        """The digest of the configuration."""
+        return self.blobs[0].digest
+
+    @property
+    def key(self) -> ImageKey:
+        """The table key."""
+        return self.namespace, self.name, self.digest
+
+    @property
+    def reference(self) -> str:
+        """The value of a task's `image`."""
+        return f"{PREFIX}{self.name}@{self.digest}"
+
+
+class ImageStub(Wire, frozen=True, kw_only=True):
+    """An image as the API lists it. nodes: the ready nodes with a copy. expiry_time: 0 while jobs refer to it."""
+
+    namespace: str
+    name: str
+    digest: str
+    reference: str
+    size: int
+    layers: int
+    status: str
+    nodes: list[str]
+    jobs: list[str]
+    push_time: int
+    expiry_time: int
+
+
+class ImageManifest(Wire, frozen=True, kw_only=True):
+    """The request that starts, resumes or finishes an upload."""
+
+    name: str = ""
+    config: Blob = Blob()
+    layers: list[Blob] = msgspec.field(default_factory=list)
+
+
+class PushStatus(Wire, frozen=True, kw_only=True):
+    """missing: digests to upload. busy: nodes are still copying blobs. copies, wanted_copies: on ready nodes."""
+
+    reference: str
+    missing: list[str]
+    busy: bool
+    copies: int
+    wanted_copies: int
+
+
+class BlobProgress(Wire, frozen=True, kw_only=True):
+    """offset: where the next chunk must start; the blob's size once it is complete."""
+
+    offset: int = 0
+
+
+class Reference(NamedTuple):
+    name: str
+    digest: str
+
+
+def is_name(text: str) -> bool:
+    """Whether an image can have this name."""
+    return len(text) <= MAX_NAME_LENGTH and NAME.fullmatch(text) is not None
+
+
+def parse_reference(text: str) -> Reference | None:
+    """Parse `nomadpy.internal/NAME@DIGEST`. Returns None for anything else."""
+    name, _, digest = text.removeprefix(PREFIX).partition("@")
+    valid = text.startswith(PREFIX) and is_name(name) and DIGEST.fullmatch(digest)
+    return Reference(name, digest) if valid else None
+
+
+def images_of(job: Job) -> Iterator[str]:
+    """Yield the `image` values of a job's tasks that point into the cluster, including malformed ones."""
+    for group in job.task_groups or ():
+        yield from images_of_group(group)
+
+
+def images_of_group(group: TaskGroup) -> Iterator[str]:
+    """The same for one group."""
+    for task in group.tasks or ():
+        image = (task.config or {}).get("image")
+        if isinstance(image, str) and (bare := image.removeprefix("docker://")).startswith(PREFIX):
+            yield bare

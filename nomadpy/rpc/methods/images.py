@@ -1,0 +1,55 @@
+"""Image.* and ClientImage.*: container images that are stored in the cluster."""
+
+from __future__ import annotations
+
+from nomadpy.models import calls
+from nomadpy.models.calls import images
+from nomadpy.models.envelope import Answer
+from nomadpy.models.images import BlobProgress
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, read, write
+
+LIST = read("Image.List", "namespace:read-job")
+PUSH = write("Image.Push", images.ImagePushRequest, "namespace:submit-job", slow=True)
+UPLOAD = Method(
+    name="Image.Upload",
+    request=images.ImageChunk,
+    reply=Answer,
+    where="any",
+    needs=("namespace:submit-job",),
+)
+DELETE = write("Image.Delete", calls.Write, "namespace:submit-job")
+
+# From clients.
+LOCATE = Method(
+    name="Image.Locate",
+    request=images.NodeImagesRequest,
+    reply=images.ImageSources,
+    where="any",
+    roles=AGENTS,
+)
+RETAINED = Method(
+    name="Image.Retained",
+    request=images.NodeImagesRequest,
+    reply=images.RetainedBlobs,
+    where="any",
+    roles=AGENTS,
+)
+READ_BLOB = StreamMethod(
+    name="ClientImage.Read", request=images.BlobRequest, where="node", roles=AGENTS
+)
+
+# From servers.
+WRITE_BLOB = Method(
+    name="ClientImage.Write",
+    request=images.BlobRequest,
+    reply=BlobProgress,
+    where="node",
+    roles=SERVERS,
+)
+SYNC = Method(
+    name="ClientImage.Sync",
+    request=images.ImageSources,
+    reply=images.SyncResult,
+    where="node",
+    roles=SERVERS,
+)

@@ -1,0 +1,1 @@
+"""Container images that are stored on the cluster's nodes."""

@@ -1,0 +1,142 @@
+"""Decide where images are stored and when they are deleted. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Container, Iterator
+
+from nomadpy.fsm.commands import ImageDelete, ImageUpdate
+from nomadpy.models.allocations.terminal_status import client_terminal
+from nomadpy.models.calls.images import ImageSources
+from nomadpy.models.images import Image, ImageKey, images_of
+from nomadpy.models.nodes.node import CLUSTER_IMAGES, FEATURES_ATTRIBUTE, Node, pressure_of
+from nomadpy.server.job_admission.namespace_rules import allows
+from nomadpy.state.reads import Reads
+from nomadpy.state.schema import IMAGES
+from nomadpy.state.tables.images import in_namespace, jobs_by_reference
+
+COPIES = 2
+UNUSED_NS = 3600 * 10**9
+"""How long an unused image or an abandoned upload is kept."""
+PEERS_PER_BLOB = 4
+
+Copy = tuple[ImageKey, str]
+"""An image and a node ID."""
+
+
+class NamespaceImages:
+    """One namespace's images, and the nodes that can store them. Nothing here depends on another namespace's images."""
+
+    def __init__(self, reads: Reads, namespace: str) -> None:
+        self._reads = reads
+        self.namespace = namespace
+        self.images = in_namespace(reads, namespace)
+        own = reads.namespace(namespace)
+        pools = own.node_pool_configuration if own is not None else None
+        self.usable = {
+            node.id: node
+            for node in reads.nodes()
+            if _stores_images(node) and (pools is None or allows(pools, node.node_pool))
+        }
+        """Nodes whose copies count. A draining node's copy does not, but it is still a source."""
+        self._holders: dict[str, dict[str, None]] = {}
+        for image in self.images:
+            ready = dict.fromkeys(ready_nodes(reads, image))
+            for blob in image.blobs:
+                self._holders.setdefault(blob.digest, {}).update(ready)
+
+    def copies(self, image: Image) -> list[str]:
+        """Return the usable nodes that have the image."""
+        return [node for node in image.nodes if node in self.usable]
+
+    def targets(self, image: Image) -> list[str]:
+        """Rank the usable nodes for a copy: the upload's node, then those that already have the most of it."""
+        shared: Counter[str] = Counter()
+        for blob in set(image.blobs):
+            for node_id in self._holders.get(blob.digest, ()):
+                shared[node_id] += blob.size
+
+        def rank(node_id: str) -> tuple[bool, bool, int, bytes]:
+            spread = hashlib.sha256(f"{self.namespace}/{image.name}/{node_id}".encode()).digest()
+            is_full = bool(pressure_of(self.usable[node_id]))
+            return node_id != image.upload_node, is_full, -shared[node_id], spread
+
+        return sorted(self.usable, key=rank)
+
+    def sources(self, image: Image, node_id: str) -> ImageSources:
+        """Return where a node can fetch each of an image's blobs."""
+        own = ready_nodes(self._reads, image)
+        peers = {}
+        for blob in image.blobs:
+            holders = dict.fromkeys((*own, *self._holders.get(blob.digest, ())))
+            peers[blob.digest] = [one for one in holders if one != node_id][:PEERS_PER_BLOB]
+        return ImageSources(node_id=node_id, image=image, peers=peers)
+
+
+def decide(
+    reads: Reads, now_ns: int, *, verified: Container[Copy], failed: Container[Copy]
+) -> Iterator[ImageUpdate | ImageDelete | ImageSources]:
+    """Yield the commands to propose, and the copies that nodes must create or verify.
+
+    verified, failed: the copies whose sync recently succeeded or failed.
+    """
+    # Keys are ordered, which keeps the result deterministic.
+    for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118
+        stored = NamespaceImages(reads, namespace)
+        used = jobs_by_reference(reads, namespace)
+        for image in stored.images:
+            if command := _lifetime(reads, image, now_ns, is_used=image.reference in used):
+                yield command
+                continue
+            copies = stored.copies(image)
+            if len(copies) >= COPIES:
+                removed = [node for node in image.nodes if node not in copies[:COPIES]]
+            else:
+                # A node that is down may return with the last copy.
+                removed = [node for node in image.nodes if reads.node(node) is None]
+            if removed and all((image.key, node) in verified for node in copies[:COPIES]):
+                yield ImageUpdate(key=image.key, create_index=image.create_index, removed=removed)
+            nodes = [node for node in copies if (image.key, node) not in verified]
+            if len(copies) < COPIES and ready_nodes(reads, image):
+                fresh = (node for node in stored.targets(image) if node not in copies)
+                working = [node for node in fresh if (image.key, node) not in failed]
+                nodes += working[: COPIES - len(copies)]
+            for node in nodes:
+                if (image.key, node) not in failed:
+                    yield stored.sources(image, node)
+
+
+def ready_nodes(reads: Reads, image: Image) -> list[str]:
+    """Return the nodes that can serve the image now."""
+    nodes = (reads.node(node_id) for node_id in image.nodes)
+    return [node.id for node in nodes if node is not None and node.status == "ready"]
+
+
+def running_job(reads: Reads, image: Image) -> str:
+    """Return a job with a live allocation that uses the image, or "". An allocation can outlast its job version."""
+    for job in reads.jobs(image.namespace):
+        live = (
+            one for one in reads.allocs_of_job(job.namespace, job.id) if not client_terminal(one)
+        )
+        versions = {one.job.version: one.job for one in live if one.job is not None}
+        if any(image.reference in images_of(version) for version in versions.values()):
+            return job.id
+    return ""
+
+
+def _lifetime(
+    reads: Reads, image: Image, now_ns: int, *, is_used: bool
+) -> ImageUpdate | ImageDelete | None:
+    if is_used != bool(image.unused_since):
+        if is_used or now_ns < image.unused_since + UNUSED_NS:
+            return None
+        if not running_job(reads, image):
+            return ImageDelete(key=image.key, modify_index=image.modify_index)
+    since_ns = 0 if is_used else now_ns
+    return ImageUpdate(key=image.key, create_index=image.create_index, unused_since=since_ns)
+
+
+def _stores_images(node: Node) -> bool:
+    features = (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
+    return node.status == "ready" and node.drain_strategy is None and CLUSTER_IMAGES in features

@@ -1,0 +1,118 @@
+"""The leader loop that replicates, verifies and collects images, as decide.py directs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from nomadpy.fsm.commands import ImageUpdate
+from nomadpy.models.calls.images import ImageSources
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import images
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.core import Core
+from nomadpy.server.images.decide import Copy, decide
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.schema import IMAGES
+
+log = logs.get(__name__)
+
+INTERVAL_S = 10.0
+PAUSE_S = 0.2
+"""The minimum time between rounds."""
+VERIFY_S = 600.0
+RETRY_S = 30.0
+SYNC_TIMEOUT_S = 60.0
+MAX_SYNCS = 8
+
+
+class ImageKeeper(Duty):
+    """Idle while the cluster has no images."""
+
+    name = "image-keeper"
+
+    def __init__(self, core: Core, caller: Caller) -> None:
+        self._core = core
+        self._caller = caller
+        self._wake = asyncio.Event()
+        self._syncing: set[Copy] = set()
+        # The values are expiry times on the monotonic clock.
+        self._verified: dict[Copy, float] = {}
+        self._failed: dict[Copy, float] = {}
+
+    def changed(self, changes: ChangeSet) -> None:
+        """See Duty."""
+        if self._core.snapshot().table_index(IMAGES.name) >= changes.index:
+            self._wake.set()
+
+    async def run(self) -> None:
+        """See Duty."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self._wake.clear()
+                # A snapshot restore can add images without waking this loop.
+                if len(self._core.snapshot().rows(IMAGES)):
+                    try:
+                        await self._round(tasks)
+                    except NomadError as error:
+                        log.warning("failed to update images", error=error.message)
+                    await asyncio.sleep(PAUSE_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(INTERVAL_S):
+                        await self._wake.wait()
+
+    def stop(self) -> None:
+        """See Duty."""
+        self._syncing.clear()
+        self._verified.clear()
+        self._failed.clear()
+
+    @counted
+    async def _round(self, tasks: asyncio.TaskGroup) -> None:
+        core, now_s = self._core, self._core.clock.monotonic()
+        self._verified = {copy: end_s for copy, end_s in self._verified.items() if end_s > now_s}
+        self._failed = {copy: end_s for copy, end_s in self._failed.items() if end_s > now_s}
+        now_ns = core.clock.now_ns()
+        for step in decide(core.snapshot(), now_ns, verified=self._verified, failed=self._failed):
+            if not isinstance(step, ImageSources):
+                await core.propose(step)
+                continue
+            copy = (step.image.key, step.node_id)
+            if copy not in self._syncing and len(self._syncing) < MAX_SYNCS:
+                self._syncing.add(copy)
+                tasks.create_task(self._sync(copy, step), name="image-sync")
+
+    async def _sync(self, copy: Copy, sources: ImageSources) -> None:
+        image, node_id = sources.image, sources.node_id
+        try:
+            result = await self._caller.call(images.SYNC, sources, timeout_s=SYNC_TIMEOUT_S)
+            if result.busy:
+                return
+            if result.missing:
+                self._fail(copy, result.problem)
+            if bool(result.missing) == (node_id in image.nodes):
+                await self._core.propose(
+                    ImageUpdate(
+                        key=image.key,
+                        create_index=image.create_index,
+                        added="" if result.missing else node_id,
+                        removed=[node_id] if result.missing else [],
+                    )
+                )
+            if not result.missing:
+                self._verified[copy] = self._core.clock.monotonic() + VERIFY_S
+        except NomadError as error:
+            self._fail(copy, error.message)
+        finally:
+            self._syncing.discard(copy)
+            self._wake.set()
+
+    def _fail(self, copy: Copy, reason: str) -> None:
+        (namespace, name, _), node_id = copy
+        log.warning(
+            "failed to copy image", namespace=namespace, image=name, node_id=node_id, error=reason
+        )
+        self._failed[copy] = self._core.clock.monotonic() + RETRY_S

@@ -1,0 +1,113 @@
+"""Reads and writes for cluster images."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import msgspec
+
+from nomadpy.models.images import MAX_IMAGES, MAX_UPLOADS, Image, ImageKey, images_of
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from nomadpy.state import schema
+from nomadpy.state.engine.table import select
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.reads import Reads
+
+
+def in_namespace(reads: Reads, namespace: str) -> list[Image]:
+    """Return a namespace's images, by name and digest."""
+    return select(reads.rows(schema.IMAGES), "namespace", namespace)
+
+
+def jobs_by_reference(reads: Reads, namespace: str) -> dict[str, list[str]]:
+    """Return the IDs of the jobs that refer to each image in any of their versions."""
+    found: dict[str, dict[str, None]] = {}
+    for job in select(reads.rows(schema.JOB_VERSIONS), "uses_images", namespace):
+        for reference in images_of(job):
+            found.setdefault(reference, {})[job.id] = None
+    return {reference: list(jobs) for reference, jobs in found.items()}
+
+
+def push(tx: Transaction, image: Image, limit_bytes: int) -> None:
+    """Create an image, or direct its upload to a node. Raises InvalidRequestError or ConflictError."""
+    before = tx.rows(schema.IMAGES).get(image.key)
+    if before is None:
+        _check_limits(tx, image, limit_bytes)
+        before = msgspec.structs.replace(image, create_index=tx.index, unused_since=image.push_time)
+    elif before.blobs != image.blobs:
+        raise ConflictError(
+            f"image {image.reference} exists with different layers; delete it, then push again"
+        )
+    row = msgspec.structs.replace(
+        before,
+        upload_node=image.upload_node,
+        push_time=image.push_time,
+        unused_since=before.unused_since and image.push_time,
+        modify_index=tx.index,
+    )
+    tx.put(schema.IMAGES, row.key, row)
+
+
+def update(
+    tx: Transaction,
+    key: ImageKey,
+    create_index: int,
+    *,
+    added: str,
+    removed: Collection[str],
+    unused_since: int | None,
+) -> None:
+    """Add and remove copies. The first copy completes the upload."""
+    before = tx.rows(schema.IMAGES).get(key)
+    if before is None or before.create_index != create_index:
+        return
+    nodes = dict.fromkeys((*before.nodes, added))
+    row = msgspec.structs.replace(
+        before,
+        nodes=tuple(node for node in nodes if node and node not in removed),
+        upload_node="" if added else before.upload_node,
+        complete=before.complete or bool(added),
+        unused_since=before.unused_since if unused_since is None else unused_since,
+        modify_index=tx.index,
+    )
+    tx.put(schema.IMAGES, key, row)
+
+
+def delete(tx: Transaction, key: ImageKey, modify_index: int) -> None:
+    """Delete an image. Raises ConflictError if it has changed, or if a job version refers to it."""
+    image = tx.rows(schema.IMAGES).get(key)
+    if image is None:
+        return
+    if jobs := jobs_by_reference(tx, image.namespace).get(image.reference):
+        raise ConflictError(
+            f'image {image.reference} is used by a version of job "{jobs[0]}"; purge the job first'
+        )
+    if image.modify_index != modify_index:
+        raise ConflictError(f"image {image.reference} was changed at the same time; try again")
+    tx.delete(schema.IMAGES, key)
+
+
+def delete_namespace(tx: Transaction, namespace: str) -> None:
+    """Delete a namespace's images, so that a later namespace of the same name does not inherit them."""
+    for image in in_namespace(tx, namespace):
+        tx.delete(schema.IMAGES, image.key)
+
+
+def _check_limits(tx: Transaction, image: Image, limit_bytes: int) -> None:
+    namespace = image.namespace
+    if tx.namespace(namespace) is None:
+        raise InvalidRequestError(f'namespace "{namespace}" does not exist')
+    others = in_namespace(tx, namespace)
+    advice = "remove some with `nomadpy image delete`"
+    if len(others) >= MAX_IMAGES:
+        raise InvalidRequestError(f"a namespace can have at most {MAX_IMAGES} images; {advice}")
+    if sum(not other.complete for other in others) >= MAX_UPLOADS:
+        raise InvalidRequestError(
+            f"a namespace can have at most {MAX_UPLOADS} unfinished uploads; wait for them, or {advice}"
+        )
+    total = sum(blob.size for blob in {blob for one in (*others, image) for blob in one.blobs})
+    if total > limit_bytes:
+        raise InvalidRequestError(
+            f'the images of namespace "{namespace}" would use {-(-total >> 20)} MiB, but the limit is '
+            f"{limit_bytes >> 20} MiB; {advice}, or raise server.image_limit_mb"
+        )

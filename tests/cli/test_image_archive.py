@@ -1,0 +1,83 @@
+"""Reading both layouts of `docker save`."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import hashlib
+import io
+import json
+import random
+import tarfile
+
+import pytest
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.files import image_archive
+from nomadpy.cli.files.image_archive import read_archive
+
+LAYER = b"layer" * 100
+DIGEST = f"sha256:{hashlib.sha256(LAYER).hexdigest()}"
+
+
+def saved(path, layers: dict[str, bytes | str], *, config="abc.json", images=1):
+    """Write an archive. A string stands for a symbolic link."""
+    manifest = [{"Config": config, "RepoTags": ["web:1"], "Layers": list(layers)}] * images
+    files = {config: b"{}", **layers, "manifest.json": json.dumps(manifest).encode()}
+    with tarfile.open(path, "w") as archive:
+        for name, content in files.items():
+            member = tarfile.TarInfo(name)
+            if isinstance(content, str):
+                member.type, member.linkname = tarfile.SYMTYPE, content
+                archive.addfile(member)
+            else:
+                member.size = len(content)
+                archive.addfile(member, io.BytesIO(content))
+    return path
+
+
+@pytest.mark.parametrize(
+    "layers",
+    [
+        {"a/layer.tar": LAYER, "b/layer.tar": "../a/layer.tar"},
+        {"blobs/sha256/a": LAYER, "blobs/sha256/b": gzip.compress(LAYER)},
+    ],
+    ids=["legacy with a repeated layer", "OCI with a compressed layer"],
+)
+def test_layers_are_identified_by_their_uncompressed_content(tmp_path, layers):
+    with read_archive(saved(tmp_path / "image.tar", layers)) as archive:
+        assert [(one.digest, one.size) for one in archive.layers] == [(DIGEST, len(LAYER))] * 2
+        file = archive.open(DIGEST)
+        file.seek(5)
+        assert file.read() == LAYER[5:]
+
+
+@pytest.mark.parametrize(
+    ("layers", "images", "error"),
+    [
+        ({"a": LAYER}, 2, "2 images"),
+        ({"a": "../outside"}, 1, "not found"),
+        ({"a": "b", "b": "a"}, 1, "Cannot read"),
+        ({"a": b"\x28\xb5\x2f\xfd..."}, 1, "zstd"),
+        ({"a": gzip.compress(bytes(2000), mtime=0)}, 1, "the limits are"),
+    ],
+)
+def test_an_unusable_archive_is_rejected(tmp_path, monkeypatch, layers, images, error):
+    monkeypatch.setattr(image_archive, "MAX_IMAGE_BYTES", 1000)
+    (tmp_path / "outside").write_bytes(LAYER)
+    (tmp_path / "in").mkdir()
+    path = saved(tmp_path / "in/image.tar", layers, images=images)
+    with pytest.raises(CliError, match=error), read_archive(path):
+        pass
+
+
+def test_a_damaged_archive_causes_no_other_exception(tmp_path):
+    path = saved(tmp_path / "image.tar", {"a": gzip.compress(LAYER, mtime=0), "b": "a"})
+    whole, chance = path.read_bytes(), random.Random(1)
+    places = [place for place, byte in enumerate(whole) if byte]
+    for _ in range(300):
+        data = bytearray(whole)
+        data[chance.choice(places)] = chance.randrange(256)
+        path.write_bytes(data[: chance.randrange(8000)])
+        with contextlib.suppress(CliError), read_archive(path):
+            pass

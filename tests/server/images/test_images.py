@@ -1,0 +1,334 @@
+"""Cluster images on virtual time: real servers, and the real image code of clients on temporary directories."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import io
+import json
+import tarfile
+
+import msgspec
+import pytest
+
+from nomadpy.agent.images import blobs
+from nomadpy.agent.images import node as node_images
+from nomadpy.agent.images.node import NodeImages
+from nomadpy.models import calls
+from nomadpy.models.access.namespace import Namespace, Places
+from nomadpy.models.calls.images import ImageChunk, ImagePushRequest
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.images import MAX_UPLOADS, PREFIX, Blob, ImageManifest
+from nomadpy.models.nodes.node import NodePool
+from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.methods import images, jobs, namespaces, node_pools
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    ValidationError,
+)
+from nomadpy.server.images import decide
+from nomadpy.server.images.keeper import VERIFY_S
+from tests.support.server.server_world import body, job, running
+
+BASE = b"base" * 200_000
+UNUSED_S = 100
+
+
+@pytest.fixture(autouse=True)
+def short_retention(monkeypatch):
+    monkeypatch.setattr(decide, "UNUSED_NS", UNUSED_S * 10**9)
+    monkeypatch.setattr(blobs, "GRACE_S", 20)
+    monkeypatch.setattr(node_images, "COLLECT_S", 10)
+
+
+def blob_of(data: bytes) -> Blob:
+    return Blob(digest=f"sha256:{hashlib.sha256(data).hexdigest()}", size=len(data))
+
+
+class Built:
+    def __init__(self, *layers: bytes, config: bytes = b"") -> None:
+        listed = [blob_of(layer).digest for layer in layers]
+        self.config = config or json.dumps({"rootfs": {"diff_ids": listed}}).encode()
+        self.data = {blob_of(data).digest: data for data in (self.config, *layers)}
+        self.manifest = ImageManifest(
+            name="web", config=blob_of(self.config), layers=tuple(map(blob_of, layers))
+        )
+        self.id = f"web@{self.manifest.config.digest}"
+        self.reference = PREFIX + self.id
+
+
+class Cluster:
+    """Also the Caller of its clients."""
+
+    def __init__(self, world, root) -> None:
+        self.world, self.root = world, root
+        self.nodes, self.stores, self.links = {}, {}, {}
+
+    async def call(self, method, request, *, timeout_s=None):
+        return await (await self.world.has_leader()).server.call(method, request)
+
+    def open(self, method, request):
+        return self.world.leader.server.open(method, request)
+
+    async def add_node(self, name: str, stack: contextlib.AsyncExitStack) -> None:
+        node = await self.world.node(name)
+        clock, secret = self.world.leader.server.core.clock, node.node.secret_id
+        store = NodeImages(self, self.root / node.id, clock, lambda: (node.id, secret))
+        dispatcher, link = (
+            Dispatcher(),
+            await stack.enter_async_context(contextlib.AsyncExitStack()),
+        )
+        store.serve(dispatcher)
+        await self.world.caught_up()
+        addresses = [server.address for server in self.world.servers]
+        await link.enter_async_context(node.attached(dispatcher, *addresses))
+        link.callback(asyncio.create_task(store.run()).cancel)
+        self.nodes[node.id], self.stores[node.id], self.links[node.id] = node, store, link
+
+    async def lose(self, node_id: str) -> None:
+        await self.links[node_id].aclose()
+        await self.nodes[node_id].heartbeat("down")
+
+    async def begin(self, image: Built, namespace: str = "default"):
+        options = WriteOptions(namespace=namespace)
+        request = ImagePushRequest(manifest=image.manifest, options=options)
+        return body(await self.call(images.PUSH, request))
+
+    async def send(self, image, digest, data, offset=0, namespace="default") -> int:
+        options = WriteOptions(namespace=namespace)
+        chunk = ImageChunk(
+            image=image.id, digest=digest, offset=offset, payload=data, options=options
+        )
+        return body(await self.call(images.UPLOAD, chunk))["Offset"]
+
+    async def push(self, image: Built, namespace: str = "default") -> list[bytes]:
+        """Return the blobs that had to be sent."""
+        missing = (await self.begin(image, namespace))["Missing"]
+        for digest in missing:
+            await self.send(image, digest, image.data[digest], namespace=namespace)
+        assert not (await self.begin(image, namespace))["Missing"]
+        return [image.data[digest] for digest in missing]
+
+    def row(self, image: Built):
+        found = decide.in_namespace(self.world.state, "default")
+        return next((row for row in found if row.reference == image.reference), None)
+
+    async def copies(self, image: Built, *, without: str = "") -> tuple[str, ...]:
+        def look():
+            nodes = self.row(image).nodes
+            return len(nodes) == 2 and without not in nodes and nodes
+
+        return await self.world.until(look, "two copies", seconds=VERIFY_S + 60)
+
+    def files(self, node_id: str = "*") -> set[bytes]:
+        return {path.read_bytes() for path in self.root.glob(f"{node_id}/*/*")}
+
+    async def namespace(self, name: str, **fields) -> None:
+        await self.call(
+            namespaces.UPSERT, calls.NamespaceWrite(namespace=Namespace(name=name, **fields))
+        )
+
+    async def run(self, reference: str, namespace: str = "default", **fields):
+        spec = job(config={"image": reference}, **fields)
+        await self.world.register(spec, namespace=namespace)
+        return await self.world.until(lambda: self.world.state.allocs_by_job(namespace, "web"))
+
+    async def load(self, alloc, reference: str) -> tarfile.TarFile:
+        chunks = await self.stores[alloc.node_id].archive(alloc.id, reference, "the:tag")
+        return tarfile.TarFile(fileobj=io.BytesIO(b"".join([chunk async for chunk in chunks])))
+
+
+@contextlib.asynccontextmanager
+async def cluster_of(root, nodes: int = 3, servers: int = 1, **settings):
+    async with running(servers, **settings) as world, contextlib.AsyncExitStack() as stack:
+        cluster = Cluster(world, root)
+        for number in range(nodes):
+            await cluster.add_node(f"n{number}", stack)
+        yield cluster
+
+
+async def test_only_the_changed_layer_is_sent_and_no_layer_enters_the_log(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        old, new = Built(BASE, b"one"), Built(BASE, b"two")
+        assert await cluster.push(old) == [old.config, BASE, b"one"]
+        assert await cluster.push(new) == [new.config, b"two"]
+        assert await cluster.push(new) == []
+        for node in await cluster.copies(new):
+            assert cluster.files(node) >= set(new.data.values())
+        assert len(msgspec.msgpack.encode(cluster.row(new))) < 1000
+
+
+async def test_a_new_leader_replaces_the_copy_of_a_lost_node(tmp_path):
+    async with cluster_of(tmp_path, servers=3) as cluster:
+        image, world = Built(BASE, b"one", BASE), cluster.world
+        await cluster.push(image)
+        await cluster.run(image.reference)
+        first, _ = await cluster.copies(image)
+        await cluster.lose(first)
+        await world.leading.crash(power=True)
+        for node in await cluster.copies(image, without=first):
+            assert cluster.files(node) == set(image.data.values())
+        (alloc,) = await world.until(
+            lambda: [a for a in world.state.allocs_by_job("default", "web") if a.node_id != first]
+        )
+        archive = await cluster.load(alloc, image.reference)
+        (entry,) = json.load(archive.extractfile("manifest.json"))
+        assert entry["RepoTags"] == ["the:tag"]
+        assert [archive.extractfile(name).read() for name in entry["Layers"]] == [
+            BASE,
+            b"one",
+            BASE,
+        ]
+
+
+async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        image = Built(BASE)
+        await cluster.begin(image)
+        gone = cluster.row(image).upload_node
+        await cluster.links[gone].aclose()
+        await cluster.push(image)
+        await cluster.copies(image, without=gone)
+
+
+async def test_a_damaged_copy_is_never_passed_on_and_is_repaired(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        image = Built(BASE)
+        await cluster.push(image)
+        first, second = await cluster.copies(image)
+        (third,) = cluster.nodes.keys() - {first, second}
+        (tmp_path / first / "default" / blob_of(BASE).digest[7:]).write_bytes(bytes(len(BASE)))
+        pinned = [{"LTarget": "${node.unique.id}", "RTarget": third, "Operand": "="}]
+        (alloc,) = await cluster.run(image.reference, Constraints=pinned)
+        await cluster.load(alloc, image.reference)
+        assert cluster.files(third) == set(image.data.values())
+        assert cluster.files(first) == {image.config}
+        await asyncio.sleep(VERIFY_S + 20)
+        assert cluster.files(first) == set(image.data.values())
+
+
+async def test_an_image_is_kept_for_old_job_versions_and_collected_afterwards(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        old, new, unused, abandoned = (Built(BASE, text) for text in (b"1", b"2", b"3", b"44"))
+        for image in (old, new, unused):
+            await cluster.push(image)
+        await cluster.begin(abandoned)
+        await cluster.send(abandoned, blob_of(b"44").digest, b"4")
+        assert b"4" in cluster.files()
+        await cluster.run(old.reference)
+        await cluster.run(new.reference)
+        await asyncio.sleep(UNUSED_S + 60)
+        assert cluster.files() == {*old.data.values(), *new.data.values()}
+        listed = await cluster.world.get(images.LIST)
+        assert [(one["Status"], one["Jobs"]) for one in listed] == [("ready", ["web"])] * 2
+        for node in cluster.nodes.values():
+            await node.obey()
+        with pytest.raises(ConflictError, match='version of job "web"'):
+            await cluster.world.write(images.DELETE, old.id)
+
+        await cluster.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web", purge=True))
+        await asyncio.sleep(UNUSED_S - 10)
+        assert cluster.row(old)
+        await asyncio.sleep(70)
+        assert not await cluster.world.get(images.LIST)
+        assert not cluster.files()
+
+
+async def test_a_digest_gives_another_namespace_nothing(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        secret, own = Built(b"secret"), Built(b"own")
+        await cluster.push(secret)
+        await cluster.namespace("other")
+        assert not await cluster.world.get(images.LIST, namespace="other")
+        with pytest.raises(ValidationError, match='not found in namespace "other"'):
+            await cluster.run(secret.reference, "other")
+
+        assert (await cluster.begin(secret, "other"))["Missing"] == list(secret.data)
+        assert await cluster.send(secret, blob_of(b"secret").digest, b"", namespace="other") == 0
+        await cluster.push(own, "other")
+        (alloc,) = await cluster.run(own.reference, "other")
+        with pytest.raises(NotFoundError, match='not found in namespace "other"'):
+            await cluster.load(alloc, secret.reference)
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        '{"rootfs": {"diff_ids": ["THEIRS"]}}',
+        '{"rootfs": {"diff_ids": ["OURS"]}, "RootFS": {"diff_ids": ["THEIRS"]}}',
+        '{"rootfs": {"diff_ids": ["OURS"], "DIFF_IDS": ["THEIRS"]}}',
+        '{"rootfs": {"diff_ids": ["OURS"]}, "rootf\\u017f": {"diff_ids": ["THEIRS"]}}',
+        "[" * 100_000,
+    ],
+    ids=["plain", "case", "inner case", "unicode folding", "nested"],
+)
+async def test_a_configuration_cannot_list_layers_that_were_not_uploaded(tmp_path, config):
+    text = config.replace("THEIRS", blob_of(b"secret").digest).replace("OURS", blob_of(b"x").digest)
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        image = Built(b"x", config=text.encode())
+        with pytest.raises(InvalidRequestError, match="configuration"):
+            await cluster.push(image)
+        with pytest.raises(ValidationError, match="not found"):
+            await cluster.run(image.reference)
+
+
+async def test_chunks_resume_and_must_match_the_declared_blob(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        image, digest = Built(b"abcd"), blob_of(b"abcd").digest
+        await cluster.begin(image)
+        assert await cluster.send(image, digest, b"ab") == 2
+        assert await cluster.send(image, digest, b"ab") == 2
+        with pytest.raises(InvalidRequestError, match="larger than 4 bytes"):
+            await cluster.send(image, digest, b"cde", 2)
+        with pytest.raises(InvalidRequestError, match="does not match"):
+            await cluster.send(image, digest, b"xx", 2)
+        with pytest.raises(NotFoundError, match="has no blob"):
+            await cluster.send(image, "../escape", b"x")
+        assert await cluster.send(image, digest, b"cd", 2) == 0
+        assert await cluster.send(image, digest, b"abcd") == 4
+
+
+async def test_a_namespace_is_limited_in_bytes_and_in_unfinished_uploads(tmp_path):
+    async with cluster_of(tmp_path, nodes=1, image_limit_mb=1) as cluster:
+        await cluster.push(Built(BASE))
+        with pytest.raises(InvalidRequestError, match="would use 2 MiB, but the limit is 1 MiB"):
+            await cluster.begin(Built(BASE + b"!"))
+        for number in range(MAX_UPLOADS):
+            await cluster.begin(Built(BASE, b"%d" % number))
+        with pytest.raises(InvalidRequestError, match="unfinished uploads"):
+            await cluster.begin(Built(b"one more"))
+        await cluster.namespace("other")
+        await cluster.push(Built(BASE + b"!"), "other")
+
+
+async def test_images_stay_in_their_namespaces_node_pools(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        await cluster.call(node_pools.UPSERT, calls.NodePoolWrite(pool=NodePool(name="own")))
+        pools = Places(default="own", allowed=["own"])
+        await cluster.namespace("other", node_pool_configuration=pools)
+        with pytest.raises(ConflictError, match="node pools"):
+            await cluster.begin(Built(b"x"), "other")
+        for node in cluster.nodes.values():
+            await node.register(node_pool="own")
+        await cluster.push(Built(b"x"), "other")
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"name": "../web"}, "invalid image name"),
+        ({"config": Blob(digest="sha256:../x", size=1)}, "invalid digest"),
+        ({"layers": (Blob(digest=blob_of(b"").digest, size=-1),)}, "invalid size"),
+        ({"layers": (Blob(digest=blob_of(b"").digest, size=11 << 30),)}, "10 GiB"),
+        ({"layers": (blob_of(b"x"),) * 129}, "129 layers"),
+    ],
+)
+async def test_an_invalid_manifest_is_rejected(tmp_path, change, error):
+    async with cluster_of(tmp_path, nodes=0) as cluster:
+        image = Built(b"x")
+        image.manifest = msgspec.structs.replace(image.manifest, **change)
+        with pytest.raises(InvalidRequestError, match=error):
+            await cluster.begin(image)
