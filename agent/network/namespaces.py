@@ -10,16 +10,25 @@ import os
 import subprocess
 import sys
 
+from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError
+
+log = logs.get(__name__)
 
 # These commands are slow only on a CPU-starved host.
 _TIMEOUT_S = 30.0
 
-# Runs in the namespace to bring up `lo`, which starts out down.
-_LOOPBACK_UP = (
-    "import fcntl, socket, struct;"
-    "fcntl.ioctl(socket.socket(), 0x8914, struct.pack('16sH14x', b'lo', 0x41))"
-)
+# Runs in the namespace. It brings up `lo`, which starts out down. Like Docker, it lets every user bind low ports and ping.
+_SETUP = """
+import fcntl, socket, struct
+fcntl.ioctl(socket.socket(), 0x8914, struct.pack('16sH14x', b'lo', 0x41))
+for name, value in ('ip_unprivileged_port_start', '0'), ('ping_group_range', '0 2147483647'):
+    try:
+        with open('/proc/sys/net/ipv4/' + name, 'w') as file:
+            file.write(value)
+    except OSError as error:
+        print(name, error.strerror)
+"""
 
 
 class NamespaceError(DefiniteError):
@@ -33,12 +42,14 @@ def create(path: str) -> None:
     os.makedirs(os.path.dirname(path), exist_ok=True)
     with open(path, "w", encoding="ascii"):
         pass
-    command = [sys.executable, "-I", "-S", "-c", _LOOPBACK_UP]
+    command = [sys.executable, "-I", "-S", "-c", _SETUP]
     try:
-        _run(["unshare", f"--net={path}", *command])
+        failed = _run(["unshare", f"--net={path}", *command])
     except NamespaceError:
         remove(path)
         raise
+    if failed:
+        log.warning("cannot set a sysctl in an allocation's network", error=failed.strip())
 
 
 def remove(path: str) -> None:

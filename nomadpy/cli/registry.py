@@ -90,6 +90,7 @@ COMMANDS: dict[str, Entry] = {
     "deployment status": Entry("deployment", "status", "Show a deployment's status"),
     "deployment unblock": Entry("deployment", "unblock", "Unblock a multiregion deployment"),
     "doctor": Entry("doctor", "doctor", "Check this host and its cluster for problems"),
+    "down": Entry("up", "down", "Remove the application in the current directory"),
     "eval delete": Entry("evaluation", "delete", "Delete evaluations"),
     "eval explain": Entry(
         "job.explain", "evaluation", "Explain an evaluation's placement failures"
@@ -300,6 +301,7 @@ COMMANDS: dict[str, Entry] = {
     "tls cert create": Entry("tls", "cert_create", "Issue a server, client, or CLI certificate"),
     "tls cert info": Entry("tls", "cert_info", "Show a certificate"),
     "ui": Entry("ui", "ui", "Open the web UI"),
+    "up": Entry("up", "up", "Build and deploy the application in the current directory"),
     "top": Entry("top.commands", "top", "Show live CPU and memory usage"),
     "var get": Entry("variable", "get", "Show a variable"),
     "var init": Entry("variable", "init", "Create an example variable specification"),

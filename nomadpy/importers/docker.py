@@ -10,6 +10,7 @@ SHELL = ["/bin/sh", "-c"]
 NEEDS_VOLUMES = (
     "this is a host path, so the client's docker plugin needs volumes { enabled = true }"
 )
+NEEDS_PRIVILEGED = "the client's docker plugin needs allow_privileged = true"
 MAX_KILL_TIMEOUT_S = 30
 """The default of a node's `client.max_kill_timeout`."""
 
@@ -40,7 +41,7 @@ def health_grace_s(start_period_s: float, interval_s: float) -> float:
 def privileged(field: Field) -> bool:
     """The flag, with a remark on what it needs."""
     if field.flag():
-        field.differs("the client's docker plugin needs allow_privileged = true")
+        field.differs(NEEDS_PRIVILEGED)
     return field.flag()
 
 

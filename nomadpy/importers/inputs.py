@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from nomadpy.hcl.text_files import read_text
 from nomadpy.importers.source import Field, field_of
+from nomadpy.importers.target import Cluster, ImageSource
 from nomadpy.jobspec.parsing.document import read_yaml_documents
 from nomadpy.jobspec.parsing.parse import checked_json
 from nomadpy.runtime.errors import InvalidRequestError
@@ -32,6 +33,13 @@ class Inputs:
     environment: Mapping[str, str] = field(default_factory=dict)
     reported: list[Field] = field(default_factory=list)
     """The documents that the report covers."""
+    compose_semantics: bool = False
+    """Whether Compose files behave as in Docker Compose instead of Swarm."""
+    cluster: Cluster = field(default_factory=Cluster)
+    provide_image: Callable[[ImageSource], str] | None = None
+    """Returns a task's `image` for a source. Without it, all images must be in a registry."""
+    list_files: Callable[[str], list[str] | None] = lambda _: None
+    """Returns the files below a directory, relative to it: none if it is missing, None if they cannot be copied."""
     _opened: int = 0
 
     def content(self, path: str, named_by: Field | None = None) -> bytes:

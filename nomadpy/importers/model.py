@@ -69,6 +69,8 @@ class File(NamedTuple):
     mode: int = 0o644
     uid: int | None = None
     gid: int | None = None
+    copied_with: Mount | None = None
+    """The directory mount that it is part of, if it is not mounted by itself."""
 
 
 class Mount(NamedTuple):
@@ -76,7 +78,7 @@ class Mount(NamedTuple):
 
     kind: `volume` (a host volume that the import creates), `member` (one such volume per instance), `external` (an
     existing volume), `host` (a host path), or `scratch` (a directory that lasts as long as the allocation).
-    original: its name in the source files, if `source` is normalized.
+    original: its name in the source files, if `source` is normalized. A volume without a target is not mounted.
     """
 
     kind: Literal["volume", "member", "external", "host", "scratch"]
@@ -84,6 +86,8 @@ class Mount(NamedTuple):
     target: str
     read_only: bool = False
     original: str = ""
+    seeded: bool = False
+    """Whether an empty volume starts with the image's files."""
 
 
 class Download(NamedTuple):
@@ -140,6 +144,8 @@ class Container:
     cores: float = 0
     memory_mb: float = 0
     memory_limit_mb: float = 0
+    borrows: bool = False
+    """Whether the limit is also its `memory_max`, which quotas count under oversubscription."""
     gpus: int = 0
     files: list[File] = field(default_factory=list)
     mounts: list[Mount] = field(default_factory=list)
@@ -160,12 +166,14 @@ class Container:
         block = "supplied" if secret.content is None else "imported"
         return reference(f"secret.{block}.{identifier(secret.name)}")
 
-    def set_memory(self, reserved_mb: float, limit_mb: float, origin: Field) -> None:
+    def set_memory(
+        self, reserved_mb: float, limit_mb: float, origin: Field, *, report: bool = True
+    ) -> None:
         """Take a reservation and a limit, each 0 where there is none."""
         if 0 < limit_mb < reserved_mb:
             raise origin.error("reserves more memory than its limit; raise the limit")
         self.memory_mb, self.memory_limit_mb = reserved_mb or limit_mb, limit_mb or -1
-        if not limit_mb:
+        if report and not limit_mb:
             origin.differs(
                 f"no memory limit is set, so the limit is {round(reserved_mb) or 300} "
                 "MiB unless the cluster allows oversubscription"
@@ -219,7 +227,7 @@ class NetworkPolicy(NamedTuple):
 class Endpoint:
     """A group's port as seen by its callers.
 
-    service: its registered name. hosts, port: the address that other imported containers connect to. published: the
+    label: a port label, or the number of an unmapped port in the cluster network. service: its registered name. hosts, port: the address that other imported containers connect to. published: the
     port opened on every node; with `local`, it accepts only local connections. members: per-instance hostnames,
     with `{}` for the index. original: the source files' name for a service that several groups may share.
     """
@@ -235,6 +243,8 @@ class Endpoint:
     members: list[str] = field(default_factory=list)
     original: str = ""
     routes: list[Ingress] = field(default_factory=list)
+    fallback: bool = False
+    """Whether failing instances get connections while none is healthy."""
 
 
 class Rule(NamedTuple):
@@ -262,6 +272,8 @@ class Update(NamedTuple):
     healthy_s: float = 0
     deadline_s: float = 0
     revert: bool = False
+    fail_fast: bool = False
+    """Whether the first unhealthy instance fails the update, without waiting for a replacement."""
 
 
 class Scaling(NamedTuple):
@@ -290,6 +302,9 @@ class Group:
     count: int = 1
     network: str = "bridge"
     hostname: str = ""
+    dns_searches: list[str] = field(default_factory=list)
+    dns_options: list[str] = field(default_factory=list)
+    shutdown_delay_s: float = 0
     own_names: list[str] = field(default_factory=list)
     ports: dict[str, Port] = field(default_factory=dict)
     endpoints: list[Endpoint] = field(default_factory=list)

@@ -9,14 +9,17 @@ from typing import Any, NamedTuple
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.volumes import wait_until_offered
-from nomadpy.importers.jobs.stack import STACK_KEY, JobText, Stack
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY, STACK_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.cluster import check_nodes
 
 Row = dict[str, Any]
 Report = Callable[[str], None]
 """Receives a line for each completed step."""
+Preview = Callable[[list[tuple[JobText, Row]]], None]
+"""Receives each job with its plan, which may be empty, after all checks and before the first change."""
 
 
 def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
@@ -48,7 +51,9 @@ class Applied(NamedTuple):
     obsolete: list[str]
 
 
-def apply_stack(client: Client, stack: Stack, *, prune: bool, report: Report) -> Applied:
+def apply_stack(
+    client: Client, stack: Stack, *, prune: bool, report: Report, preview: Preview | None = None
+) -> Applied:
     """Create or update a stack. Raises CliError."""
     namespaces = sorted({job.namespace for job in stack.jobs})
     new = [one for one in namespaces if _find(client, f"/v1/namespace/{escaped(one)}", one) is None]
@@ -56,9 +61,12 @@ def apply_stack(client: Client, stack: Stack, *, prune: bool, report: Report) ->
     left = _left_over(stack, present)
     pruned = left if prune else []
     _check_secrets(client, stack, new)
-    for job in stack.jobs:
-        if job.namespace not in new:
-            _check_job(client, job, pruned)
+    check_nodes(client, stack, report)
+    plans = [
+        (job, {} if job.namespace in new else _plan(client, job, pruned)) for job in stack.jobs
+    ]
+    if preview is not None:
+        preview(plans)
     try:
         _prepare(client, stack, new, report)
         remove(client, pruned, report)
@@ -76,7 +84,8 @@ def remove(client: Client, jobs: list[Row], report: Report) -> None:
         path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
         job = None if stub.get("ParentID") else _find(client, path, stub["Namespace"])
         client.delete(path, {**where, "purge": True}, doing="removing job")
-        for group in job["TaskGroups"] if job else ():
+        imported = JOB_FILE_KEY not in (stub.get("Meta") or {})
+        for group in job["TaskGroups"] if job and imported else ():
             variable = Variables(stub["Namespace"], stub["ID"], group["Name"]).imported_path
             if variable in str(group["Tasks"]):
                 client.delete(f"/v1/var/{variable}", where, doing="removing secrets")
@@ -129,11 +138,11 @@ def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> N
         raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
 
 
-def _check_job(client: Client, job: JobText, pruned: list[Row]) -> None:
+def _plan(client: Client, job: JobText, pruned: list[Row]) -> Row:
     try:
-        client.put(
-            f"/v1/job/{job.id}/plan",
-            {"Job": job.job},
+        plan: Row = client.put(
+            f"/v1/job/{escaped(job.id)}/plan",
+            {"Job": job.job, "Diff": True},
             {"namespace": job.namespace},
             doing=f'checking job "{job.id}"',
         )
@@ -141,6 +150,8 @@ def _check_job(client: Client, job: JobText, pruned: list[Row]) -> None:
         # A renamed service requests the same port as the job that is about to be removed.
         if not any(f'of job "{one["ID"]}"' in error.body for one in pruned):
             raise CliError(f"{error}\nNo changes were made.") from error
+        return {}
+    return plan
 
 
 def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Report) -> None:
@@ -193,7 +204,7 @@ def _pool_of(client: Client, namespace: str) -> str:
 
 
 def _register(client: Client, job: JobText, report: Report) -> Row:
-    body = {"Job": job.job, "Submission": {"Source": job.text, "Format": "hcl2"}}
+    body = {"Job": job.job, "Submission": job.submission or {"Source": job.text, "Format": "hcl2"}}
     answer = client.put(
         "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
     )

@@ -157,7 +157,7 @@ def test_a_mistake_is_named_with_its_line(fields: str, message: str) -> None:
 
 
 def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
-    found = service("mem_reservation: 128m, cpu_shares: 512")
+    found = service("mem_reservation: 128m, cpu_shares: 512, restart: always")
     resources = found.group().tasks[0].resources
     assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 128, -1)
     assert "it is 128 MiB unless" in found.report[0].reason
@@ -171,9 +171,7 @@ def test_the_report_says_that_a_port_at_loopback_is_not_private(port: str) -> No
 
 
 def test_a_variable_that_gets_no_value_is_reported_without_its_text() -> None:
-    text = (
-        'services: {a: {image: i, mem_limit: 64m, env_file: e, environment: ["A: s3cret", B, C]}}'
-    )
+    text = 'services: {a: {image: i, restart: always, mem_limit: 64m, env_file: e, environment: ["A: s3cret", B, C]}}'
     report = imported("compose", text, files={"e": "s3cret"}, C="1").report
     assert [(one.path, one.kind) for one in report] == [
         ("services.a.environment[0]", "not taken"),
@@ -212,7 +210,7 @@ def test_a_volume_that_is_replaced_need_not_be_declared() -> None:
 
 def test_a_later_mount_replaces_any_earlier_one_at_its_path() -> None:
     found = overridden(
-        "tmpfs: /run, volumes: [{type: tmpfs, target: /t}, '/old:/l:z']",
+        "restart: always, tmpfs: /run, volumes: [{type: tmpfs, target: /t}, '/old:/l:z']",
         "tmpfs: '/run:size=1m', volumes: ['/new:/t', {type: tmpfs, target: /l}]",
     )
     assert (config(found)["volumes"], config(found)["tmpfs"]) == (

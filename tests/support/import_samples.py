@@ -89,9 +89,16 @@ class Imported(NamedTuple):
 
 
 def imported(
-    format_: str, *texts: str | bytes, files: dict[str, str] | None = None, **environment: str
+    format_: str,
+    *texts: str | bytes,
+    files: dict[str, str] | None = None,
+    options: dict[str, Any] | None = None,
+    **environment: str,
 ) -> Imported:
-    """Import texts as the stack `s`. They may refer to `files`, and to those beside the format's samples."""
+    """Import texts as the stack `s`. They may refer to `files`, and to those beside the format's samples.
+
+    options: more fields of Inputs.
+    """
     named = {f"file{at}": text for at, text in enumerate(texts)}
     beside = {one.name: one.read_bytes() for one in (FOLDER / format_).iterdir()}
 
@@ -101,7 +108,9 @@ def imported(
             raise FileNotFoundError(errno.ENOENT, "No such file or directory")
         return found if isinstance(found, bytes) else found.encode()
 
-    return Imported(*convert(format_, Inputs(list(named), load, NOW_NS, "s", "", environment)))
+    return Imported(
+        *convert(format_, Inputs(list(named), load, NOW_NS, "s", "", environment, **options or {}))
+    )
 
 
 def text_of(name: str) -> str:

@@ -52,6 +52,7 @@ from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.agent.drivers.docker.seeding import Seeder
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
@@ -143,6 +144,7 @@ class DockerDriver:
         self._engine = engine or DockerEngine(self._policy.endpoint, self._policy.tls)
         self._tasks: dict[str, _Task] = {}
         self._images = Images(self._engine, self._policy, clock, state_dir)
+        self._seeder = Seeder(self._engine)
         self._dangling = DanglingContainers(
             self._engine, self._policy.gc.dangling_containers, clock, alloc_dir
         )
@@ -178,6 +180,9 @@ class DockerDriver:
             "driver.docker.version": str(version.get("Version", "")),
             "driver.docker.os_type": str(info.get("OSType", version.get("Os", ""))),
             "driver.docker.runtimes": ",".join(sorted(info.get("Runtimes") or {})),
+            "driver.docker.allow_caps": ",".join(
+                sorted({name.lower().removeprefix("cap_") for name in self._policy.allow_caps})
+            ),
         }
         if bridge:
             attributes["driver.docker.bridge_ip"] = bridge
@@ -273,9 +278,9 @@ class DockerDriver:
         if parent := await self._parent():
             spec.body["HostConfig"]["CgroupParent"] = parent
         sources = self._sources(task)
-        container = await self._create(
-            task, config, await asyncio.to_thread(sources.secure, spec.body)
-        )
+        body = await asyncio.to_thread(sources.secure, spec.body)
+        await self._seeder.seed(task, config.seed_volumes, body)
+        container = await self._create(task, config, body)
         follows = self._collects(task)
         try:
             if follows:

@@ -255,6 +255,7 @@ class DockerTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     readonly_rootfs: bool = False
     runtime: str = ""
     security_opt: list[str] = []
+    seed_volumes: list[str] = []
     shm_size: int = 0
     storage_opt: dict[str, str] = {}
     sysctl: dict[str, str] = {}

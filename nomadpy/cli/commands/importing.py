@@ -21,8 +21,10 @@ from nomadpy.importers.registry import FORMATS, convert
 from nomadpy.importers.report import NOT_TAKEN, Finding
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.apply import Row, apply_stack, deployment_after, supply_command
+from nomadpy.stacks.apply import Applied, Row, apply_stack, deployment_after, supply_command
+from nomadpy.stacks.cluster import describe
 
+MAX_COPIED_ENTRIES = 100
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
 APPLYING = (
     Flag("detach", "Exit after registering the jobs instead of monitoring them."),
@@ -42,6 +44,11 @@ APPLYING = (
             "name",
             "The stack name. Defaults to the name of the Compose project or the first file.",
             "stack",
+        ),
+        text(
+            "semantics",
+            "How Compose files behave: swarm (the default), or compose as with `nomadpy up`.",
+            "mode",
         ),
         text("out", "Write the job, variable, and volume files to this directory.", "dir"),
         *APPLYING,
@@ -76,17 +83,29 @@ def import_(call: Call) -> int:
 
 def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
     """Convert the files and print the report. Raises CliError."""
-    namespace = settings_from(call.options).namespace
-    if namespace == "*":
-        raise UsageError("Specify a single namespace instead of *")
-    try:
-        stack, report = convert(
-            format_, Inputs(paths, _load, now_ns(), name, namespace, os.environ)
+    inputs = import_inputs(call, paths, name)
+    semantics = call.options.text("semantics")
+    if semantics and (semantics not in ("compose", "swarm") or format_.lower() != "compose"):
+        raise UsageError(
+            "-semantics must be compose or swarm, and applies only to the compose format"
         )
+    inputs.compose_semantics = semantics == "compose"
+    if inputs.compose_semantics and call.options.on("apply"):
+        inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
+    try:
+        stack, report = convert(format_, inputs)
     except NomadError as error:
         raise CliError(f"Error importing: {error.message}") from error
     show_report(call, report)
     return stack
+
+
+def import_inputs(call: Call, paths: list[str], name: str) -> Inputs:
+    """Return the inputs for importing local files. Raises UsageError."""
+    namespace = settings_from(call.options).namespace
+    if namespace == "*":
+        raise UsageError("Specify a single namespace instead of *")
+    return Inputs(paths, _load, now_ns(), name, namespace, os.environ, list_files=_list_files)
 
 
 def show_report(call: Call, report: list[Finding]) -> None:
@@ -104,6 +123,24 @@ def _load(path: str) -> bytes:
         return sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
     with open(path, "rb") as file:
         return file.read(MAX_FILE_BYTES + 1)
+
+
+def _list_files(folder: str) -> list[str] | None:
+    """See Inputs.list_files. Links, special files and large trees are not copied."""
+    found: list[str] = []
+    pending = [folder] if os.path.lexists(folder) else []
+    budget = MAX_COPIED_ENTRIES
+    try:
+        while pending:
+            with os.scandir(pending.pop()) as entries:
+                for entry in entries:
+                    budget -= 1
+                    if budget < 0 or entry.is_symlink() or not (entry.is_dir() or entry.is_file()):
+                        return None
+                    (pending if entry.is_dir() else found).append(entry.path)
+    except OSError:
+        return None
+    return sorted(os.path.relpath(path, folder) for path in found)
 
 
 def _files(stack: Stack) -> dict[str, tuple[str, str]]:
@@ -156,13 +193,7 @@ def _write(stack: Stack, folder: str) -> None:
 def apply(call: Call, stack: Stack) -> int:
     """Apply a stack and monitor its jobs. Returns the exit code of `job run`."""
     applied = apply_stack(call.client, stack, prune=call.options.on("prune"), report=say)
-    for _, response in applied.registered:
-        if response.get("Warnings"):
-            warn(response["Warnings"])
-    for job_id in applied.obsolete:
-        warn(
-            f'Job "{one_line(job_id)}" is no longer defined in the files. Use -prune to remove it.'
-        )
+    warn_about(applied)
     followed = [] if call.options.on("detach") else applied.registered
     statuses = {
         _follow(call, job, response) for job, response in followed if response.get("EvalID")
@@ -171,6 +202,17 @@ def apply(call: Call, stack: Stack) -> int:
         hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's allocations, run: {hint}")
     return 1 if 1 in statuses else max(statuses, default=0)
+
+
+def warn_about(applied: Applied) -> None:
+    """Print the servers' warnings, and the jobs that the files no longer define."""
+    for _, response in applied.registered:
+        if response.get("Warnings"):
+            warn(response["Warnings"])
+    for job_id in applied.obsolete:
+        warn(
+            f'Job "{one_line(job_id)}" is no longer defined in the files. Use -prune to remove it.'
+        )
 
 
 def _follow(call: Call, job: JobText, response: Row) -> int:

@@ -10,10 +10,9 @@ from nomadpy.cli.commands.importing import APPLYING, apply, converted
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
 from nomadpy.cli.core.output import age, say, short, table
+from nomadpy.cli.files.application import COMPOSE_FILES
 from nomadpy.importers.model import slug
 from nomadpy.stacks.apply import Row, listed_jobs, remove, stack_name
-
-_USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 
 
 @command(
@@ -38,7 +37,7 @@ def deploy(call: Call) -> int:
     name, paths = call.operand(), [*call.options.many("c"), *call.options.many("compose-file")]
     if name.lower().endswith((".yaml", ".yml", ".json")):
         name, paths = "", [*paths, name]
-    paths = paths or [one for one in _USUAL_FILES if os.path.exists(one)][:1]
+    paths = paths or [one for one in COMPOSE_FILES if os.path.exists(one)][:1]
     if not paths:
         raise UsageError("No compose.yaml in the current directory. Specify a file with -c.")
     return apply(call, converted(call, "compose", paths, name))

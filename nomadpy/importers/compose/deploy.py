@@ -32,11 +32,16 @@ ATTRIBUTES = {
 _ALL_AT_ONCE = 1000
 
 
-def add_deployment(service: Field, workload: Workload, *, awaited: bool) -> None:
-    """awaited: whether another service waits for this one to end."""
+def add_deployment(service: Field, workload: Workload, *, awaited: bool, swarm: bool) -> None:
+    """awaited: whether another service waits for this one to end. swarm: use Swarm's defaults, not Compose's."""
     deploy, group = service["deploy"], workload.groups[0]
     workload.type = deploy["mode"].choice(MODES, "service")
-    ends, group.restart = _restart(service, is_job=awaited or "batch" in workload.type)
+    once = not swarm and workload.type == "service" and not _always(service)
+    ends, group.restart = _restart(service, is_job=awaited or once or "batch" in workload.type)
+    if swarm and not ends and not (service["restart"] or deploy):
+        service.differs(
+            'it restarts whenever it exits, as in Swarm; to run it once, set restart: "no" or use `nomadpy up`'
+        )
     if ends and workload.type == "service":
         workload.type = "batch"
     if workload.type in ("service", "batch"):
@@ -45,7 +50,7 @@ def add_deployment(service: Field, workload: Workload, *, awaited: bool) -> None
         group.update = _update(deploy["update_config"])
     group.meta = deploy["labels"].mapping()
     deploy.accept(endpoint_mode="vip")
-    _resources(service, group.containers[0])
+    _resources(service, group.containers[0], swarm=swarm)
     _placement(deploy["placement"], group)
 
 
@@ -59,7 +64,7 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     )
     if found is None:
         raise source_field.invalid("one of no, always, on-failure, unless-stopped, none, any")
-    if found[1] or (is_job and not source_field and not service["deploy"]["mode"]):
+    if found[1] or (is_job and not source_field and "job" not in service["deploy"]["mode"].text()):
         return True, Restart(0)
     if found[2] and not is_job:
         source_field.differs(
@@ -67,6 +72,13 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
         )
     attempts = policy["max_attempts"].integer(int(found[3] or 0))
     return is_job, Restart(attempts or None, policy["delay"].seconds(5))
+
+
+def _always(service: Field) -> bool:
+    """Whether it restarts after exit code 0."""
+    policy = service["deploy"]["restart_policy"]
+    word = (policy["condition"] or service["restart"]).text("any" if policy else "no").lower()
+    return word in ("any", "always", "unless-stopped")
 
 
 def _update(config: Field) -> Update:
@@ -83,7 +95,7 @@ def _update(config: Field) -> Update:
     )
 
 
-def _resources(service: Field, container: Container) -> None:
+def _resources(service: Field, container: Container, *, swarm: bool) -> None:
     limits, reserved = (service["deploy"]["resources"][key] for key in ("limits", "reservations"))
     most = limits["cpus"] or service["cpus"]
     container.cores = (
@@ -94,6 +106,7 @@ def _resources(service: Field, container: Container) -> None:
         size_bytes(reserved["memory"] or service["mem_reservation"]) / MIB,
         size_bytes(limits["memory"] or service["mem_limit"]) / MIB,
         service,
+        report=swarm,
     )
     container.options["pids_limit"] = max(
         0, (limits["pids"] or service["pids_limit"]).integer(least=-1)

@@ -19,6 +19,9 @@ def normalize(service: Field) -> None:
     """Normalize fields that have two syntaxes, so that files using different ones can be merged."""
     for one in (*(service[key] for key in _MAPS), service["deploy"]["labels"]):
         _make_map(one)
+    if not service["build"].is_text:
+        for key in ("args", "labels", "additional_contexts"):
+            _make_map(service["build"][key])
     _make_host_list(service["extra_hosts"])
 
 
@@ -73,16 +76,16 @@ def _joined(earlier: list[Field], later: list[Field], setting: str) -> list[Fiel
     if setting in ("env_file", "volumes", "configs", "secrets", "tmpfs"):
         # The last item counts, so a repeated one has an effect.
         return earlier + later
-    known = {_content(one) for one in earlier}
-    return earlier + [one for one in later if _content(one) not in known]
+    known = {content_of(one) for one in earlier}
+    return earlier + [one for one in later if content_of(one) not in known]
 
 
 def _host(entry: Field) -> str:
     return re.split("[:=]", entry.text())[0]
 
 
-def _content(field: Field) -> object:
+def content_of(field: Field) -> object:
     """The value without its places, for comparison."""
     if isinstance(field.value, dict):
-        return frozenset((key, _content(one)) for key, one in field.value.items())
-    return tuple(map(_content, field)) if field.is_list else field.value
+        return frozenset((key, content_of(one)) for key, one in field.value.items())
+    return tuple(map(content_of, field)) if field.is_list else field.value

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Endpoint, Group, Workload, slug
+from nomadpy.importers.model import Container, Endpoint, Group, Workload, slug
 from nomadpy.importers.source import Field
 
 MAX_RANGE = 100
@@ -33,38 +33,44 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
     """Give the workloads, by the names of their services, ports and endpoints."""
     mentioned = {one for workload in workloads.values() for one in _mentions(workload.groups[0])}
     links = [one.partition(":") for s in project.services.values() for one in s["links"].texts()]
+    routed = project.inputs.compose_semantics and project.inputs.cluster.network
     for name, workload in workloads.items():
         service, group = workload.origin, workload.groups[0]
-        hosts = _names(name, service, group)
+        hosts = _names(name, service, group, routed=routed)
         hosts += [alias for linked, _, alias in links if linked == name and alias]
         group.own_names = hosts
         entries = [*service["ports"], *service["expose"]]
-        mappings = {one: entry for entry in entries for one in _mappings(entry)}
+        mappings = {one: entry for entry in entries for one in _mappings(entry, routed=routed)}
         guessed = {port for host, port in mentioned if host in hosts}
-        image = re.split("[:@]", group.containers[0].image.rpartition("/")[2])[0]
+        image = re.split("[:@]", service["image"].text().rpartition("/")[2])[0]
         guessed |= {USUAL_PORTS[image]} if image in USUAL_PORTS else set()
         mappings |= {_Mapping(port): service for port in sorted(guessed)}
         for mapping, entry in mappings.items():
             _add(mapping, entry, workload, hosts)
-        if not mappings and len(workloads) > 1 and workload.type in ("service", "system"):
+        may_serve = project.inputs.compose_semantics or workload.type in ("service", "system")
+        if not routed and len(workloads) > 1 and may_serve:
+            ports = ", ".join(map(str, sorted({one.inside for one in mappings})))
             service.differs(
-                "the service declares no ports; add `expose` if other services connect to it"
+                f"other services can reach it only on these ports: {ports}; add any others to `expose`"
+                if ports
+                else "the service declares no ports; add `expose` if other services connect to it"
             )
 
 
-def _names(name: str, service: Field, group: Group) -> list[str]:
+def _names(name: str, service: Field, group: Group, *, routed: bool) -> list[str]:
+    """routed: whether it is in the cluster network."""
     mode = service["network_mode"]
     if mode.text() in ("host", "none"):
         group.network = mode.text()
     elif mode.text() not in ("bridge", "default"):
-        mode.skip("each service has its own network; put both tasks in the same group")
-    names = [name, f"tasks.{name}", service["container_name"].text()]
+        mode.skip("each service has its own network; `nomadpy up` supports service:NAME")
+    names = [name, "" if routed else f"tasks.{name}", service["container_name"].text()]
     if group.network == "bridge" and "{{" not in str(service["hostname"].value):
         group.hostname = service["hostname"].text().replace("_", "-")
         names.append(service["hostname"].text())
     for network in service["networks"].entries().values():
         names += network["aliases"].texts()
-    if set(service["networks"].entries()) - {"default"}:
+    if not routed and set(service["networks"].entries()) - {"default"}:
         service["networks"].differs(
             "networks do not isolate services; all services can reach each other"
         )
@@ -73,7 +79,11 @@ def _names(name: str, service: Field, group: Group) -> list[str]:
 
 def _mentions(group: Group) -> Iterator[tuple[str, int]]:
     """Hosts and ports in the settings of a service: `db:5432`, `http://web`, or DB_HOST with DB_PORT."""
-    container = group.containers[0]
+    for container in group.containers:
+        yield from _mentions_in(container)
+
+
+def _mentions_in(container: Container) -> Iterator[tuple[str, int]]:
     texts = [*container.env.values(), *container.entrypoint, *container.args]
     for file in container.files:
         content = file.content if isinstance(file.content, bytes) else file.content.content
@@ -87,7 +97,7 @@ def _mentions(group: Group) -> Iterator[tuple[str, int]]:
             yield host, port
 
 
-def _mappings(entry: Field) -> list[_Mapping]:
+def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
     if entry.is_text:
         found = _SHORT.fullmatch(entry.text().strip())
         if found is None:
@@ -110,12 +120,16 @@ def _mappings(entry: Field) -> list[_Mapping]:
         address = ""
     if address and on_host:
         entry.differs("the bind address is ignored, so other machines can reach the port")
+    elif address and routed:
+        entry.differs(
+            "the port is published on each node's loopback interface, for that node and its tasks"
+        )
     elif address:
         entry.differs(
             "the port is published on each node's loopback interface, and "
             "other machines can reach the instance on a dynamic port"
         )
-    if udp:
+    if udp and not routed:
         entry.differs(
             "other services must use the published UDP port; they cannot reach it by name"
         )

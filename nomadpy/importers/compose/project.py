@@ -6,13 +6,15 @@ import copy
 import functools
 import os.path
 
-from nomadpy.importers.compose.merging import merge, normalize
+from nomadpy.importers.compose.merging import content_of, merge, normalize
 from nomadpy.importers.compose.variables import read_env, substitute
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field
 
 MAX_EXTENDS = 20
+MAX_INCLUDE_DEPTH = 10
+_SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
 
 
 class Project:
@@ -20,17 +22,19 @@ class Project:
 
     def __init__(self, inputs: Inputs) -> None:
         self.inputs = inputs
-        self._folder = os.path.dirname(inputs.paths[0]) or "."
+        self.folder = os.path.dirname(inputs.paths[0]) or "."
         self._extended: dict[str, Field] = {}
+        self._included: dict[str, str] = {}
+        """The project directory of each included file."""
         self.variables = dict(inputs.environment)
-        dotenv = os.path.join(self._folder, ".env")
+        dotenv = os.path.join(self.folder, ".env")
         if inputs.size(dotenv):
             self.variables = self.env_file(dotenv) | self.variables
-        self.root = self._combine(self._load(inputs.paths))
+        self.root = self._assemble(self._load(inputs.paths))
         inputs.reported.append(self.root)
         self.root.ignore("version", "name")
         named = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
-        inputs.name = inputs.name or named or os.path.basename(os.path.abspath(self._folder))
+        inputs.name = inputs.name or named or os.path.basename(os.path.abspath(self.folder))
         services = self.root["services"].entries()
         self.services = {name: one for name, one in services.items() if self._is_active(one)}
 
@@ -40,7 +44,9 @@ class Project:
 
     def path(self, name: str, where: Field) -> str:
         """Resolve a path relative to the first file or, within an extended file, relative to that file."""
-        folder = os.path.dirname(where.file) if where.file in self._extended else self._folder
+        folder = self._included.get(where.file, self.folder)
+        if where.file in self._extended:
+            folder = os.path.dirname(where.file)
         if name.startswith("~/"):
             name = self.variables.get("HOME", "~") + name[1:]
         return os.path.normpath(os.path.join(folder, name))
@@ -70,6 +76,47 @@ class Project:
             for service in document["services"].entries().values():
                 normalize(service)
         return documents
+
+    def _assemble(self, documents: list[Field], depth: int = 0) -> Field:
+        """Merge the files of one project, and add the projects that they include."""
+        root = self._combine(documents)
+        for entry in root["include"]:
+            if depth == MAX_INCLUDE_DEPTH:
+                raise entry.error(f"forms a cycle or is nested more than {MAX_INCLUDE_DEPTH} deep")
+            included = self._include(entry, depth + 1)
+            for section in _SECTIONS:
+                _adopt(root, section, included.entries().pop(section, None), entry)
+            included.ignore("version", "name")
+            self.inputs.reported.append(included)
+        return root
+
+    def _include(self, entry: Field, depth: int) -> Field:
+        """An included project has its own directory and `.env` file. The including project's variables win."""
+        options = Field({}, entry.file, entry.line, entry.path) if entry.is_text else entry
+        names = [entry.required()] if entry.is_text else entry["path"].texts()
+        if not names:
+            raise entry["path"].error("is missing")
+        paths = [self.path(name, entry) for name in names]
+        named = options["project_directory"].text()
+        folder = self.path(named, entry) if named else os.path.dirname(paths[0])
+        self._included |= dict.fromkeys(paths, folder)
+        env_files = [self.path(name, entry) for name in options["env_file"].texts()]
+        if not env_files and self.inputs.size(dotenv := os.path.join(folder, ".env")):
+            env_files = [dotenv]
+        outer = self.variables
+        own: dict[str, str] = {}
+        for path in env_files:
+            own |= self.env_file(path, entry)
+        self.variables = own | outer
+        try:
+            root = self._assemble(self._load(paths, entry), depth)
+            for service in root["services"].entries().values():
+                for name, value in service["environment"].entries().items():
+                    if not value and name in own:
+                        value.value = self.variables[name]
+            return root
+        finally:
+            self.variables = outer
 
     def _combine(self, documents: list[Field]) -> Field:
         """Each file resolves its own `extends`; only then does it override the earlier files."""
@@ -110,3 +157,14 @@ class Project:
             service.skip("none of its profiles is in COMPOSE_PROFILES")
             return False
         return True
+
+
+def _adopt(root: Field, section: str, included: Field | None, entry: Field) -> None:
+    """Add an included file's definitions to a section. Only identical ones may be defined twice."""
+    if not included:
+        return
+    if not root[section]:
+        root.entries()[section] = Field({}, included.file, included.line, section)
+    for name, one in included.entries().items():
+        if content_of(root[section].entries().setdefault(name, one)) != content_of(one):
+            raise entry.error(f"defines {section}.{name}, which is already defined; rename one")

@@ -5,24 +5,38 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from nomadpy.importers.compose import semantics
 from nomadpy.importers.compose.deploy import add_deployment
+from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
+from nomadpy.importers.compose.networks import join_network
 from nomadpy.importers.compose.ports import connect
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.routes import add_routes, report_labels
 from nomadpy.importers.compose.storage import add_storage, size_bytes
 from nomadpy.importers.compose.variables import UNSET
-from nomadpy.importers.docker import grace_period, health_command, health_grace_s, privileged, words
+from nomadpy.importers.docker import (
+    NEEDS_PRIVILEGED,
+    grace_period,
+    health_command,
+    health_grace_s,
+    privileged,
+    words,
+)
+from nomadpy.importers.docker_needs import extra_caps
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import Check, Container, Group, Wait, Workload, reference, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "build develop": "nomadpy does not build images; push the image to a registry that the nodes can reach",
-    "networks ipv4_address ipv6_address": "there is no overlay network; services reach each other by name",
+    "build": "only `nomadpy up` builds images, so the image must be in a registry that the nodes can reach",
+    "develop": "files are not watched; run `nomadpy up` again after a change",
+    "networks": "only services in the cluster network are isolated, with `nomadpy up` or -semantics=compose",
+    "ipam ipv4_address ipv6_address": "addresses are assigned by the cluster; services reach each other by name",
+    "devices platform": "Swarm ignores it; use `nomadpy up` or -semantics=compose",
     "rollback_config": "rollbacks use the update_config settings",
-    "include": "pass the included files on the command line",
-    "driver driver_opts": "volumes are directories on a single node",
+    "driver driver_opts": "volumes are directories on a single node, and networks are part of the cluster network",
     "volumes_from": "mount the same named volume in both services",
     "secrets configs volumes": "no service uses them",
     "window": "restarts are counted over the task's lifetime",
@@ -66,9 +80,27 @@ def read(inputs: Inputs) -> list[Workload]:
         found[name] = Workload(project.scoped(name), service, [group])
     waits = [wait for one in found.values() for wait in one.groups[0].waits]
     for one in found.values():
-        add_deployment(one.origin, one, awaited=Wait(one.id, "complete") in waits)
-    connect(project, found)
+        awaited = Wait(one.id, "complete") in waits
+        add_deployment(one.origin, one, awaited=awaited, swarm=not inputs.compose_semantics)
+    if inputs.compose_semantics:
+        _as_in_compose(project, found)
+    else:
+        connect(project, found)
+        for service in project.services.values():
+            report_labels(service)
     return list(found.values())
+
+
+def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
+    semantics.share_networks(project, workloads)
+    connect(project, workloads)
+    add_routes(workloads)
+    semantics.set_lifecycle(workloads)
+    semantics.limit_memory(project, workloads)
+    for workload in workloads.values():
+        semantics.add_placement(project, workload)
+    if project.inputs.cluster.network:
+        join_network(project, workloads)
 
 
 def _waits(project: Project, service: Field) -> list[Wait]:
@@ -86,11 +118,10 @@ def _waits(project: Project, service: Field) -> list[Wait]:
 
 
 def _container(project: Project, name: str, service: Field) -> Container:
-    if service["build"] and not service["image"]:
-        raise service.error("has no image; build one, push it to a registry, and set `image`")
+    swarm = not project.inputs.compose_semantics
     container = Container(
         slug(name),
-        image=service["image"].required(),
+        image=image_of(project, name, service),
         # An empty entrypoint clears the image's entrypoint, which Docker expects as [""].
         entrypoint=words(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
         args=words(service["command"]),
@@ -101,7 +132,9 @@ def _container(project: Project, name: str, service: Field) -> Container:
         stop_signal=service["stop_signal"].text(),
         stop_wait_s=grace_period(service["stop_grace_period"], 10, with_unit=True),
     )
-    _health(service["healthcheck"], container)
+    _health(service["healthcheck"], container, restarts=swarm)
+    if not swarm:
+        container.options["devices"] = list(filter(None, map(_device, service["devices"])))
     add_storage(project, service, container)
     return container
 
@@ -145,6 +178,12 @@ def _options(service: Field) -> dict[str, Any]:
         "ulimit": {name: _ulimit(one) for name, one in service["ulimits"].entries().items()},
         "force_pull": service["pull_policy"].value == "always",
     }
+    if caps := extra_caps(options["cap_add"]):
+        service["cap_add"].differs(
+            f"the client's docker plugin needs {', '.join(caps)} in allow_caps"
+        )
+    if any(one.endswith("unconfined") for one in options["security_opt"]):
+        service["security_opt"].differs(NEEDS_PRIVILEGED)
     for policy in ("always", "missing", "if_not_present"):
         service.accept(pull_policy=policy)
     if logging := service["logging"]:
@@ -155,12 +194,25 @@ def _options(service: Field) -> dict[str, Any]:
     return options
 
 
+def _device(entry: Field) -> dict[str, str]:
+    keys = ("source", "target", "permissions")
+    parts = entry.text().split(":") if entry.is_text else [entry[key].text() for key in keys]
+    if len(parts) == 2 and not parts[1].startswith("/"):
+        parts.insert(1, "")
+    if not parts[0].startswith("/") or len(parts) > len(keys):
+        entry.skip("only HOST_PATH[:CONTAINER_PATH][:PERMISSIONS] is supported, not CDI names")
+        return {}
+    entry.differs(NEEDS_PRIVILEGED)
+    ours = ("host_path", "container_path", "cgroup_permissions")
+    return {key: value for key, value in zip(ours, parts, strict=False) if value}
+
+
 def _ulimit(limit: Field) -> str:
     parts = [limit] if limit.is_text else [limit["soft"], limit["hard"]]
     return ":".join(str(one.integer(least=-1, most=2**53)) for one in parts)
 
 
-def _health(health: Field, container: Container) -> None:
+def _health(health: Field, container: Container, *, restarts: bool) -> None:
     disabled = health["disable"].flag()
     if disabled or health["test"]:
         container.options["healthchecks"] = {"disable": True}
@@ -174,5 +226,10 @@ def _health(health: Field, container: Container) -> None:
             timeout_s=health["timeout"].seconds() or 30,
             grace_s=health_grace_s(health["start_period"].seconds(), interval_s),
             failures=health["retries"].integer() or 3,
+            restarts=restarts,
         )
+        if restarts:
+            health.differs(
+                "a failing check restarts the task, as in Swarm; with `nomadpy up` it does not"
+            )
         container.checks.append(check)

@@ -20,7 +20,13 @@ from nomadpy.importers.model import (
     reference,
     slug,
 )
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, ORDERED_PRESTART, REDIRECTED_UPSTREAMS
+from nomadpy.models.network.policy import FALLBACK_TAG
+from nomadpy.models.nodes.node import (
+    FEATURES_ATTRIBUTE,
+    ORDERED_PRESTART,
+    REDIRECTED_UPSTREAMS,
+    SEEDED_VOLUMES,
+)
 
 _USUAL_DISK_MB = 300
 _LOGS_MB = 100
@@ -34,6 +40,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         group.name,
         count=group.count if workload.type in ("service", "batch") else None,
         max_run_duration=duration(group.longest_s) if group.longest_s else None,
+        shutdown_delay=duration(group.shutdown_delay_s) if group.shutdown_delay_s else None,
         meta=group.meta,
     )
     for wait in group.waits:
@@ -69,6 +76,8 @@ def rule_block(rule: Rule) -> Block:
 def _agent_features(group: Group, names: Names) -> list[Rule]:
     """Return the constraint that keeps a group off clients that would run it incorrectly."""
     needed = [ORDERED_PRESTART] if any(one.after for one in group.containers) else []
+    if any(one.seeded for task in group.containers for one in task.mounts):
+        needed.append(SEEDED_VOLUMES)
     if names.upstreams:
         needed.append(REDIRECTED_UPSTREAMS)
     return [Rule(f"attr.{FEATURES_ATTRIBUTE}", "set_contains", ",".join(needed))] if needed else []
@@ -109,6 +118,8 @@ def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
         deadline_s = max(update.deadline_s, needed_s)
         block.attributes["healthy_deadline"] = duration(deadline_s - 10)
         block.attributes["progress_deadline"] = duration(deadline_s)
+    if update.fail_fast:
+        block.attributes["progress_deadline"] = duration(0)
     return block
 
 
@@ -136,6 +147,8 @@ def _storage(group: Group) -> Iterator[Block]:
 def _network(group: Group) -> Block:
     own = group.network != "host"
     block = Block("network", mode=group.network, hostname=group.hostname)
+    if group.dns_searches or group.dns_options:
+        block.add("dns", searches=group.dns_searches, options=group.dns_options)
     for label, port in group.ports.items():
         static = port.static if own else port.static or port.inside
         block.add(
@@ -148,7 +161,9 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
     checks = [(task.name, one) for task in group.containers for one in task.checks]
     name = workload.id if len(workload.groups) == 1 else slug(workload.id, group.name)
     for at, endpoint in enumerate(group.endpoints or ([Endpoint(name, "")] if checks else [])):
-        service = Block("service", name=endpoint.service, port=endpoint.label)
+        address = {"port": endpoint.label, "address_mode": "alloc" * endpoint.label.isdigit()}
+        tags = [FALLBACK_TAG] if endpoint.fallback else []
+        service = Block("service", name=endpoint.service, **address, tags=tags)
         if endpoint.published or endpoint.web_names:
             service.add(
                 "proxy",
@@ -164,7 +179,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         # A service has one `ingress` block, so each route gets a service of its own.
         for index, route in enumerate(endpoint.routes, 1):
             route_name = slug(endpoint.service, f"route{index}", longest=63)
-            routed = Block("service", name=route_name, port=endpoint.label)
+            routed = Block("service", name=route_name, **address)
             routed.blocks.append(_ingress(route))
             for number, (task, check) in enumerate(checks, 1):
                 routed.blocks.append(_check(check, task, number, restarts=False))

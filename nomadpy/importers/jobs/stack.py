@@ -22,6 +22,8 @@ from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 STACK_KEY = "nomadpy_stack"
 """In the meta of a job: the name of its stack."""
+JOB_FILE_KEY = "nomadpy_job_file"
+"""In the meta of a job that was not imported, whose variables therefore belong to the user."""
 MAX_JOBS = 500
 MAX_VARIABLE_BYTES = 64 * 1024
 
@@ -33,6 +35,8 @@ class JobText(NamedTuple):
     namespace: str
     text: str
     job: dict[str, Any]
+    submission: dict[str, Any] | None = None
+    """What to store as its source, if it is the user's own job file."""
 
 
 class Stack(NamedTuple):

@@ -14,6 +14,7 @@ from nomadpy.importers.model import (
     Container,
     File,
     Group,
+    Mount,
     Restart,
     Secret,
     identifier,
@@ -86,7 +87,7 @@ def task_block(container: Container, group: Group, hosts: list[str], variables: 
         task.add("secret", name, provider="nomad", path=path)
     task.blocks += [_template(one, at, variables) for at, one in enumerate(container.files)]
     for one in container.mounts:
-        if one.kind in VOLUME_KINDS:
+        if one.kind in VOLUME_KINDS and one.target:
             task.add(
                 "volume_mount",
                 volume=one.source,
@@ -142,6 +143,7 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
         work_dir=container.work_dir,
         network_mode="host" if group.network == "host" else "",
         volumes=_binds(container, group),
+        seed_volumes=[one.target for one in container.mounts if one.seeded],
         **options,
     )
 
@@ -154,7 +156,7 @@ def scratch_names(group: Group) -> list[str]:
 
 def _binds(container: Container, group: Group) -> list[str]:
     folders = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
-    binds = [(_destination(one, at), one.target, True) for at, one in enumerate(container.files)]
+    binds = list(dict.fromkeys(_file_bind(one, at) for at, one in enumerate(container.files)))
     for one in container.mounts:
         if one.kind == "host":
             binds.append((one.source, one.target, one.read_only))
@@ -167,7 +169,20 @@ def _binds(container: Container, group: Group) -> list[str]:
     return [f"{source}:{target}{':ro' * read_only}" for source, target, read_only in binds]
 
 
+def _file_bind(file: File, number: int) -> tuple[str, str, bool]:
+    if mount := file.copied_with:
+        return _copy_folder(mount), mount.target, mount.read_only
+    return _destination(file, number), file.target, True
+
+
+def _copy_folder(mount: Mount) -> str:
+    """The secrets directory is private, but too small to write to."""
+    return f"{'secrets' if mount.read_only else 'local'}/{slug('dir', identifier(mount.target))}"
+
+
 def _destination(file: File, number: int) -> str:
+    if mount := file.copied_with:
+        return f"{_copy_folder(mount)}/{posixpath.relpath(file.target, mount.target)}"
     folder = "secrets" if isinstance(file.content, Secret) else "local"
     return f"{folder}/{slug(number, posixpath.basename(file.target))}"
 
@@ -207,7 +222,7 @@ def _memory_mb(container: Container) -> int:
 
 def _resources(container: Container) -> Block:
     limit_mb = math.ceil(container.memory_limit_mb)
-    above = not container.image and limit_mb > _memory_mb(container)
+    above = (container.borrows or not container.image) and limit_mb > _memory_mb(container)
     block = Block(
         "resources",
         cpu=max(1, round(container.cores * MHZ_PER_CORE)) if container.cores else None,

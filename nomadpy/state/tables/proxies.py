@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 
 from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.jobs.service import Service, ServiceProxy
+from nomadpy.models.network.policy import FALLBACK_TAG
 from nomadpy.models.nodes.proxy import (
     DEFAULT_WAIT_S,
     PEER_ATTRIBUTE,
@@ -132,10 +133,13 @@ def _proxied(reads: Reads, namespace: str, service: Service) -> ProxiedService:
 
 def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list[ProxiedInstance]:
     found = []
-    for row in reads.services_by_name(namespace, name):
+    rows = list(reads.services_by_name(namespace, name))
+    none_healthy = all(row.status for row in rows)
+    for row in rows:
         # A status is of checks that fail or have not run yet.
+        failing = row.status and not (none_healthy and FALLBACK_TAG in (row.tags or ()))
         # An external service has no proxy in front of it, so it cannot be part of the mesh.
-        if row.status or not row.port or (meshed and not row.alloc_id) or is_borrowed(reads, row):
+        if failing or not row.port or (meshed and not row.alloc_id) or is_borrowed(reads, row):
             continue
         node = reads.node(row.node_id) if meshed else None
         instance = ProxiedInstance(

@@ -76,7 +76,7 @@ def container_binds(
 
 def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
     """Express a volume as a bind, the only form that supports an SELinux label."""
-    target = _volume_target(volume, task)
+    target = volume_target(volume, task)
     for path in (volume.path, target):
         if ":" in path:
             raise ConfigRefusedError(f"cannot mount {path!r}: the path contains a colon")
@@ -93,13 +93,13 @@ def _volume_mount(volume: TaskVolume, task: TaskConfig) -> dict[str, Any]:
     return {
         "Type": "bind",
         "Source": volume.path,
-        "Target": _volume_target(volume, task),
+        "Target": volume_target(volume, task),
         "ReadOnly": volume.read_only,
         "BindOptions": {"Propagation": _PROPAGATION[volume.propagation]},
     }
 
 
-def _volume_target(volume: TaskVolume, task: TaskConfig) -> str:
+def volume_target(volume: TaskVolume, task: TaskConfig) -> str:
     """Where it is inside the container."""
     return posixpath.normpath(_target(volume.target, task))
 

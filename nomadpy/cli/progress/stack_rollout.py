@@ -1,0 +1,96 @@
+"""Follow a stack's jobs in dependency order, until each one is up or one has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.progress.follow import INTERRUPTED, Follower
+from nomadpy.cli.progress.placement import waits
+from nomadpy.cli.progress.retrying_reads import SteadyReader
+from nomadpy.importers.jobs.stack import JobText
+from nomadpy.models.statuses import EVAL_TERMINAL
+from nomadpy.runtime.printable import one_line
+
+Row = dict[str, Any]
+
+
+def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
+    """Return the exit code of `job run` for the first job that does not come up, because later ones may wait for it."""
+    awaited = {
+        one.get("Job")
+        for job, _ in registered
+        for holder in (job.job, *job.job["TaskGroups"])
+        for one in holder.get("DependsOn") or ()
+        if one.get("Condition") == "complete"
+    }
+    try:
+        for job, response in registered:
+            if response.get("EvalID") and (
+                status := _follow(call, job, response, job.id in awaited)
+            ):
+                return status
+    except KeyboardInterrupt as cause:
+        raise CliError("Stopped monitoring. The rollout continues.", status=INTERRUPTED) from cause
+    return 0
+
+
+def _follow(call: Call, job: JobText, response: Row, awaited: bool) -> int:
+    follower = Follower.of(call)
+    if status := follower.evaluation(_deciding_evaluation(call, job, response)):
+        return status
+    return 0 if follower.saw_deployment else _started(call, job, to_end=awaited)
+
+
+def _watch(call: Call, job: JobText, part: str) -> Iterator[list[Row]]:
+    reader, index = SteadyReader(call.client, warn), 0
+    while True:
+        query = {"namespace": job.namespace, "index": index, "wait": "5s"}
+        rows, index = reader.get_indexed(
+            f"/v1/job/{escaped(job.id)}/{part}", query, doing=f"listing {part}"
+        )
+        yield rows or []
+
+
+def _deciding_evaluation(call: Call, job: JobText, response: Row) -> str:
+    """Return the first evaluation since the registration that did not just wait for dependencies."""
+    shown: list[str] = []
+    for rows in _watch(call, job, "evaluations"):
+        for one in sorted(rows, key=lambda one: one["CreateIndex"]):
+            if one["CreateIndex"] < response["EvalCreateIndex"] and one["ID"] != response["EvalID"]:
+                continue
+            if one["Status"] not in EVAL_TERMINAL or one["Status"] == "canceled":
+                continue
+            if not one.get("WaitsFor"):
+                return str(one["ID"])
+            if not shown:
+                shown = [f"{job.id} is waiting for:", *waits(one["WaitsFor"], "  ")]
+                say(each_line(shown))
+    raise AssertionError
+
+
+def _started(call: Call, job: JobText, *, to_end: bool) -> int:
+    """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
+    unfinished = ("pending", "running") if to_end else ("pending",)
+    for rows in _watch(call, job, "allocations"):
+        current = [
+            one for one in rows if one["DesiredStatus"] == "run" and not one.get("NextAllocation")
+        ]
+        newest = max((one["JobVersion"] for one in current), default=0)
+        current = [one for one in current if one["JobVersion"] == newest]
+        if any(one["ClientStatus"] == "failed" or _is_unhealthy(one) for one in current):
+            hint = proposed(call.client.settings, "job status", [job.id], namespace=job.namespace)
+            warn(one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}'))
+            return 1
+        if not any(one["ClientStatus"] in unfinished for one in current):
+            break
+    return 0
+
+
+def _is_unhealthy(alloc: Row) -> bool:
+    return (alloc.get("DeploymentStatus") or {}).get("Healthy") is False

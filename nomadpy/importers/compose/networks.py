@@ -1,0 +1,103 @@
+"""Put a Compose project on the cluster network: names on every port, and networks as network policy."""
+
+from __future__ import annotations
+
+import re
+
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.model import Endpoint, NetworkPolicy, Workload, slug
+from nomadpy.importers.source import Field
+from nomadpy.jobspec.validation.network_policy import MAX_ENTRIES
+from nomadpy.models.network.policy import VIRTUAL_ZONE
+
+
+def join_network(project: Project, workloads: dict[str, Workload]) -> None:
+    """Replace the upstreams that `ports.connect` prepared with virtual addresses."""
+    stack, namespace = slug(project.inputs.name), project.inputs.namespace or "default"
+    bridged = {name: one for name, one in workloads.items() if one.groups[0].network == "bridge"}
+    dots = max(
+        (n.count(".") for one in bridged.values() for n in one.groups[0].own_names), default=0
+    )
+    for name, workload in bridged.items():
+        group, service = workload.groups[0], workload.origin
+        group.dns_searches = [f"{stack}.{namespace.lower()}.{VIRTUAL_ZONE}.nomad"]
+        # musl does not apply search domains to a name with `ndots` dots.
+        group.dns_options = [f"ndots:{dots + 1}"] if dots else []
+        for container in group.containers:
+            group.dns_searches += container.options.pop("dns_search_domains")
+            group.dns_options += container.options.pop("dns_options")
+            if len(bridged) > 1 and container.options.pop("dns_servers"):
+                service["dns"].skip("only the node's DNS server knows the other services' names")
+        if group.count == 1 and not group.hostname:
+            # A program that listens on its service name needs its own address, not the virtual one.
+            group.hostname = slug(name)
+        _use_virtual_addresses(stack, workload)
+    _add_policies(project, namespace, bridged)
+
+
+def _use_virtual_addresses(stack: str, workload: Workload) -> None:
+    group = workload.groups[0]
+    names = {}
+    for name in group.own_names:
+        service = slug(stack, name, longest=63)
+        if service == re.sub(r"[._]", "-", f"{stack}-{name}".lower()):
+            names[service] = Endpoint(service, "", original=service, fallback=True)
+        else:
+            workload.origin.differs(f'the name "{name}" does not resolve; use "{service}"')
+    public = [one for one in group.endpoints if one.published or one.routes]
+    for one in public:
+        suffix = ("port", one.published or one.port, "udp" * one.udp)
+        one.service = slug(workload.id, *suffix, longest=63)
+        one.label, one.hosts, one.fallback = str(one.port), [], True
+    group.endpoints, group.own_names = [*names.values(), *public], []
+    group.ports = {label: port for label, port in group.ports.items() if port.static}
+
+
+def _add_policies(project: Project, namespace: str, workloads: dict[str, Workload]) -> None:
+    joined = {one.id: _networks(project, one.origin) for one in workloads.values()}
+    for workload in workloads.values():
+        own = joined[workload.id]
+        peers = [job for job, other in joined.items() if job != workload.id and own.keys() & other]
+        if external := [one for one in own.values() if _is_external(one)]:
+            peers = ["*"]
+            for one in external:
+                one.differs(
+                    "every job in the namespace can connect to its services, and other projects' "
+                    "services are named PROJECT-SERVICE"
+                )
+        elif len(peers) > MAX_ENTRIES:
+            peers = ["*"]
+            workload.origin.differs(
+                f"it has more than {MAX_ENTRIES} peers, so every job in the namespace can connect"
+            )
+        internal = [one["internal"].flag() for one in own.values()]
+        workload.policy = NetworkPolicy(
+            tuple(f"{namespace}/{job}" for job in peers),
+            isolate=True,
+            egress=() if all(internal) else None,
+        )
+        for endpoint in workload.groups[0].endpoints if all(internal) else ():
+            if endpoint.published:
+                endpoint.published = 0
+                workload.origin["ports"].differs("ports are not published on an internal network")
+
+
+def _networks(project: Project, service: Field) -> dict[str, Field]:
+    """Return the definitions of a service's networks, by name."""
+    found = {}
+    for name in service["networks"].entries() or ["default"]:
+        if name != "default":
+            project.declared("networks", name, service["networks"])
+        found[name] = project.root["networks"][name]
+        found[name].ignore("name", "attachable", "labels")
+        for driver in ("bridge", "overlay"):
+            found[name].accept(driver=driver)
+    return found
+
+
+def _is_external(network: Field) -> bool:
+    external = network["external"]
+    if external.is_text:
+        return external.flag()
+    external.ignore("name")
+    return bool(external)

@@ -1,0 +1,127 @@
+"""Turn a Compose service's Traefik labels into ingress routes.
+
+Anything that cannot be honored blocks all of the service's routes, because it may be what protects the service.
+"""
+
+from __future__ import annotations
+
+import re
+
+from nomadpy.importers.model import Endpoint, Ingress, Workload, slug
+from nomadpy.importers.report import NOT_TAKEN
+from nomadpy.importers.source import Field
+from nomadpy.models.network.ingress import ANY_HOST, TRAEFIK_PREFIX, Route
+from nomadpy.server.ingress.tags import traefik_routes
+from nomadpy.server.ingress.traefik_rules import TagError
+
+_PORT = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
+_DOCKER_ONLY = ("traefik.docker.network", "traefik.swarm.network", "traefik.docker.lbswarm")
+_WEB_PORTS = (80, 443)
+
+
+def report_labels(service: Field) -> None:
+    """Report Traefik labels in an import that does not convert them."""
+    if any(key.startswith(TRAEFIK_PREFIX) for key in service["labels"].entries()):
+        service["labels"].differs(
+            "Traefik cannot find this container's address through Docker; `nomadpy up` and "
+            "-semantics=compose turn its labels into ingress routes"
+        )
+
+
+def add_routes(workloads: dict[str, Workload]) -> None:
+    """Give the workloads their routes, and remove a Traefik service that the ingress replaces."""
+    proxies = {name: one for name, one in workloads.items() if _is_traefik(one)}
+    unknown = next(filter(None, map(_unknown_protection, proxies.values())), "")
+    routed = False
+    for name, workload in workloads.items():
+        try:
+            routed |= name not in proxies and _add(workload, unknown)
+        except TagError as problem:
+            workload.origin["labels"].remarks.append(
+                (NOT_TAKEN, f"the route is blocked: {problem}")
+            )
+    for name, proxy in proxies.items():
+        if not routed:
+            proxy.origin.remarks.append(
+                (NOT_TAKEN, "Traefik runs, but it cannot discover other services through Docker")
+            )
+            continue
+        proxy.origin.read = True
+        proxy.origin.differs("it is not deployed, because the cluster's ingress serves the routes")
+        del workloads[name]
+        for group in (one.groups[0] for one in workloads.values()):
+            group.waits = [wait for wait in group.waits if wait.job != proxy.id]
+    for workload in workloads.values() if routed else ():
+        if any(one.published in _WEB_PORTS and not one.udp for one in workload.groups[0].endpoints):
+            raise workload.origin["ports"].error(
+                "publishes port 80 or 443, which the ingress needs for the Traefik labels' routes; "
+                "publish another port, or remove the labels"
+            )
+
+
+def _is_traefik(workload: Workload) -> bool:
+    image = re.split("[:@]", workload.origin["image"].text().rpartition("/")[2])[0]
+    mounts = workload.groups[0].containers[0].mounts
+    return image == "traefik" and any(one.source.endswith("/docker.sock") for one in mounts)
+
+
+def _unknown_protection(proxy: Workload) -> str:
+    """Return why Traefik's own configuration may protect every route, or ""."""
+    container = proxy.groups[0].containers[0]
+    settings = " ".join([*container.args, *container.env]).lower()
+    targets = [one.target for one in container.files] + [one.target for one in container.mounts]
+    if re.search("middlewares|configfile|tls[._]options|constraints", settings) or any(
+        re.search(r"^/etc/traefik|traefik\.(ya?ml|toml)$", one) for one in targets
+    ):
+        return "Traefik's own configuration may restrict it; remove the Traefik service to route it"
+    return ""
+
+
+def _add(workload: Workload, unknown: str) -> bool:
+    """Return whether the service got routes. Raises TagError."""
+    group, labels = workload.groups[0], workload.origin["labels"].mapping()
+    labels = {k.lower(): v for k, v in labels.items() if k.lower().startswith(TRAEFIK_PREFIX)}
+    if not labels or labels.get("traefik.enable", "").lower() == "false":
+        return False
+    ports = {key: labels.pop(key) for key in list(labels) if _PORT.fullmatch(key)}
+    if len(ports) > 1:
+        raise TagError("the labels define more than one Traefik service")
+    tags = [f"{key}={value}" for key, value in labels.items() if key not in _DOCKER_ONLY]
+    # The parser must still see the service, because routers can name it.
+    defaults = [f"{key.removesuffix('server.port')}passhostheader=true" for key in ports]
+    routes = traefik_routes([*defaults, *tags])
+    if unknown or not routes:
+        raise TagError(unknown or "add the label traefik.enable=true")
+    ingresses = [one for route in routes for one in _ingresses(route)]
+    known = sorted(one.port for one in group.endpoints if not one.udp)
+    text = next(iter(ports.values()), str(known[0]) if known else "")
+    if not re.fullmatch(r"[1-9][0-9]{0,4}", text) or int(text) > 65535:
+        raise TagError("set traefik.http.services.NAME.loadbalancer.server.port to a port number")
+    port = int(text)
+    endpoint = next((one for one in group.endpoints if one.port == port and not one.udp), None)
+    if endpoint is None:
+        endpoint = Endpoint(slug(workload.id, port), group.port(port), port)
+        group.endpoints.append(endpoint)
+    endpoint.routes = ingresses
+    return True
+
+
+def _ingresses(route: Route) -> list[Ingress]:
+    if ANY_HOST in route.hosts:
+        raise TagError("a router's rule has no Host matcher")
+    by_paths: dict[tuple[str, ...], list[str]] = {}
+    for host in route.hosts:
+        parts = (prefix.partition("/") for prefix in route.prefixes)
+        paths = tuple(f"/{path}" for name, _, path in parts if name == host)
+        by_paths.setdefault(() if paths == ("/",) else paths, []).append(host)
+    return [
+        Ingress(
+            tuple(hosts),
+            paths,
+            route.strip_path,
+            route.redirect,
+            protocol="http2" if route.http2 else "",
+            sticky=route.sticky,
+        )
+        for paths, hosts in by_paths.items()
+    ]

@@ -1,0 +1,147 @@
+"""Give imported services Docker Compose's behavior where it differs from Swarm's."""
+
+from __future__ import annotations
+
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.docker_needs import needs_of
+from nomadpy.importers.model import (
+    ARCHITECTURES,
+    Container,
+    Group,
+    Mount,
+    Restart,
+    Rule,
+    Update,
+    Workload,
+)
+from nomadpy.importers.source import Field
+from nomadpy.importers.target import RESERVED_MB
+
+DEFAULT_RESERVATION_MB = 300
+_BORROWER_OOM_SCORE = 1000
+"""When a node runs out of memory, the kernel kills these tasks before any that has a limit."""
+_STARTUP_S = 5
+"""How long a new instance without a health check runs before it replaces the old one."""
+_DRAIN_S = 2
+"""How long a deregistered instance keeps serving, while the other nodes learn of it."""
+
+
+def share_networks(project: Project, workloads: dict[str, Workload]) -> None:
+    """Move each service with `network_mode: service:NAME` into the group of that service."""
+    named = {f"container:{one['container_name'].text()}": n for n, one in project.services.items()}
+    named |= {f"service:{name}": name for name in project.services}
+    for name, guest in list(workloads.items()):
+        mode = guest.origin["network_mode"]
+        if not mode.text().startswith(("service:", "container:")):
+            continue
+        owner = named.get(mode.text())
+        # A network of its own would bypass the VPN or firewall that such a container usually provides.
+        if owner is None or ":" in project.services[owner]["network_mode"].text():
+            raise mode.error("must name a service of this project that has a network of its own")
+        _move(guest, workloads[owner], workloads)
+        del workloads[name]
+
+
+def _move(guest: Workload, owner: Workload, workloads: dict[str, Workload]) -> None:
+    source, group = guest.groups[0], owner.groups[0]
+    container = source.containers[0]
+    container.stage, container.restart = "poststart", source.restart
+    container.sidecar = guest.type != "batch" or bool(container.checks)
+    group.containers.append(container)
+    group.rules += source.rules
+    group.waits += source.waits
+    guest.origin["network_mode"].differs(
+        f'it runs in the job "{owner.id}", and starts, scales and is replaced with it'
+    )
+    for other in workloads.values():
+        waits = other.groups[0].waits
+        for at, wait in enumerate(waits):
+            if wait.job == guest.id:
+                if wait.condition == "complete":
+                    raise other.origin["depends_on"].error(
+                        "cannot wait for the completion of a service that shares another's network"
+                    )
+                waits[at] = wait._replace(job=owner.id)
+    group.waits = [wait for wait in dict.fromkeys(group.waits) if wait.job != owner.id]
+
+
+def set_lifecycle(workloads: dict[str, Workload]) -> None:
+    """Choose each job's type and update strategy, once its ports are known."""
+    waits = {(w.job, w.condition) for one in workloads.values() for w in one.groups[0].waits}
+    for workload in workloads.values():
+        group, deploy = workload.groups[0], workload.origin["deploy"]
+        checked = any(one.checks for one in group.containers)
+        serves = checked or bool(group.endpoints)
+        is_job = "job" in deploy["mode"].text() or (workload.id, "complete") in waits
+        if workload.type == "batch" and not is_job and (serves or len(group.containers) > 1):
+            # Only service jobs have rolling updates. The restart policy stays that of the file.
+            workload.type = "service"
+            _report_clean_exit(workload.origin, group.restart)
+        if workload.type != "service":
+            continue
+        group.shutdown_delay_s = _DRAIN_S if serves else 0
+        if not deploy["update_config"]:
+            overlap = serves and not any(map(_has_exclusive_state, group.containers))
+            group.update = Update(
+                extra=int(overlap),
+                healthy_s=0 if checked else _STARTUP_S,
+                revert=overlap,
+                fail_fast=True,
+            )
+
+
+def _report_clean_exit(service: Field, restart: Restart) -> None:
+    if restart.attempts != 0:
+        (service["deploy"]["restart_policy"]["condition"] or service["restart"]).differs(
+            "a service with ports or a health check also restarts after exit code 0"
+        )
+
+
+def _has_exclusive_state(container: Container) -> bool:
+    """Whether a second instance could corrupt the first one's data."""
+    return bool(container.options.get("devices")) or any(
+        not one.read_only for one in container.mounts
+    )
+
+
+def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
+    """Give services without a memory limit the most that is safe for the node and the namespace's quota."""
+    borrow_mb = project.inputs.cluster.borrow_mb
+    containers = (one for job in workloads.values() for one in job.groups[0].containers)
+    unlimited = [one for one in containers if one.memory_limit_mb < 0]
+    for one in unlimited:
+        if borrow_mb:
+            one.memory_mb = one.memory_mb or DEFAULT_RESERVATION_MB
+            one.memory_limit_mb, one.borrows = max(borrow_mb, one.memory_mb), True
+            one.options["oom_score_adj"] = _BORROWER_OOM_SCORE
+        else:
+            one.memory_mb = one.memory_limit_mb = max(RESERVED_MB, one.memory_mb)
+    if unlimited:
+        how = (
+            f"can use up to {borrow_mb} MiB, and is killed first if its node runs out of memory"
+            if borrow_mb
+            else f"reserves {RESERVED_MB} MiB and is limited to that"
+        )
+        names = ", ".join(one.name for one in unlimited)
+        project.root["services"].differs(f"a service without mem_limit {how}: {names}")
+
+
+def add_placement(project: Project, workload: Workload) -> None:
+    """Keep a job on the nodes that allow its containers, and with the host paths that it has written to."""
+    group = workload.groups[0]
+    if platform := workload.origin["platform"].text():
+        machine = [*platform.split("/"), ""][1]
+        group.rules += [Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine))] * bool(
+            machine
+        )
+    for container in group.containers:
+        paths = [one.source for one in container.mounts if one.kind == "host"]
+        for need in needs_of({**container.options, "volumes": paths}):
+            group.rules.append(Rule(f"attr.{need.attribute}", "regexp", need.pattern))
+    if workload.type in ("service", "batch") and _uses_host_paths(group):
+        # An empty volume pins all such services to one node, where they share the paths as they do in Compose.
+        group.containers[0].mounts.append(Mount("volume", project.scoped("host-paths"), ""))
+
+
+def _uses_host_paths(group: Group) -> bool:
+    return any(one.kind == "host" for task in group.containers for one in task.mounts)

@@ -1,0 +1,33 @@
+"""What an import knows about where its jobs will run, and where their images come from."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+RESERVED_MB = 1024
+"""What a service without a memory limit reserves, and is limited to, where it cannot borrow memory."""
+
+
+class Cluster(NamedTuple):
+    """The cluster that the jobs are for. The defaults describe one created by `cluster init`.
+
+    network: whether the cluster network is enabled. borrow_mb: how much memory a task without a limit may use
+    without reserving it, or 0 if it must reserve all that it may use.
+    """
+
+    network: bool = True
+    borrow_mb: int = 0
+
+
+class ImageSource(NamedTuple):
+    """An image that may be on the user's machine.
+
+    name: its name in the cluster. tag: its name in the local Docker. build: the arguments of `docker build`, or none
+    for an existing image. dockerfile: the text of an inline Dockerfile. local_only: whether it must not be pulled.
+    """
+
+    name: str
+    tag: str
+    build: tuple[str, ...] = ()
+    dockerfile: str = ""
+    local_only: bool = False

@@ -1,0 +1,113 @@
+"""Check a stack against the cluster's nodes, and read what an import needs to know about the cluster."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.importers.docker_needs import CAPS, PRIVILEGED, VOLUMES, Need, needs_of
+from nomadpy.importers.jobs.stack import Stack
+from nomadpy.importers.target import Cluster
+from nomadpy.runtime.printable import one_line
+
+Row = dict[str, Any]
+
+
+def describe(client: Client, namespace: str, report: Callable[[str], None]) -> Cluster:
+    """Return the cluster's abilities. What the token cannot read counts as absent. Raises CliError."""
+    status = _readable(client, "/v1/network/status")
+    network = any(node["Backend"] for node in (status or {}).get("Nodes") or ())
+    if not network:
+        cause = (
+            "No node is in the cluster network (see `nomadpy network enable`)"
+            if status is not None
+            else "This token cannot read the cluster network's status"
+        )
+        report(
+            f"{cause}, so services connect through upstreams: only on known TCP ports, "
+            "and without network isolation."
+        )
+    found = _readable(client, f"/v1/namespace/{escaped(namespace)}")
+    sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in _docker_nodes(client) or ()]
+    # Quotas do not count borrowed memory.
+    if found is None or found.get("Quota") or not sizes:
+        return Cluster(network)
+    # A power of two, so that small differences between nodes do not change the jobs.
+    return Cluster(network, borrow_mb=1 << max(0, min(sizes).bit_length() - 2))
+
+
+def check_nodes(client: Client, stack: Stack, report: Callable[[str], None]) -> None:
+    """Raise CliError, with the settings that would help, if no node allows what a group's containers need."""
+    wanted = [
+        (job.id, needs)
+        for job in stack.jobs
+        for group in job.job.get("TaskGroups") or ()
+        if (needs := _needs(group))
+    ]
+    if not wanted:
+        return
+    nodes = _docker_nodes(client)
+    if nodes is None:
+        report("This token cannot list nodes, so their Docker settings were not checked.")
+    elif text := unmet(wanted, [node["Drivers"]["docker"]["Attributes"] or {} for node in nodes]):
+        raise CliError(text)
+
+
+def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> str:
+    """Return the error for the jobs whose needs no node meets, or "". nodes: their Docker attributes."""
+    missing: list[tuple[str, Need]] = []
+    for job, needs in wanted:
+        lacking = ([one for one in needs if not one.is_met(node)] for node in nodes)
+        missing += [(job, one) for one in min(lacking, key=len, default=[])]
+    if not missing:
+        return ""
+    attributes = {need.attribute for _, need in missing}
+    settings = ["allow_privileged = true"] if PRIVILEGED in attributes else []
+    if CAPS in attributes:
+        allowed = nodes[0].get(CAPS, ",".join(DEFAULT_CAPS)).split(",")
+        allowed += [need.value for _, need in missing if need.attribute == CAPS]
+        settings.append(f"allow_caps = {json.dumps(sorted(set(allowed) - {''}))}")
+    if VOLUMES in attributes:
+        settings += ["volumes {", "  enabled = true", "}"]
+    return "\n".join(
+        [
+            "No changes were made, because no node allows the following:",
+            *(one_line(f"  {job}: {need.what}") for job, need in dict.fromkeys(missing)),
+            "To allow it for every job on a node, add this to the client's configuration and restart it:",
+            '  plugin "docker" {',
+            "    config {",
+            *(f"      {line}" for line in settings),
+            "    }",
+            "  }",
+        ]
+    )
+
+
+def _needs(group: Row) -> list[Need]:
+    tasks = (task for task in group.get("Tasks") or () if task.get("Driver") == "docker")
+    return [need for task in tasks for need in needs_of(task.get("Config") or {})]
+
+
+def _docker_nodes(client: Client) -> list[Row] | None:
+    nodes = _readable(client, "/v1/nodes", resources=True)
+    if nodes is None:
+        return None
+    return [
+        node
+        for node in nodes
+        if node["Status"] == "ready"
+        and ((node["Drivers"] or {}).get("docker") or {}).get("Healthy")
+    ]
+
+
+def _readable(client: Client, path: str, **query: Any) -> Any:
+    try:
+        return client.get(path, query, doing=f"reading {path}")
+    except ApiError as error:
+        if error.code not in (403, 404):
+            raise
+        return None

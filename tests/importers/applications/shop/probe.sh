@@ -1,0 +1,3 @@
+#!/bin/sh
+echo
+wget -qO- http://web/who http://web/

@@ -1,0 +1,180 @@
+"""With Compose's semantics, services behave as they do in Docker Compose. tests/e2e/test_up.py compares with it."""
+
+import pytest
+
+from nomadpy.agent.dns.directory import Directory
+from nomadpy.importers.docker_needs import CAPS, VOLUMES, needs_of
+from nomadpy.importers.target import Cluster
+from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.stacks.cluster import unmet
+from tests.support.import_samples import imported
+
+ROUTE = "traefik.enable=true, 'traefik.http.routers.r.rule=Host(`a.example`)'"
+TRAEFIK = "t: {image: 'traefik:3', ports: ['80:80'], volumes: ['/run/docker.sock:/run/docker.sock']"
+
+
+def project(text, files=None, **options):
+    return imported("compose", text, files=files, options={"compose_semantics": True, **options})
+
+
+def service(fields, more="", **options):
+    return project(f"services:\n  a: {{image: i, {fields}}}\n  {more}", **options)
+
+
+def report(found):
+    return "\n".join(map(str, found.report))
+
+
+def routes(found):
+    return [(one.port_label, one.ingress) for one in found.group().services if one.ingress]
+
+
+@pytest.mark.parametrize(
+    ("fields", "kind", "attempts"),
+    [
+        ("", "batch", 0),
+        ("restart: 'on-failure:2'", "batch", 2),
+        ("ports: [80]", "service", 0),
+        ("restart: unless-stopped", "service", 10),
+        ("deploy: {restart_policy: {delay: 1s}}", "service", 10),
+    ],
+)
+def test_a_service_restarts_only_if_the_file_says_so(fields, kind, attempts):
+    found = service(fields)
+    assert (found.job().type, found.group().restart_policy.attempts) == (kind, attempts)
+
+
+def test_only_swarm_restarts_an_unhealthy_service_and_the_report_says_so():
+    text = "services: {a: {image: i, healthcheck: {test: x}}}"
+    swarm = imported("compose", text)
+    assert swarm.group().services[0].checks[0].check_restart
+    assert "a failing check restarts the task" in report(swarm)
+    assert "it restarts whenever it exits" in report(swarm)
+    assert project(text).group().services[0].checks[0].check_restart is None
+
+
+@pytest.mark.parametrize(("mount", "canaries"), [("v:/v:ro", 1), ("v:/v", 0), ("/srv:/v", 0)])
+def test_two_versions_never_write_to_the_same_data(mount, canaries):
+    found = service(f"ports: [80], volumes: ['{mount}']", "\nvolumes: {v: }")
+    assert found.group().update.canary == canaries
+
+
+@pytest.mark.parametrize(
+    ("fields", "borrow_mb", "expected"),
+    [
+        ("", 4096, (300, 4096, 4096, 1000)),
+        ("", 0, (1024, 0, None, None)),
+        ("mem_limit: 32m", 4096, (32, 0, None, None)),
+    ],
+)
+def test_memory_is_borrowed_only_where_no_quota_counts_it(fields, borrow_mb, expected):
+    task = service(fields, cluster=Cluster(borrow_mb=borrow_mb)).group().tasks[0]
+    limits = [task.config.get(key) for key in ("memory_hard_limit", "oom_score_adj")]
+    assert (task.resources.memory_mb, task.resources.memory_max_mb, *limits) == expected
+
+
+def test_every_name_of_a_service_resolves_through_the_stacks_search_domain():
+    group = service("container_name: My_A, hostname: a.example, expose: [80]").group()
+    directory = Directory(
+        ProxiedService(namespace="default", name=one.name, virtual_address="10.159.0.1")
+        for one in group.services
+    )
+    [domain] = group.networks[0].dns.searches
+    for name in ("a", "my_a", "a.example"):
+        assert directory.find("virtual", tuple(f"{name}.{domain}".split(".")[:-2]), "").places
+    assert not group.networks[0].dynamic_ports
+
+
+def test_without_the_cluster_network_the_reachable_ports_are_reported():
+    found = service("expose: [80]", "b: {image: i}", cluster=Cluster(network=False))
+    assert "only on these ports: 80" in report(found)
+    assert found.job().network_policy is None
+
+
+def test_services_connect_only_within_their_networks():
+    found = project(
+        "networks: {front: , back: {internal: true}}\nservices:\n  a: {image: i, networks: [front]}\n"
+        "  b: {image: i, networks: [front, back]}\n  c: {image: i, networks: [back]}"
+    )
+    policies = [found.job(at).network_policy for at in range(3)]
+    assert [(one.isolate, one.allow_from, one.egress is not None) for one in policies] == [
+        (True, ["default/s-b"], False),
+        (True, ["default/s-a", "default/s-c"], False),
+        (True, ["default/s-b"], True),
+    ]
+
+
+def test_traefik_labels_become_a_route_and_replace_traefik():
+    port = "traefik.http.services.x.loadbalancer.server.port=81, traefik.http.routers.r.service=x"
+    found = service(f"labels: [{ROUTE}, {port}], depends_on: [t]", f"{TRAEFIK}}}")
+    [(label, route)] = routes(found)
+    assert (label, route.host_names, len(found.stack.jobs)) == ("81", ["a.example"], 1)
+
+
+@pytest.mark.parametrize(
+    ("label", "more"),
+    [
+        ("traefik.http.routers.r.middlewares=auth@file", ""),
+        ("traefik.http.routers.r.entrypoints=internal", ""),
+        ("x=y", f"{TRAEFIK}, command: --entrypoints.web.http.middlewares=auth}}"),
+    ],
+)
+def test_protection_that_cannot_be_honored_blocks_the_route(label, more):
+    found = service(f"expose: [80], labels: [{ROUTE}, {label}]", more)
+    assert not routes(found)
+    assert "services.a.labels: not imported: the route is blocked" in report(found)
+
+
+def test_a_shared_network_is_one_group_and_an_unknown_one_is_an_error():
+    found = service(
+        "network_mode: 'container:vpn', restart: always", "b: {image: i, container_name: vpn}"
+    )
+    assert [one.name for one in found.group().tasks] == ["b", "a"]
+    with pytest.raises(InvalidRequestError, match="must name a service of this project"):
+        service("network_mode: 'container:vpn'")
+
+
+def test_an_included_project_has_its_own_directory_and_variables():
+    files = {
+        "db/c.yaml": "services: {db: {image: i, env_file: e, environment: [A=$A, B]}}",
+        "db/.env": "A=1\nB=2",
+        "db/e": "C=3",
+    }
+    assert project("include: [db/c.yaml]", files).env() == {"A": "1", "B": "2", "C": "3"}
+    with pytest.raises(InvalidRequestError, match=r"services\.db, which is already defined"):
+        project("include: [db/c.yaml]\nservices: {db: {image: j}}", files)
+    with pytest.raises(InvalidRequestError, match="forms a cycle"):
+        project("include: [file0]")
+
+
+def test_a_build_gets_its_arguments():
+    sources = []
+    build = "build: {context: web, dockerfile: D, target: t, args: [A=1, UNSET]}"
+    found = service(build, provide_image=lambda one: sources.append(one) or "built")
+    assert sources[0].build == ("--target=t", "--build-arg=A=1", "--file=web/D", "--", "web")
+    assert (found.group().tasks[0].config["image"], found.missing) == ("built", [])
+
+
+def test_a_project_directory_is_a_volume_a_copy_or_reported():
+    listed = {"new": [], "conf": ["x/y"], "db": ["rows"]}
+    found = service(
+        "volumes: ['./new:/new', './conf:/conf:ro', './db:/db']",
+        files={"conf/x/y": "1", "db/rows": "\0"},
+        list_files=listed.get,
+    )
+    assert sorted(found.group().volumes) == ["s-dir-new", "s-host-paths"]
+    assert found.group().tasks[0].templates[0].dest_path.endswith("/x/y")
+    assert found.missing == ["services.a.volumes[2]"]
+
+
+def test_the_error_for_forbidden_options_has_the_settings_that_allow_them():
+    fields = "cap_add: [NET_ADMIN, CHOWN], volumes: ['/srv:/srv'], devices: ['/dev/fuse']"
+    found = service(fields)
+    assert "needs net_admin in allow_caps" in report(found)
+    wanted = [("s-a", list(needs_of(found.group().tasks[0].config)))]
+    error = unmet(wanted, [{CAPS: "chown"}, {CAPS: "chown", VOLUMES: "true"}])
+    assert 'allow_privileged = true\n      allow_caps = ["chown", "net_admin"]\n    }' in error
+    assert "enabled = true" in unmet(wanted, [{CAPS: "all"}])
+    allowing = {CAPS: "all", VOLUMES: "true", "driver.docker.privileged.enabled": "true"}
+    assert not unmet(wanted, [{CAPS: ""}, allowing])
