@@ -5,13 +5,24 @@ Each launch therefore runs the whole graph in order, just as each parent run tri
 
 from __future__ import annotations
 
+import posixpath
+import re
 from datetime import UTC, datetime
 from graphlib import CycleError, TopologicalSorter
 
 from nomadpy.importers import mesos
 from nomadpy.importers.docker import SHELL
 from nomadpy.importers.inputs import Inputs
-from nomadpy.importers.model import Container, Group, Restart, Schedule, Wait, Workload, slug
+from nomadpy.importers.model import (
+    Container,
+    Download,
+    Group,
+    Restart,
+    Schedule,
+    Wait,
+    Workload,
+    slug,
+)
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.schedules.cron import SECOND_NS, known_zone, next_launch
 from nomadpy.jobspec.schedules.repeating_interval import parse_repeats
@@ -168,15 +179,26 @@ def _group(spec: Field) -> Group:
 
 def _container(spec: Field) -> Container:
     docker, name = spec["container"], spec["name"].text()
-    docker.ignore("type")
     container = mesos.sandboxed(spec, slug(name), docker["image"].text(), cores=0.1)
     command = spec["command"].text()
-    if spec["shell"].flag(True) and command:
+    if re.match(r"(https?|ftps?)://", command):
+        # Chronos downloads such a command and runs it.
+        container.downloads.append(Download(command, unpack=False))
+        program = (
+            f"{container.env['MESOS_SANDBOX']}/{posixpath.basename(command.partition('?')[0])}"
+        )
+        spec.ignore("shell")
+        container.entrypoint = [*SHELL, '"$0" "$@"', program]
+        container.args = spec["arguments"].texts()
+    elif spec["shell"].flag(True) and command:
         container.entrypoint, container.args = SHELL, [command]
     else:
         container.args = [*filter(None, [command]), *spec["arguments"].texts()]
     container.user = spec["runAsUser"].text()
     container.env |= {"CHRONOS_JOB_NAME": name, "mesos_task_id": container.env["MESOS_TASK_ID"]}
+    names = (f"CHRONOS_RESOURCE_{one}" for one in ("CPU", "MEM", "DISK"))
+    container.env |= dict(zip(names, mesos.resource_variables(container, spec), strict=True))
+    container.env["CHRONOS_JOB_OWNER"] = spec["owner"].text()
     container.env |= {
         one["name"].required(): one["value"].text() for one in spec["environmentVariables"]
     }
@@ -184,4 +206,5 @@ def _container(spec: Field) -> Container:
     mesos.add_parameters(docker["parameters"], container)
     for volume in docker["volumes"]:
         mesos.add_host_volume(volume, container)
+    mesos.report_unset(spec, container)
     return container

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import posixpath
+import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -109,6 +110,7 @@ def _workload(app: _App, paths: list[str]) -> Workload:
     labels = _ports(app, group)
     container.checks = [_health(one, group, labels) for one in spec["healthChecks"]]
     container.checks += [_readiness(one, group) for one in spec["readinessChecks"]]
+    mesos.report_unset(spec, container)
     return Workload(slug(app.path), spec, [group])
 
 
@@ -116,7 +118,6 @@ def _container(app: _App) -> Container:
     spec, docker = app.spec, app.spec["container"]["docker"]
     if spec["containers"]:
         raise spec.error("is a pod; only apps and groups can be imported")
-    spec["container"].ignore("type")
     name = slug(posixpath.basename(app.path))
     container = mesos.sandboxed(spec, name, docker["image"].text(), cores=1)
     if command := spec["cmd"].text():
@@ -131,7 +132,7 @@ def _container(app: _App) -> Container:
     }
     container.env |= {
         "MARATHON_APP_ID": app.path,
-        "HOST": reference("attr.unique.network.ip-address"),
+        **_described(spec, container),
     }
     for key, one in spec["env"].entries().items():
         container.env[key] = (
@@ -142,6 +143,26 @@ def _container(app: _App) -> Container:
     return container
 
 
+def _described(spec: Field, container: Container) -> dict[str, str]:
+    """Return the variables in which Marathon describes the app to its tasks."""
+    labels = {
+        re.sub(r"[^A-Z0-9_]+", "_", key.upper()): value
+        for key, value in spec["labels"].mapping().items()
+    }
+    cpus, memory, disk = mesos.resource_variables(container, spec)
+    found = {
+        "RESOURCE_CPUS": cpus,
+        "RESOURCE_MEM": memory,
+        "RESOURCE_DISK": disk,
+        "RESOURCE_GPUS": str(container.gpus),
+        "DOCKER_IMAGE": container.image,
+        "VERSION": spec["version"].text(),
+        "LABELS": " ".join(labels),
+        **{f"LABEL_{key}": value for key, value in labels.items()},
+    }
+    return {f"MARATHON_APP_{name}": value for name, value in found.items() if value}
+
+
 def _secret(spec: Field, use: Field) -> Secret:
     name = use["secret"].required()
     spec["secrets"][name]["source"].required()
@@ -150,9 +171,10 @@ def _secret(spec: Field, use: Field) -> Secret:
 
 def _volumes(app: _App, container: Container) -> None:
     volumes = list(app.spec["container"]["volumes"])
+    sandbox = mesos.IMAGE_SANDBOX if container.image else mesos.SANDBOX
     persistent = {one["containerPath"].required() for one in volumes if one["persistent"]}
     for one in volumes:
-        target = posixpath.join(mesos.SANDBOX, one["containerPath"].required())
+        target = posixpath.join(sandbox, one["containerPath"].required())
         # A second entry mounts a persistent volume at an absolute path.
         name = one["containerPath" if one["persistent"] else "hostPath"].text()
         if name in persistent:
@@ -253,6 +275,11 @@ def _health(spec: Field, group: Group, labels: list[str]) -> Check:
     )
     if protocol == "script":
         check.command = [*SHELL, spec["command"]["value"].required()]
+        if group.network == "bridge" and re.search(r"\$\{?HOST\b", check.command[-1]):
+            spec.differs(
+                "to reach its own host port, the client needs bridge_network_hairpin_mode = true; "
+                "otherwise check 127.0.0.1 and the container port"
+            )
     elif number := spec["port"].port():
         static = [label for label, one in group.ports.items() if one.static == number]
         check.port = static[0] if static else group.port(number)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import posixpath
+import re
+
 from nomadpy.importers.docker import NEEDS_VOLUMES
 from nomadpy.importers.model import (
     DISTINCT_HOSTS,
@@ -15,6 +18,8 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 
 SANDBOX = "/local"
+IMAGE_SANDBOX = "/mnt/mesos/sandbox"
+_PROVIDED = re.compile(r"\$\{?((?:MARATHON|CHRONOS|MESOS|LIBPROCESS)_\w+)")
 _ATTRIBUTES = {
     "host": "node.unique.name",
     "hostname": "node.unique.name",
@@ -41,22 +46,61 @@ def sandboxed(spec: Field, name: str, image: str, *, cores: float) -> Container:
     container = Container(
         name,
         image,
-        env={"MESOS_SANDBOX": SANDBOX, "MESOS_TASK_ID": reference("NOMAD_ALLOC_ID")},
+        env={
+            "MESOS_SANDBOX": IMAGE_SANDBOX if image else SANDBOX,
+            "MESOS_TASK_ID": reference("NOMAD_ALLOC_ID"),
+            "HOST": reference("attr.unique.network.ip-address"),
+        },
+        mounts=[Mount("sandbox", "local", IMAGE_SANDBOX)] if image else [],
         work_dir="" if image else SANDBOX,
         cores=spec["cpus"].number(cores),
         memory_mb=spec["mem"].number(128),
         gpus=spec["gpus"].integer(),
     )
-    downloads = {url: Download(url) for url in spec["uris"].texts()}
+    kind = spec["container"]["type"]
+    if kind.text().upper() == "MESOS" and image:
+        container.work_dir = IMAGE_SANDBOX
+        kind.differs("the command starts in the sandbox, even if the image has a WORKDIR")
+    downloads = {_url(one): Download(_url(one)) for one in spec["uris"].each()}
     for one in spec["fetch"]:
         # A single file can always be executed.
         unpack = one["extract"].flag(True) & (not one["executable"].flag())
         one.accept(cache="false")
-        url = one["uri"].required()
-        downloads[url] = Download(url, unpack, (one["destPath"] or one["outputFile"]).text())
+        url, target = _url(one["uri"]), one["destPath"] or one["outputFile"]
+        downloads[url] = Download(url, unpack, target.text() and _in_sandbox(target))
     container.downloads = list(downloads.values())
     spec.accept(executor="")
     return container
+
+
+def _url(uri: Field) -> str:
+    if uri.required().startswith(("/", "file:")):
+        uri.differs(
+            "this is a file on the node, so the client's artifacts.local_paths must list it"
+        )
+    return f"file://{uri.text()}" if uri.text().startswith("/") else uri.text()
+
+
+def _in_sandbox(path: Field) -> str:
+    relative = posixpath.normpath(path.text())
+    if relative.startswith("/") or relative.split("/")[0] == "..":
+        raise path.invalid("a path inside the sandbox")
+    return relative
+
+
+def resource_variables(container: Container, spec: Field) -> list[str]:
+    """Return the CPUs, memory and disk as the frameworks print them."""
+    return [
+        str(float(one)) for one in (container.cores, container.memory_mb, spec["disk"].number())
+    ]
+
+
+def report_unset(spec: Field, container: Container) -> None:
+    """Report the framework's variables that a task's commands use, but that are not set here."""
+    checks = (word for check in container.checks for word in check.command)
+    used = _PROVIDED.findall(" ".join((*container.args, *checks)))
+    if unset := sorted(set(used) - set(container.env)):
+        spec.differs(f"its command uses variables that are not set: {', '.join(unset)}")
 
 
 def add_host_volume(
@@ -67,10 +111,14 @@ def add_host_volume(
     if container.image and source.startswith("/"):
         volume.differs(NEEDS_VOLUMES)
         container.mounts.append(Mount("host", source, target, is_read_only(volume)))
+    elif container.image and source and "MESOS_SANDBOX" in container.env:
+        source = posixpath.normpath(f"local/{_in_sandbox(volume[keys[0]])}")
+        target = posixpath.join(IMAGE_SANDBOX, target)
+        container.mounts.append(Mount("sandbox", source, target, is_read_only(volume)))
+    elif container.image:
+        volume.skip("the host path must be absolute")
     else:
-        volume.skip(
-            "only image-based containers can mount an absolute host path; use a host volume"
-        )
+        volume.skip("only image-based containers can mount a host path; use a host volume")
 
 
 def is_read_only(volume: Field) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 import unicodedata
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
@@ -62,10 +63,10 @@ class Secret(NamedTuple):
 
 
 class File(NamedTuple):
-    """A file in a container."""
+    """A file in a container. Content that is a `str` can have references."""
 
     target: str
-    content: bytes | Secret
+    content: bytes | str | Secret
     mode: int = 0o644
     uid: int | None = None
     gid: int | None = None
@@ -77,17 +78,31 @@ class Mount(NamedTuple):
     """A directory mounted in a container.
 
     kind: `volume` (a host volume that the import creates), `member` (one such volume per instance), `external` (an
-    existing volume), `host` (a host path), or `scratch` (a directory that lasts as long as the allocation).
+    existing volume), `host` (a host path), `sandbox` (a path in the task's directory), or `scratch` (a directory that
+    lasts as long as the allocation).
     original: its name in the source files, if `source` is normalized. A volume without a target is not mounted.
     """
 
-    kind: Literal["volume", "member", "external", "host", "scratch"]
+    kind: Literal["volume", "member", "external", "host", "scratch", "sandbox"]
     source: str
     target: str
     read_only: bool = False
     original: str = ""
     seeded: bool = False
     """Whether an empty volume starts with the image's files."""
+
+
+class CsiVolume(NamedTuple):
+    """A volume that a CSI plugin creates, or with `external_id`, one that exists."""
+
+    plugin: str
+    access_mode: str = "single-node-writer"
+    size_bytes: int = 0
+    external_id: str = ""
+    parameters: Mapping[str, str] = {}
+    context: Mapping[str, str] = {}
+    fs_type: str = ""
+    mount_flags: Sequence[str] = ()
 
 
 class Download(NamedTuple):
@@ -240,6 +255,10 @@ class Endpoint:
     published: int = 0
     local: bool = False
     web_names: list[str] = field(default_factory=list)
+    port_name: str = ""
+    is_headless: bool = False
+    allow: list[str] = field(default_factory=list)
+    """The only jobs that may connect, if there are any."""
     members: list[str] = field(default_factory=list)
     original: str = ""
     routes: list[Ingress] = field(default_factory=list)
@@ -320,6 +339,8 @@ class Group:
     longest_s: float = 0
     disk_mb: float = 0
     meta: dict[str, str] = field(default_factory=dict)
+    csi: dict[str, CsiVolume] = field(default_factory=dict)
+    """The mounted volumes that are not host volumes, by name."""
 
     def port(self, inside: int, name: str = "") -> str:
         """The label of the port at which tasks listen; it is added when it is new."""

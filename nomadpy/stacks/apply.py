@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.volumes import wait_until_offered
+from nomadpy.importers.jobs.csi_volumes import NeededVolume
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, STACK_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet
@@ -160,6 +161,8 @@ def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Re
         report(f'Created namespace "{name}"')
     for together in stack.volumes:
         _create_volumes(client, together, report)
+    for needed in stack.csi_volumes:
+        _create_csi_volume(client, needed, report)
     for one in stack.variables:
         if one.imported:
             client.put(
@@ -195,6 +198,18 @@ def _create_volumes(client: Client, together: VolumeSet, report: Report) -> None
             node = made["Volume"]["NodeID"]
             wait_until_offered(client, made["Volume"])
             report(f'Created volume "{name}" on node {node[:8]}')
+
+
+def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> None:
+    path = f"/v1/volume/csi/{escaped(needed.id)}"
+    if _find(client, path, needed.namespace) is None:
+        client.put(
+            path if needed.volume.external_id else f"{path}/create",
+            {"Volumes": [needed.request()]},
+            {"namespace": needed.namespace},
+            doing=f'creating volume "{needed.id}"',
+        )
+        report(f'Created CSI volume "{needed.id}"')
 
 
 def _pool_of(client: Client, namespace: str) -> str:

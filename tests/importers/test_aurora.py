@@ -39,7 +39,8 @@ def test_tier_guard_and_cron_are_taken() -> None:
     ],
 )
 def test_plain_python_has_its_value(text: str, value: str) -> None:
-    assert imported("aurora", text + JOB).group().tasks[0].config["args"] == ["-c", value]
+    _, command = imported("aurora", text + JOB).group().tasks[0].config["args"]
+    assert command.partition(".thermos_profile; ")[2] == value
 
 
 def test_a_file_that_would_write_writes_nothing(tmp_path: Path) -> None:

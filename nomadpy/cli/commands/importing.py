@@ -68,7 +68,12 @@ def import_(call: Call) -> int:
         return apply(call, stack)
     if not options.text("out"):
         say("\n".join(job.text for job in stack.jobs).rstrip("\n"))
-        if len(stack.jobs) > 1 or stack.volumes or any(one.imported for one in stack.variables):
+        if (
+            len(stack.jobs) > 1
+            or stack.volumes
+            or stack.csi_volumes
+            or any(one.imported for one in stack.variables)
+        ):
             warn(
                 "A job file holds a single job and no secrets or volumes. "
                 "Use -out DIR to write all the files, or -apply to run them."
@@ -92,6 +97,9 @@ def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
     inputs.compose_semantics = semantics == "compose"
     if inputs.compose_semantics and call.options.on("apply"):
         inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
+    elif format_.lower() in ("kubernetes", "k8s") and call.options.on("apply"):
+        # Only whether the cluster network is enabled matters here, and the report covers that.
+        inputs.cluster = describe(call.client, inputs.namespace or "default", lambda _: None)
     try:
         stack, report = convert(format_, inputs)
     except NomadError as error:
@@ -164,6 +172,10 @@ def _files(stack: Stack) -> dict[str, tuple[str, str]]:
                 "volume create ",
                 together.specification(volume),
             )
+    for needed in stack.csi_volumes:
+        own = needed.id.replace("[", ".").replace("]", "")
+        command = f"volume {needed.verb} "
+        found[name(needed.namespace, f"{own}.volume.hcl")] = command, needed.specification()
     for job in stack.jobs:
         found[name(job.namespace, f"{job.id}.nomad.hcl")] = "job run ", job.text
     return found

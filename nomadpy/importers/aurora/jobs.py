@@ -35,6 +35,7 @@ REASONS = {
     "max_per_shard_failures max_total_failures": "an update fails when no instance becomes healthy in time",
     "expected_response expected_response_code": "a check passes with any status below 400",
     "coordinator_url": "drains do not consult a coordinator; use a count or a percentage",
+    "batch_sizes autopause_after_batch": "all batches of an update have the same size, and it does not pause",
     "partition_policy": "add a disconnect block to the group",
     "health_check_config": "the job has no port named health and no shell command to check",
 }

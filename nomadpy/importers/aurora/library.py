@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Any
 
-from nomadpy.importers.aurora.values import Budget, Struct
+from nomadpy.importers.aurora.values import Budget, Functions, Struct
 
+MAX_MERGED = 100
 _KINDS = """Job Task Process Resources Constraint UpdateConfig HealthCheckConfig HealthCheckerConfig HttpHealthChecker
 ShellHealthChecker Announcer Container Docker Mesos DockerImage AppcImage Parameter Volume Metadata Logger RotatePolicy
 LifecycleConfig HttpLifecycleConfig PartitionPolicy PercentageSlaPolicy CountSlaPolicy CoordinatorSlaPolicy ExecutorConfig
@@ -28,6 +32,8 @@ def library(budget: Budget) -> dict[str, Any]:
         "Service": Struct("Job", {"service": True}),
         "SimpleTask": _simple_task,
         "order": _order,
+        "Mode": lambda mode: mode,
+        "Tasks": Functions(concat=_concat, combine=_combine, simple=_simple_task),
         "range": numbers,
         "xrange": numbers,
         "str": budget.text,
@@ -46,6 +52,54 @@ def library(budget: Budget) -> dict[str, Any]:
 def _order(*processes: Any) -> list[Struct]:
     names = [one.fields["name"] if isinstance(one, Struct) else one for one in processes]
     return [Struct("Constraint", {"order": names})]
+
+
+def _combine(*tasks: Struct, **fields: Any) -> Struct:
+    """Return one task in which all the tasks run in parallel."""
+    return _merge(tasks, [], sum, fields)
+
+
+def _concat(*tasks: Struct, **fields: Any) -> Struct:
+    """Return one task in which each task's processes wait for those of the previous one."""
+    order = [
+        constraint
+        for before, after in itertools.pairwise(tasks)
+        for pair in itertools.product(_processes(before), _processes(after))
+        for constraint in _order(*pair)
+    ]
+    return _merge(tasks, order, max, fields)
+
+
+def _processes(task: Any) -> list[Struct]:
+    found = task.fields.get("processes", []) if isinstance(task, Struct) else None
+    if not isinstance(found, list) or not all(isinstance(one, Struct) for one in found):
+        raise TypeError("Tasks.concat and Tasks.combine take tasks with a list of processes")
+    if len(found) > MAX_MERGED:
+        raise ValueError(f"a merged task can have at most {MAX_MERGED} processes")
+    return [replace(one, scopes=(*one.scopes, *task.scopes)) for one in found]
+
+
+def _merge(
+    tasks: Sequence[Struct],
+    order: list[Struct],
+    total: Callable[[Iterable[Any]], Any],
+    fields: dict[str, Any],
+) -> Struct:
+    processes = [one for task in tasks for one in _processes(task)]
+    for task in tasks:
+        order += task.fields.get("constraints", [])
+        order += _order(*_processes(task)) if task.kind == "SequentialTask" else []
+    sizes = [
+        one.fields for task in tasks if isinstance(one := task.fields.get("resources"), Struct)
+    ]
+    names = sorted({name for size in sizes for name in size})
+    resources = {name: total(size.get(name, 0) for size in sizes) for name in names}
+    merged = {
+        "processes": processes,
+        "constraints": order,
+        "resources": Struct("Resources", resources),
+    }
+    return Struct("Task", {**tasks[-1].fields, **merged, **fields})
 
 
 def _simple_task(name: str, command: str) -> Struct:

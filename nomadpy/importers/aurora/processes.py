@@ -17,6 +17,8 @@ from nomadpy.importers.source import Field
 from nomadpy.importers.start_order import held_back, late_start
 
 SANDBOX = "/alloc/data"
+_PROFILE = "[ -f .thermos_profile ] && . ./.thermos_profile; "
+"""Thermos sources this file before each process."""
 MAX_BYTES = 2**50
 ALL_DONE = "all_done"
 """The main task for a group whose processes are all prestart tasks. Process task names never contain underscores."""
@@ -95,7 +97,7 @@ def _container(process: Field, spec: Field) -> Container:
         name,
         # Aurora runs bash, which an image may lack.
         entrypoint=SHELL if name else ["/bin/bash", "-c"],
-        args=[process["cmdline"].required()],
+        args=[_PROFILE + process["cmdline"].required()],
         work_dir=SANDBOX,
     )
     mesos.add_parameters(docker["parameters"], container)

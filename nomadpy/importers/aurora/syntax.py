@@ -146,7 +146,7 @@ class _File:
 
     def _function(self, node: ast.FunctionDef, scope: Scope) -> Callable[..., Any]:
         head = node.args
-        if head.vararg or head.kwarg or head.kwonlyargs or head.posonlyargs:
+        if head.kwonlyargs or head.posonlyargs:
             raise self._refuse(head)
         names = [one.arg for one in head.args]
         defaults = dict(
@@ -155,9 +155,12 @@ class _File:
 
         def call(*given: Any, **named: Any) -> Any:
             self._budget.spend(len(names))
+            more = {key: named.pop(key) for key in list(named) if head.kwarg and key not in names}
             known = defaults | dict(zip(names, given, strict=False)) | named
-            if len(given) > len(names) or set(known) != set(names):
+            if (len(given) > len(names) and not head.vararg) or set(known) != set(names):
                 raise TypeError(f"{node.name} takes the arguments {', '.join(names)}")
+            for rest, value in ((head.vararg, given[len(names) :]), (head.kwarg, more)):
+                known |= {rest.arg: value} if rest else {}
             return next(self._statements(node.body, scope.new_child(known)), None)
 
         return call

@@ -43,6 +43,13 @@ class Struct:
         return replace(self, scopes=(names, *reversed(given), *self.scopes))
 
 
+class Functions:
+    """A built-in name whose attributes are functions, such as `Tasks`."""
+
+    def __init__(self, **functions: Callable[..., Any]) -> None:
+        self.by_name = functions
+
+
 class Budget:
     """Limits evaluation time and memory."""
 
@@ -112,6 +119,8 @@ def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
             return owner.bind
         if name in owner.fields:
             return lambda: owner.fields[name]
+    elif isinstance(owner, Functions) and name in owner.by_name:
+        return owner.by_name[name]
     elif isinstance(owner, str):
         if name == "format":
             return lambda *given, **named: _format(owner, given, named, budget)

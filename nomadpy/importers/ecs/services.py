@@ -101,7 +101,14 @@ def _single_run(task: Field) -> Workload:
     task["family"].differs(
         "no service in the imported files uses it, so it runs once, like run-task"
     )
+    routers = {
+        slug(one["name"].text())
+        for one in task["containerDefinitions"]
+        if one["firelensConfiguration"]
+    }
     main = [one for one in group.containers if not one.stage]
+    # A log router runs until it is stopped.
+    main = [one for one in main if one.name not in routers] or main
     if main and len(group.containers) > 1:
         main[0].leader = True
     if len(main) > 1:

@@ -30,6 +30,7 @@ from nomadpy.importers.start_order import held_back, late_start
 
 _STATUS = "taskDefinitionArn revision status requiresAttributes compatibilities registeredAt registeredBy".split()
 _NETWORKS = {"bridge": "bridge", "awsvpc": "bridge", "host": "host", "none": "none"}
+_PROVIDED = re.compile(r"\$\{?((?:ECS|AWS)_\w+)")
 _UNITS_PER_CORE = 1024
 
 
@@ -102,6 +103,9 @@ def _container(spec: Field, task: Field) -> Container:
             failures=health["retries"].integer(3),
         )
         container.checks.append(check)
+    used = _PROVIDED.findall(" ".join((*container.entrypoint, *container.args, *command)))
+    if unset := sorted(set(used) - set(container.env)):
+        spec.differs(f"its command uses variables that are not set: {', '.join(unset)}")
     return container
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from nomadpy.importers.jobs.csi_volumes import ATTACHMENT
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.jobs.names import Names, member_service
 from nomadpy.importers.jobs.tasks import VOLUME_KINDS, Variables, restart_block, task_block
@@ -102,6 +103,7 @@ def _policies(group: Group, workload: Workload) -> Iterator[Block]:
 def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
     # A second instance cannot start while the first holds a dedicated volume or port.
     exclusive = any(one.kind == "member" for task in group.containers for one in task.mounts)
+    exclusive |= any(one.access_mode.startswith("single") for one in group.csi.values())
     exclusive |= everywhere or any(port.static for port in group.ports.values())
     canaries = 0 if exclusive else min(update.extra, group.count)
     block = Block(
@@ -141,7 +143,14 @@ def _storage(group: Group) -> Iterator[Block]:
         yield Block("ephemeral_disk", size=size_mb)
     mounts = (one for task in group.containers for one in task.mounts)
     for name, kind in {one.source: one.kind for one in mounts if one.kind in VOLUME_KINDS}.items():
-        yield Block("volume", name, type="host", source=name, per_alloc=kind == "member" or None)
+        block = Block("volume", name, type="host", source=name, per_alloc=kind == "member" or None)
+        if csi := group.csi.get(name):
+            block.attributes.update(
+                type="csi", access_mode=csi.access_mode, attachment_mode=ATTACHMENT
+            )
+            if csi.access_mode.endswith("reader-only"):
+                block.attributes["read_only"] = True
+        yield block
 
 
 def _network(group: Group) -> Block:
@@ -172,6 +181,8 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
                 host_names=endpoint.web_names,
                 publish=not endpoint.local or None,
             )
+        elif endpoint.allow:
+            service.add("proxy", allow=endpoint.allow)
         # Each port gets no traffic while a check fails, and one restart is enough.
         for number, (task, check) in enumerate(checks, 1):
             service.blocks.append(_check(check, task, number, restarts=check.restarts and at == 0))

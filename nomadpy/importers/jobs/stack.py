@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
 from nomadpy.hcl.diagnostics import HclError, NamedText
 from nomadpy.importers.collisions import check_names
+from nomadpy.importers.jobs.csi_volumes import NeededVolume, csi_volumes
 from nomadpy.importers.jobs.groups import group_block
 from nomadpy.importers.jobs.hcl_text import Block
 from nomadpy.importers.jobs.names import Route, names_for, routes_of
@@ -46,6 +48,7 @@ class Stack(NamedTuple):
     jobs: list[JobText]
     variables: list[Variables]
     volumes: list[VolumeSet]
+    csi_volumes: Sequence[NeededVolume] = ()
 
 
 def stack_of(name: str, workloads: list[Workload]) -> Stack:
@@ -56,7 +59,7 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
         )
     _check_published(workloads)
     routes = routes_of(workloads)
-    stack = Stack(name, [], [], volume_sets(workloads))
+    stack = Stack(name, [], [], volume_sets(workloads), csi_volumes(workloads))
     ordered = _ordered(workloads)
     check_names(workloads)
     for workload in ordered:

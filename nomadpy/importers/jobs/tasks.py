@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import base64
 import itertools
+import json
 import math
 import posixpath
 from dataclasses import dataclass, field
 
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.model import (
+    MARK,
     MHZ_PER_CORE,
     Container,
     File,
@@ -95,11 +97,11 @@ def task_block(container: Container, group: Group, hosts: list[str], variables: 
                 read_only=one.read_only or None,
             )
     for download in container.downloads:
-        artifact = task.add("artifact", source=download.url, chown=True)
-        if download.name or not download.unpack:
-            artifact.add(
-                "options", archive="" if download.unpack else "false", filename=download.name
-            )
+        folder, name = posixpath.split(download.name)
+        destination = folder and f"local/{folder}"
+        artifact = task.add("artifact", source=download.url, destination=destination, chown=True)
+        if name or not download.unpack:
+            artifact.add("options", archive="" if download.unpack else "false", filename=name)
     if container.restart is not None:
         task.blocks.append(restart_block(container.restart))
     task.blocks.append(_resources(container))
@@ -158,7 +160,7 @@ def _binds(container: Container, group: Group) -> list[str]:
     folders = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
     binds = list(dict.fromkeys(_file_bind(one, at) for at, one in enumerate(container.files)))
     for one in container.mounts:
-        if one.kind == "host":
+        if one.kind in ("host", "sandbox"):
             binds.append((one.source, one.target, one.read_only))
         elif one.kind == "scratch":
             folder = folders.get(one.source) or slug("scratch", identifier(one.source))
@@ -200,6 +202,12 @@ def _template(file: File, number: int, variables: Variables) -> Block:
         decoded = "" if _is_text(content.content or b"") else " | base64Decode"
         item = f"(index . `{identifier(content.name)}`).Value{decoded}"
         data = f"{{{{ with nomadVar `{variables.keep(content)}` }}}}{{{{ {item} }}}}{{{{ end }}}}"
+    elif isinstance(content, str):
+        # Literal text and references alternate.
+        data = "".join(
+            f"{{{{ {'env ' * (at % 2)}{json.dumps(part)} }}}}"
+            for at, part in enumerate(content.split(MARK))
+        )
     elif not content or not _is_text(content):
         data = f"{{{{ base64Decode `{base64.b64encode(content).decode()}` }}}}"
     else:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from nomadpy.importers.jobs.csi_volumes import ATTACHMENT, MAX_MEMBERS
 from nomadpy.importers.jobs.groups import rule_block
 from nomadpy.importers.jobs.hcl_text import Block
 from nomadpy.importers.model import Group, Rule, Workload
 
-MAX_MEMBERS = 500
 # The user of an image is not known here, so every user has to be able to write.
 _PARAMETERS = {"mode": "0777"}
-_ACCESS, _ATTACHMENT = "single-node-writer", "file-system"
+_ACCESS = "single-node-writer"
 
 
 class VolumeSet(NamedTuple):
@@ -33,14 +33,14 @@ class VolumeSet(NamedTuple):
             "Name": name,
             "PluginID": "mkdir",
             "Parameters": _PARAMETERS,
-            "RequestedCapabilities": [{"AccessMode": _ACCESS, "AttachmentMode": _ATTACHMENT}],
+            "RequestedCapabilities": [{"AccessMode": _ACCESS, "AttachmentMode": ATTACHMENT}],
             "Constraints": constraints,
         }
 
     def specification(self, name: str) -> str:
         """One of them as `volume create` takes it."""
         body = Block("", type="host", name=name, namespace=self.namespace, plugin_id="mkdir")
-        body.add("capability", access_mode=_ACCESS, attachment_mode=_ATTACHMENT)
+        body.add("capability", access_mode=_ACCESS, attachment_mode=ATTACHMENT)
         body.add("parameters", **_PARAMETERS)
         body.blocks += map(rule_block, sorted(self.rules))
         advice = (
@@ -69,7 +69,9 @@ def volume_sets(workloads: list[Workload]) -> list[VolumeSet]:
 
 
 def _needed(workload: Workload, group: Group) -> Iterator[VolumeSet]:
-    mounts = [one for container in group.containers for one in container.mounts]
+    mounts = [
+        one for task in group.containers for one in task.mounts if one.source not in group.csi
+    ]
     shared = frozenset(one.source for one in mounts if one.kind == "volume")
     own = {one.source for one in mounts if one.kind == "member"}
     rules = {one for one in group.rules if not one.weight and "distinct" not in one.operator}

@@ -14,6 +14,15 @@ _QUANTITY = re.compile(
 )
 _UNITS = {"": 1, "m": 1e-3, "k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 _UNITS |= {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40}
+_UNUSED = {
+    **dict.fromkeys(
+        ("ConfigMap", "Secret", "PersistentVolumeClaim"), "no pod in the imported files uses it"
+    ),
+    **dict.fromkeys(
+        ("PersistentVolume", "StorageClass"),
+        "it is imported only if it names a CSI driver and a claim in the imported files uses it",
+    ),
+}
 
 
 class Objects:
@@ -54,6 +63,14 @@ class Objects:
         self._used.update(found)
         return found
 
+    def peek(self, kind: str) -> list[Field]:
+        """The objects of a kind, which count as used only after `use`."""
+        return [one for key, one in self._all.items() if key[0] == kind]
+
+    def use(self, document: Field) -> None:
+        """Count an object as used."""
+        self._used.add(document)
+
     def find(self, kind: str, namespace: str, name: str) -> Field | None:
         """One object, which counts as used."""
         found = self._all.get((kind, namespace, name))
@@ -65,12 +82,7 @@ class Objects:
         """Report every object that nothing references."""
         for (kind, _, _), one in self._all.items():
             if one not in self._used:
-                known = kind in ("ConfigMap", "Secret", "PersistentVolumeClaim")
-                one.skip(
-                    "no pod in the imported files uses it"
-                    if known
-                    else "this kind is not supported"
-                )
+                one.skip(_UNUSED.get(kind, "this kind is not supported"))
 
 
 def name_of(document: Field) -> str:

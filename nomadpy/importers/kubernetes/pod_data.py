@@ -4,67 +4,18 @@ from __future__ import annotations
 
 import posixpath
 import re
-from dataclasses import dataclass, field
 
 from nomadpy.importers.docker import NEEDS_VOLUMES
-from nomadpy.importers.kubernetes.objects import Objects, data_of
-from nomadpy.importers.model import Container, File, Group, Mount, Secret, reference, slug
+from nomadpy.importers.kubernetes.claims import read_claim
+from nomadpy.importers.kubernetes.downward import fact
+from nomadpy.importers.kubernetes.pod import Pod
+from nomadpy.importers.model import Container, File, Mount, Secret, slug
 from nomadpy.importers.source import Field
 
 MAX_VALUE = 1024 * 1024
+MAX_DIRECTORY = 256 * 1024
+"""Such directories share the task's small secrets directory."""
 _VARIABLE = re.compile(r"\$\$|\$\(([^()]*)\)")
-
-
-@dataclass
-class Pod:
-    """A pod template being imported.
-
-    claims: the volume for each claim template. ports: maps pod port names to labels.
-    """
-
-    objects: Objects
-    namespace: str
-    spec: Field
-    group: Group
-    labels: dict[str, str]
-    claims: dict[str, str] = field(default_factory=dict)
-    ports: dict[str, str] = field(default_factory=dict)
-
-    def port(self, port: Field) -> str:
-        """The label of a port that is given by its number or name."""
-        if port.required().isdecimal():
-            return self.group.port(port.integer(least=1, most=65535))
-        if port.text() not in self.ports:
-            raise port.invalid("a port number or the name of a container port")
-        return self.ports[port.text()]
-
-    def items(self, kind: str, source: Field, keys: list[str]) -> dict[str, bytes | Secret]:
-        """Items of the ConfigMap or Secret that `source` names; all without `keys`. The user supplies what the files lack."""
-        name = (source["secretName"] or source["name"]).required()
-        optional = source["optional"].flag()
-        document = self.objects.find(kind, self.namespace, name)
-        prefix = name.replace("-", "_")
-        if document is None:
-            if optional:
-                source.skip(f"this optional {kind} is not in the imported files")
-                return {}
-            if not keys:
-                raise source.error(
-                    f'requires every key of {kind} "{name}"; add the file that defines it'
-                )
-            return {key: Secret(f"{prefix}__{key}", None, f"{kind}/{name}/{key}") for key in keys}
-        data = data_of(document)
-        if not optional and (missing := [key for key in keys if key not in data]):
-            raise source.error(
-                f'requires key "{missing[0]}", which is missing from {kind} "{name}"'
-            )
-        return {
-            key: Secret(f"{prefix}__{key}", value, f"{kind}/{name}/{key}")
-            if kind == "Secret"
-            else value
-            for key, value in data.items()
-            if key in keys or not keys
-        }
 
 
 def expand(text: Field, env: dict[str, str]) -> str:
@@ -91,8 +42,8 @@ def add_environment(pod: Pod, spec: Field, container: Container) -> None:
             kind = "Secret" if origin["secretKeyRef"] else "ConfigMap"
             for item in pod.items(kind, source, [source["key"].required()]).values():
                 env[name] = _as_text(item, container, entry)
-        elif fact := _fact(pod, origin["fieldRef"]):
-            env[name] = fact
+        elif (value := fact(pod, origin, spec)) is not None:
+            env[name] = value
         else:
             entry.skip("this value is not available to tasks")
 
@@ -103,25 +54,6 @@ def _as_text(item: bytes | Secret, container: Container, entry: Field) -> str:
     if "\0" in text or text.encode() != content:
         raise entry.error("puts binary data in an environment variable; mount it as a file instead")
     return container.reveal(item) if isinstance(item, Secret) else text
-
-
-def _fact(pod: Pod, source: Field) -> str:
-    source.ignore("apiVersion")
-    group, node = pod.group, reference("attr.unique.network.ip-address")
-    path = source["fieldPath"].text()
-    if path == "status.podIP" and group.network != "host":
-        # Tasks are told their address along with a port.
-        return reference(f"NOMAD_ALLOC_IP_{next(iter(group.ports), '') or group.port(0)}")
-    facts = {
-        "metadata.name": group.hostname or f"{group.name}-{reference('NOMAD_SHORT_ALLOC_ID')}",
-        "metadata.namespace": reference("NOMAD_NAMESPACE"),
-        "metadata.uid": reference("NOMAD_ALLOC_ID"),
-        "spec.nodeName": reference("node.unique.name"),
-        "status.hostIP": node,
-        "status.podIP": node,
-        **{f"metadata.labels['{key}']": value for key, value in pod.labels.items()},
-    }
-    return facts.get(path, "")
 
 
 def add_mounts(pod: Pod, spec: Field, container: Container) -> None:
@@ -139,6 +71,7 @@ def add_mounts(pod: Pod, spec: Field, container: Container) -> None:
                         original=f"{name} of {pod.group.name}",
                     ),
                     entry,
+                    pod,
                 )
             )
         elif name in volumes:
@@ -148,72 +81,104 @@ def add_mounts(pod: Pod, spec: Field, container: Container) -> None:
 
 
 def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: Container) -> None:
-    if volume["configMap"] or volume["secret"]:
-        container.files += _files(pod, volume, entry, 0o644)
+    if volume["configMap"] or volume["secret"] or volume["downwardAPI"]:
+        container.files += _mounted(_contents(pod, volume, 0o644), entry, mount, pod)
     elif projected := volume["projected"]:
-        for source in projected["sources"]:
-            container.files += _files(pod, source, entry, projected["defaultMode"].file_mode(0o644))
+        mode = projected["defaultMode"].file_mode(0o644)
+        files = [one for source in projected["sources"] for one in _contents(pod, source, mode)]
+        container.files += _mounted(files, entry, mount, pod)
     elif claim := volume["persistentVolumeClaim"]:
         name = claim["claimName"].required()
         mount = mount._replace(
             source=slug(name), original=name, read_only=claim["readOnly"].flag() or mount.read_only
         )
         if document := pod.objects.find("PersistentVolumeClaim", pod.namespace, name):
-            read_claim(document)
+            if csi := read_claim(pod.objects, document):
+                pod.group.csi[mount.source] = csi
         else:
             claim.differs(
                 "the claim is not in the imported files, so a node must have a host volume with this name"
             )
-        container.mounts.append(
-            _part(mount._replace(kind="volume" if document else "external"), entry)
-        )
+        mount = mount._replace(kind="volume" if document else "external")
+        container.mounts.append(_part(mount, entry, pod))
     elif host := volume["hostPath"]:
         host.differs(NEEDS_VOLUMES)
         path = posixpath.join(host["path"].required(), *entry["subPath"].texts())
         container.mounts.append(mount._replace(kind="host", source=path))
     elif set(volume.entries()) <= {"name", "emptyDir"}:
         volume["emptyDir"].accept(medium="")
-        container.mounts.append(_part(mount, entry))
+        container.mounts.append(_part(mount, entry, pod))
     else:
         entry.skip("this volume type is not supported")
 
 
-def _part(mount: Mount, entry: Field) -> Mount:
+def _part(mount: Mount, entry: Field, pod: Pod) -> Mount:
     if not entry["subPath"].text():
         return mount
+    if mount.kind != "scratch" and mount.source in pod.group.csi:
+        raise entry["subPath"].error("is not supported on a CSI volume; mount the whole volume")
     entry["subPath"].differs("the subdirectory becomes a separate volume")
     part = entry["subPath"].text()
     original = posixpath.normpath(f"{mount.original or mount.source}/{part}")
     return mount._replace(source=slug(mount.source, part), original=original)
 
 
-def read_claim(claim: Field) -> None:
-    """Report how a host volume differs from a claim."""
-    claim.ignore("apiVersion", "kind", "status")
-    spec = claim["spec"]
-    spec.accept(volumeMode="Filesystem")
-    spec["resources"].skip("the volume is a directory on a single node and has no size limit")
-    if any(mode.endswith("Many") for mode in spec["accessModes"].texts()):
-        spec["accessModes"].differs("all pods that use the volume run on its node")
-
-
-def _files(pod: Pod, volume: Field, entry: Field, mode: int) -> list[File]:
-    source = volume["secret"] or volume["configMap"]
+def _contents(pod: Pod, volume: Field, mode: int) -> list[File]:
+    """Return a source's files, with targets that are relative to the volume."""
+    source = volume["secret"] or volume["configMap"] or volume["downwardAPI"]
     if not source:
+        volume.skip("there is no Kubernetes API; tasks have workload identities instead")
         return []
     mode = source["defaultMode"].file_mode(mode)
-    chosen = {
-        one["path"].required(): (one["key"].required(), one["mode"].file_mode(mode))
-        for one in source["items"]
-    }
-    target, part = entry["mountPath"].text(), entry["subPath"].text()
-    keys = [key for key, _ in chosen.values()]
+    chosen = {_relative(one["path"]): one for one in source["items"]}
+    if volume["downwardAPI"]:
+        facts = {path: fact(pod, one, pod.spec) for path, one in chosen.items()}
+        for path in (path for path, value in facts.items() if value is None):
+            chosen[path].skip("this value is not available to tasks")
+        return [
+            File(path, value, chosen[path]["mode"].file_mode(mode))
+            for path, value in facts.items()
+            if value is not None
+        ]
+    keys = [one["key"].required() for one in chosen.values()]
     items = pod.items("Secret" if volume["secret"] else "ConfigMap", source, keys)
-    paths = chosen or {key: (key, mode) for key in items}
-    if part and part not in paths:
-        entry.skip("subPath does not match any item in the volume")
+    if not chosen:
+        return [File(_relative(source, key), item, mode) for key, item in items.items()]
     return [
-        File(target if part else posixpath.join(target, path), items[key], its_mode)
-        for path, (key, its_mode) in paths.items()
-        if key in items and part in ("", path)
+        File(path, items[one["key"].text()], one["mode"].file_mode(mode))
+        for path, one in chosen.items()
+        if one["key"].text() in items
+    ]
+
+
+def _relative(origin: Field, path: str = "") -> str:
+    path = posixpath.normpath(path or origin.required())
+    if path.startswith("/") or path.split("/")[0] in (".", ".."):
+        raise origin.error("has a file name that leads outside the volume")
+    return path
+
+
+def _mounted(files: list[File], entry: Field, mount: Mount, pod: Pod) -> list[File]:
+    """Mount the files as one read-only directory, which hides what the image has there."""
+    if part := entry["subPath"].text():
+        found = [one._replace(target=mount.target) for one in files if one.target == part]
+        if not found:
+            entry.skip("subPath does not match any item in the volume")
+        return found
+    target = posixpath.normpath(mount.target)
+    containers = (*pod.spec["containers"], *pod.spec["initContainers"])
+    siblings = next(list(one["volumeMounts"]) for one in containers if entry in one["volumeMounts"])
+    # Docker cannot create a mount point in a read-only directory.
+    has_nested = any(
+        one["mountPath"].text().startswith(f"{target}/") for one in siblings if one is not entry
+    )
+    is_large = (
+        sum(len(one.content) for one in files if isinstance(one.content, bytes)) > MAX_DIRECTORY
+    )
+    whole = None if has_nested or is_large else mount._replace(target=target, read_only=True)
+    if whole is None:
+        reason = "another volume is mounted inside it" if has_nested else "it is over 256 KiB"
+        entry.differs(f"the image's files in this directory stay visible, because {reason}")
+    return [
+        one._replace(target=posixpath.join(target, one.target), copied_with=whole) for one in files
     ]

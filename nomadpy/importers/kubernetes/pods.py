@@ -5,7 +5,8 @@ from __future__ import annotations
 from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement
-from nomadpy.importers.kubernetes.pod_data import Pod, add_environment, add_mounts, expand
+from nomadpy.importers.kubernetes.pod import Pod
+from nomadpy.importers.kubernetes.pod_data import add_environment, add_mounts, expand
 from nomadpy.importers.model import MIB, Check, Container, slug
 from nomadpy.importers.source import Field
 
@@ -17,7 +18,6 @@ def read_pod(pod: Pod) -> None:
         dnsPolicy="ClusterFirst",
         schedulerName="default-scheduler",
         automountServiceAccountToken="false",
-        enableServiceLinks="false",
     )
     if spec["hostNetwork"].flag():
         group.network, group.hostname = "host", ""
@@ -115,26 +115,29 @@ def _resources(spec: Field, container: Container) -> None:
 
 def _probes(pod: Pod, spec: Field, container: Container) -> None:
     if spec["readinessProbe"]:
-        container.checks.append(_check(pod, spec["readinessProbe"], restarts=False))
+        container.checks.append(_check(pod, spec, spec["readinessProbe"], restarts=False))
     if spec["livenessProbe"]:
-        container.checks.append(_check(pod, spec["livenessProbe"], restarts=True))
+        container.checks.append(_check(pod, spec, spec["livenessProbe"], restarts=True))
         if startup := spec["startupProbe"]:
-            first = _check(pod, startup, restarts=False)
+            first = _check(pod, spec, startup, restarts=False)
             container.checks[-1].grace_s += first.grace_s + first.failures * first.interval_s
             startup.differs(
                 "the probe is not run; instead, the liveness probe's grace period is extended by its maximum duration"
             )
 
 
-def _check(pod: Pod, probe: Field, *, restarts: bool) -> Check:
-    probe.accept(successThreshold="1")
+def _check(pod: Pod, container: Field, probe: Field, *, restarts: bool) -> Check:
+    """The API server replaces 0 by the default. The kubelet expands only literal variables in a command."""
+    for usual in ("0", "1"):
+        probe.accept(successThreshold=usual)
+    literal = {one["name"].text(): one["value"].text() for one in container["env"]}
     check = Check(
         "script",
-        command=probe["exec"]["command"].texts(),
-        interval_s=probe["periodSeconds"].integer(10),
-        timeout_s=probe["timeoutSeconds"].integer(1),
+        command=[expand(one, literal) for one in probe["exec"]["command"].each()],
+        interval_s=probe["periodSeconds"].integer() or 10,
+        timeout_s=probe["timeoutSeconds"].integer() or 1,
         grace_s=probe["initialDelaySeconds"].integer(),
-        failures=probe["failureThreshold"].integer(3),
+        failures=probe["failureThreshold"].integer() or 3,
         restarts=restarts,
     )
     for key, kind in (("httpGet", "http"), ("tcpSocket", "tcp"), ("grpc", "grpc")):

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
+import re
+
 from nomadpy.importers.kubernetes.objects import name_of, quantity, selects, share
-from nomadpy.importers.kubernetes.pod_data import Pod
+from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.model import Endpoint, Scaling, Workload, slug
 from nomadpy.importers.source import Field
 
 Targets = list[tuple[Workload, Pod]]
 """The workloads in the namespace of the object."""
+MAX_LINKS = 50
 _TYPES = {one: one for one in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")}
 
 
@@ -36,7 +40,7 @@ def add_service(service: Field, targets: Targets) -> None:
             }
             ports = pod.group.ports.items()
             endpoints = [
-                Endpoint("", label, one.inside, udp=label in udp)
+                Endpoint("", label, one.inside, udp=label in udp, is_headless=True)
                 for label, one in ports
                 if one.inside
             ]
@@ -50,19 +54,68 @@ def add_service(service: Field, targets: Targets) -> None:
 
 
 def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
-    port.ignore("name", "appProtocol")
+    port.ignore("appProtocol")
     port["port"].required()
-    found = Endpoint("", pod.port(port["targetPort"] or port["port"]), port["port"].port())
+    target = port["port"] if port["targetPort"].text() in ("", "0") else port["targetPort"]
+    found = Endpoint("", pod.port(target), port["port"].port(), port_name=port["name"].text())
     found.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
     if found.udp:
         port.differs("pods must use the published UDP port; they cannot reach it by name")
     kind = spec["type"].choice(_TYPES, "ClusterIP")
-    if kind == "NodePort" and port["nodePort"]:
+    if kind == "NodePort" and port["nodePort"].port():
         found.published = port["nodePort"].port()
     elif kind in ("NodePort", "LoadBalancer"):
-        found.published = found.port
-        port.differs(f"every node listens on port {found.port}")
+        pod.unassigned.append((found, port))
     return found
+
+
+def publish_ports(targets: Targets) -> None:
+    """Publish each load balancer's port, or a free one if another service or ingress has it."""
+    endpoints = [one for _, pod in targets for one in pod.group.endpoints]
+    taken = {(one.published, one.udp) for one in endpoints}
+    if any(one.routes for one in endpoints):
+        taken |= {(80, False), (443, False)}
+    chosen: dict[Field, int] = {}
+    waiting = [pair for _, pod in targets for pair in pod.unassigned]
+    for endpoint, port in sorted(waiting, key=lambda pair: (pair[1].file, pair[1].line)):
+        if port not in chosen:
+            numbers = itertools.chain([endpoint.port], itertools.count(8000 + endpoint.port % 1000))
+            chosen[port] = next(one for one in numbers if (one, endpoint.udp) not in taken)
+            taken.add((chosen[port], endpoint.udp))
+            moved = f", because {endpoint.port} is taken" if chosen[port] != endpoint.port else ""
+            port.differs(f"every node listens on port {chosen[port]}{moved}")
+        endpoint.published = chosen[port]
+
+
+def add_service_links(targets: Targets) -> None:
+    """Set NAME_SERVICE_HOST and NAME_SERVICE_PORT for the services in each pod's namespace, as the kubelet does."""
+    links: dict[str, dict[str, str]] = {}
+    for _, pod in targets:
+        for one in pod.group.endpoints:
+            if one.original and not one.is_headless:
+                name, own = (
+                    one.original.upper().replace("-", "_"),
+                    links.setdefault(pod.namespace, {}),
+                )
+                own[f"{name}_SERVICE_HOST"] = one.original
+                own.setdefault(f"{name}_SERVICE_PORT", str(one.port))
+    for _, pod in targets:
+        own = dict(sorted(links.get(pod.namespace, {}).items()))
+        if not pod.spec["enableServiceLinks"].flag(True) or pod.group.network == "host":
+            continue
+        if len(own) > 2 * MAX_LINKS:
+            pod.spec.differs(
+                f"with over {MAX_LINKS} services, NAME_SERVICE_HOST variables are not set"
+            )
+            continue
+        for container in pod.group.containers:
+            container.env = own | container.env
+            container.entrypoint = [_with_links(word, own) for word in container.entrypoint]
+            container.args = [_with_links(word, own) for word in container.args]
+
+
+def _with_links(word: str, links: dict[str, str]) -> str:
+    return re.sub(r"\$\((\w+)\)", lambda found: links.get(found[1], found[0]), word)
 
 
 def add_autoscaler(autoscaler: Field, targets: Targets) -> None:

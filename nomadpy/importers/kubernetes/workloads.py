@@ -3,10 +3,19 @@
 from __future__ import annotations
 
 from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.kubernetes.claims import read_claim
+from nomadpy.importers.kubernetes.ingress import add_ingress
+from nomadpy.importers.kubernetes.network_policies import add_network_policies
 from nomadpy.importers.kubernetes.objects import Objects, name_of, share
-from nomadpy.importers.kubernetes.pod_data import Pod, read_claim
+from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.pods import read_pod
-from nomadpy.importers.kubernetes.services import add_autoscaler, add_budget, add_service
+from nomadpy.importers.kubernetes.services import (
+    add_autoscaler,
+    add_budget,
+    add_service,
+    add_service_links,
+    publish_ports,
+)
 from nomadpy.importers.model import Group, Restart, Schedule, Update, Workload, reference, slug
 from nomadpy.importers.source import Field
 
@@ -15,7 +24,7 @@ REASONS = {
     "serviceAccountName serviceAccount": "tasks use workload identities, and there is no Kubernetes API",
     "imagePullSecrets": "add an auth block to the task or the docker plugin",
     "tolerations": "nodes have no taints; use node pools to separate jobs",
-    "storageClassName volumeName": "volumes are directories on a single node",
+    "storageClassName volumeName": "the volume is a directory on one node; for CSI, import the StorageClass or PersistentVolume too",
     "lifecycle": "container lifecycle hooks are not supported; use a poststart or poststop task",
     "podAffinity": "put tasks that must run together in the same group",
     "priorityClassName": "set priority in the job",
@@ -28,6 +37,7 @@ REASONS = {
 }
 _REFERRING = {
     "Service": add_service,
+    "Ingress": add_ingress,
     "HorizontalPodAutoscaler": add_autoscaler,
     "PodDisruptionBudget": add_budget,
 }
@@ -40,6 +50,9 @@ def read(inputs: Inputs) -> list[Workload]:
     for kind, add in _REFERRING.items():
         for one in objects.of_kind(kind):
             add(one, [pair for pair in found if pair[1].namespace == objects.namespace(one)])
+    publish_ports(found)
+    add_service_links(found)
+    add_network_policies(objects, found, has_network=inputs.cluster.network)
     for one in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(one) for _, pod in found):
             one.skip("no pod in the imported files belongs to it")
@@ -55,7 +68,9 @@ def _workload(objects: Objects, document: Field) -> tuple[Workload, Pod]:
     owner.ignore("selector")
     labels = template["metadata"]["labels"].mapping()
     group = Group(name, meta=document["metadata"]["labels"].mapping() | labels)
-    pod = Pod(objects, objects.namespace(document), template["spec"], group, labels)
+    pod = Pod(
+        objects, objects.namespace(document), template["spec"], group, labels, template["metadata"]
+    )
     workload = Workload(name, document, [group], namespace=pod.namespace)
     pod.spec.accept(restartPolicy="Always")
     _KINDS[kind](spec, workload, pod)
@@ -92,8 +107,9 @@ def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
     if spec["podManagementPolicy"].text() != "Parallel" and pod.group.count > 1:
         spec["replicas"].differs("the instances start in parallel, not in order")
     for claim in spec["volumeClaimTemplates"]:
-        read_claim(claim)
-        pod.claims[name_of(claim)] = slug(name_of(claim), workload.id)
+        name = pod.claims[name_of(claim)] = slug(name_of(claim), workload.id)
+        if csi := read_claim(pod.objects, claim):
+            pod.group.csi[name] = csi
 
 
 def _daemon_set(spec: Field, workload: Workload, pod: Pod) -> None:

@@ -84,7 +84,7 @@ def _port_errors(service: Service, proxy: ServiceProxy) -> list[str]:
     problems = []
     if not 0 <= proxy.port <= 65535:
         problems.append(f"port {proxy.port} is not between 1 and 65535")
-    if not proxy.port and not proxy.host_names:
+    if not proxy.port and not proxy.host_names and proxy.allow is None:
         problems.append("either port or host_names is required")
     if not service.port_label:
         problems.append(f"service {go_quote(service.name)} has no port for the proxy to connect to")

@@ -81,7 +81,6 @@ spec:
               args: [wget, -q, -O-, "http://site.default.svc.cluster.local/"]
               resources: {limits: {memory: 32Mi}}
 ---
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata: {name: closed}
-spec: {podSelector: {}}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: site}

@@ -1,0 +1,78 @@
+"""Import PersistentVolumeClaims: as CSI volumes if the files name their driver, and otherwise as host volumes."""
+
+from __future__ import annotations
+
+import math
+
+from nomadpy.importers.kubernetes.objects import Objects, name_of, quantity
+from nomadpy.importers.model import CsiVolume
+from nomadpy.importers.source import Field
+
+_ACCESS = {
+    "ReadWriteOnce": "single-node-writer",
+    "ReadWriteOncePod": "single-node-writer",
+    "ReadOnlyMany": "multi-node-reader-only",
+    "ReadWriteMany": "multi-node-multi-writer",
+}
+_RESERVED = "csi.storage.k8s.io/"
+_DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
+
+
+def read_claim(objects: Objects, claim: Field) -> CsiVolume | None:
+    """Return the claim's CSI volume, or report how a host volume differs from it."""
+    claim.ignore("apiVersion", "kind", "status")
+    spec = claim["spec"]
+    spec.accept(volumeMode="Filesystem")
+    if volume := _bound(objects, claim) or _provisioned(objects, spec):
+        spec.ignore("volumeName", "storageClassName")
+        spec.differs(f'a CSI plugin with the ID "{volume.plugin}" must be running')
+        modes = [one.choice(_ACCESS, "") for one in spec["accessModes"]]
+        size = math.ceil(quantity(spec["resources"]["requests"]["storage"]))
+        return volume._replace(access_mode=min(modes, default=volume.access_mode), size_bytes=size)
+    spec["resources"].skip("the volume is a directory on a single node and has no size limit")
+    if any(mode.endswith("Many") for mode in spec["accessModes"].texts()):
+        spec["accessModes"].differs("all pods that use the volume run on its node")
+    return None
+
+
+def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
+    for one in objects.peek("PersistentVolume"):
+        spec, wanted = one["spec"], claim["spec"]["volumeName"].value
+        holder = spec["claimRef"]
+        is_bound = name_of(one) == wanted or (
+            holder["name"].value == claim["metadata"]["name"].value
+            and holder["namespace"].value in (None, objects.namespace(claim))
+        )
+        if is_bound and (csi := spec["csi"]):
+            objects.use(one)
+            spec.ignore("capacity", "accessModes", "storageClassName", "claimRef")
+            spec.accept(volumeMode="Filesystem", persistentVolumeReclaimPolicy="Retain")
+            return CsiVolume(
+                csi["driver"].required(),
+                external_id=csi["volumeHandle"].required(),
+                context=csi["volumeAttributes"].mapping(),
+                fs_type=csi["fsType"].text(),
+                mount_flags=spec["mountOptions"].texts(),
+            )
+    return None
+
+
+def _provisioned(objects: Objects, spec: Field) -> CsiVolume | None:
+    wanted = spec["storageClassName"]
+    for one in objects.peek("StorageClass"):
+        is_default = one["metadata"]["annotations"][_DEFAULT_CLASS].flag()
+        plugin = one["provisioner"].text()
+        if (name_of(one) == wanted.value if wanted else is_default) and "/" not in plugin:
+            objects.use(one)
+            one.ignore("allowVolumeExpansion", "volumeBindingMode")
+            one.accept(reclaimPolicy="Retain")
+            parameters = one["parameters"].entries()
+            return CsiVolume(
+                one["provisioner"].required(),
+                parameters={
+                    k: v.text() for k, v in parameters.items() if not k.startswith(_RESERVED)
+                },
+                fs_type=one["parameters"][f"{_RESERVED}fstype"].text(),
+                mount_flags=one["mountOptions"].texts(),
+            )
+    return None

@@ -1,0 +1,51 @@
+"""The downward API: facts about a pod and its containers, for environment variables and files."""
+
+from __future__ import annotations
+
+import json
+import math
+
+from nomadpy.importers.kubernetes.objects import quantity
+from nomadpy.importers.kubernetes.pod import Pod
+from nomadpy.importers.model import reference
+from nomadpy.importers.source import Field
+
+
+def fact(pod: Pod, origin: Field, container: Field) -> str | None:
+    """Return the value of a `fieldRef` or `resourceFieldRef`, or None if tasks have no equivalent."""
+    if origin["resourceFieldRef"]:
+        return _resource(pod, origin["resourceFieldRef"], container)
+    source = origin["fieldRef"]
+    source.ignore("apiVersion")
+    group, node = pod.group, reference("attr.unique.network.ip-address")
+    path = source["fieldPath"].text()
+    if path in ("status.podIP", "status.podIPs") and group.network != "host":
+        # Tasks are told their address along with a port.
+        return reference(f"NOMAD_ALLOC_IP_{next(iter(group.ports), '') or group.port(0)}")
+    for name in ("labels", "annotations"):
+        prefix = f"metadata.{name}"
+        if path.startswith(prefix):
+            items = pod.metadata[name].mapping()
+            if path == prefix:
+                return "\n".join(f"{key}={json.dumps(items[key])}" for key in sorted(items))
+            return items.get(path.removeprefix(f"{prefix}['").removesuffix("']"), "")
+    return {
+        "metadata.name": group.hostname or f"{group.name}-{reference('NOMAD_SHORT_ALLOC_ID')}",
+        "metadata.namespace": reference("NOMAD_NAMESPACE"),
+        "metadata.uid": reference("NOMAD_ALLOC_ID"),
+        "spec.nodeName": reference("node.unique.name"),
+        **dict.fromkeys(("status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"), node),
+    }.get(path)
+
+
+def _resource(pod: Pod, source: Field, container: Field) -> str | None:
+    """An unset limit stands for the node's capacity, which is not known here."""
+    if name := source["containerName"].text():
+        known = (*pod.spec["containers"], *pod.spec["initContainers"])
+        container = next((one for one in known if one["name"].text() == name), container)
+    kind, _, resource = source["resource"].required().partition(".")
+    resources = container["resources"]
+    amount = resources[kind][resource] or resources["limits"][resource]
+    if not amount and kind != "requests":
+        return None
+    return str(math.ceil(round(quantity(amount) / (quantity(source["divisor"]) or 1), 6)))

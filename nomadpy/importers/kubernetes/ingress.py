@@ -1,0 +1,101 @@
+"""Import Ingress objects as routes to the endpoints of their services."""
+
+from __future__ import annotations
+
+import math
+import re
+
+from nomadpy.importers.kubernetes.services import Targets
+from nomadpy.importers.model import Endpoint, Ingress
+from nomadpy.importers.source import Field
+from nomadpy.models.network.ingress import is_valid_host, is_valid_path
+
+_NGINX = "nginx.ingress.kubernetes.io/"
+_HARMLESS = re.compile(
+    r"kubernetes\.io/(ingress\.class|tls-acme)|(.*\.)?(cert-manager\.io|helm\.sh|argoproj\.io)/.*"
+    r"|kubectl\.kubernetes\.io/.*|external-dns\.alpha\.kubernetes\.io/.*"
+    r"|traefik\.ingress\.kubernetes\.io/router\.(entrypoints|tls|tls\.certresolver)"
+)
+_SIZE = re.compile(r"(\d{1,9})([kmg]?)", re.IGNORECASE)
+_MEGABYTES = {"": 2**-20, "k": 2**-10, "m": 1, "g": 1024}
+
+
+def add_ingress(ingress: Field, targets: Targets) -> None:
+    """Add a route for each path. An unknown annotation blocks all of them, because it may protect the service."""
+    spec, annotations = ingress["spec"], ingress["metadata"]["annotations"]
+    settings = _settings(annotations)
+    unknown = [
+        name
+        for name, one in annotations.entries().items()
+        if not one.read and not _HARMLESS.fullmatch(name)
+    ]
+    if unknown:
+        ingress.skip(
+            f'annotation "{unknown[0]}" is not supported and may protect the service, so no route is created'
+        )
+        return
+    annotations.read = True
+    spec.ignore("ingressClassName")
+    secured = {host for one in spec["tls"] for host in one["hosts"].texts()}
+    for one in spec["tls"]:
+        one["secretName"].skip(
+            "the route gets an automatic certificate; to use your own, see `nomadpy ingress certificate upload`"
+        )
+    (spec["defaultBackend"] or spec["backend"]).skip("a route needs a host name; add a rule")
+    for rule in spec["rules"]:
+        host = rule["host"].text().lower()
+        if not is_valid_host(host):
+            rule.skip("a route needs a host name; set host")
+            continue
+        route = settings._replace(
+            host_names=(host,), redirect=settings.redirect and host in secured
+        )
+        for path in rule["http"]["paths"]:
+            _add_path(path, route, targets)
+
+
+def _settings(annotations: Field) -> Ingress:
+    def option(name: str) -> Field:
+        return annotations[_NGINX + name]
+
+    size = _SIZE.fullmatch(option("proxy-body-size").text("0"))
+    if size is None:
+        raise option("proxy-body-size").invalid("a size such as 8m")
+    protocol = {"HTTP": "", "GRPC": "grpc"}.get(str(option("backend-protocol").value).upper())
+    if protocol is not None:
+        option("backend-protocol").text()
+    annotations.accept(**{f"{_NGINX}force-ssl-redirect": "false"})
+    return Ingress(
+        (),
+        redirect=option("ssl-redirect").flag(True),
+        protocol=protocol or "",
+        sticky=option("affinity").choice({"cookie": True}, False),
+        max_body_mb=0 if protocol else math.ceil(int(size[1]) * _MEGABYTES[size[2].lower()]),
+        timeout_s=option("proxy-read-timeout").integer(most=86400),
+    )
+
+
+def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
+    prefix, backend = path["path"].text() or "/", path["backend"]
+    name = (backend["service"]["name"] or backend["serviceName"]).text()
+    port = backend["service"]["port"]
+    wanted = (port["number"] or port["name"] or backend["servicePort"]).text()
+    endpoints = [
+        one
+        for _, pod in targets
+        for one in pod.group.endpoints
+        if one.original == name and _is_port(one, wanted)
+    ]
+    if not endpoints:
+        path.skip("its service port is not in the imported files")
+    elif not is_valid_path(prefix):
+        path.skip("only plain path prefixes are supported, not regular expressions")
+    elif path["pathType"].text() == "Exact":
+        path.skip("a route would also expose the paths below it; use pathType Prefix")
+    else:
+        for one in endpoints:
+            one.routes.append(route._replace(paths=() if prefix == "/" else (prefix,)))
+
+
+def _is_port(endpoint: Endpoint, wanted: str) -> bool:
+    return not endpoint.udp and bool(wanted) and wanted in (str(endpoint.port), endpoint.port_name)

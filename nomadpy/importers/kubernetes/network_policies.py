@@ -1,0 +1,159 @@
+"""Import NetworkPolicy objects.
+
+Pods reach services by name through the node's proxy, which a job's `network_policy` does not cover. So the callers that a policy
+allows are also listed in the `proxy` block of each service.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator
+
+from nomadpy.importers.kubernetes.objects import Objects, name_of, selects
+from nomadpy.importers.kubernetes.pod import Pod
+from nomadpy.importers.kubernetes.services import Targets
+from nomadpy.importers.model import NetworkPolicy, Workload
+from nomadpy.importers.source import Field
+
+EVERYONE = "*"
+
+
+def add_network_policies(objects: Objects, targets: Targets, *, has_network: bool) -> None:
+    """Give each job the union of the policies that select its pod. `targets` spans all namespaces."""
+    policies = objects.of_kind("NetworkPolicy")
+    labels = {
+        name_of(one): one["metadata"]["labels"].mapping()
+        for one in (objects.of_kind("Namespace") if policies else ())
+    }
+    unused = set(policies)
+    for workload, pod in targets:
+        own = [
+            one
+            for one in policies
+            if objects.namespace(one) == pod.namespace
+            and _matches(one["spec"]["podSelector"], pod.labels)
+        ]
+        if own and pod.group.network != "host":
+            unused.difference_update(own)
+            _apply(own, workload, pod, _Peers(pod.namespace, targets, labels))
+            workload.policy = workload.policy if has_network else None
+    for one in policies:
+        if one in unused:
+            one.skip("it selects no pod in the imported files, other than host network pods")
+        elif has_network:
+            one.differs("its jobs run only on nodes in the cluster network")
+        else:
+            one.differs("without the cluster network, it restricts only who can use a Service")
+
+
+class _Peers:
+    def __init__(self, namespace: str, targets: Targets, labels: dict[str, dict[str, str]]) -> None:
+        self._namespace = namespace
+        self._targets = targets
+        self._labels = labels
+
+    def callers(self, rule: Field) -> Iterator[str]:
+        """Yield the `allow_from` entries of an ingress rule."""
+        rule["ports"].skip("the allowed callers can connect to every port")
+        if not list(rule["from"]):
+            rule.read = True
+            yield EVERYONE
+        for peer in rule["from"]:
+            if peer["ipBlock"]:
+                peer.skip("callers cannot be selected by address")
+                continue
+            found = [
+                f"{job.namespace}/{job.id}" for job, pod in self._targets if self._is(peer, pod)
+            ]
+            if not found:
+                peer.skip("it selects no pod in the imported files")
+            elif not peer["podSelector"].entries():
+                peer.differs("only the pods in the imported files are allowed")
+            yield from found
+
+    def _is(self, peer: Field, pod: Pod) -> bool:
+        spaces = peer["namespaceSelector"]
+        labels = {
+            **self._labels.get(pod.namespace, {}),
+            "kubernetes.io/metadata.name": pod.namespace,
+        }
+        is_near = _matches(spaces, labels) if spaces else pod.namespace == self._namespace
+        return _matches(peer["podSelector"], pod.labels) and is_near
+
+
+def _matches(selector: Field, labels: dict[str, str]) -> bool:
+    return selects(selector, labels) or not selector
+
+
+def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -> None:
+    inbound = [one for one in policies if _has_type(one["spec"], "Ingress")]
+    outbound = [one for one in policies if _has_type(one["spec"], "Egress")]
+    callers = {
+        name for one in inbound for rule in one["spec"]["ingress"] for name in peers.callers(rule)
+    }
+    egress = _egress([rule for one in outbound for rule in one["spec"]["egress"]])
+    is_open = not inbound or EVERYONE in callers
+    workload.policy = NetworkPolicy(
+        allow_from=(EVERYONE,) if is_open else tuple(sorted(callers)),
+        isolate=not is_open,
+        egress=egress if outbound else None,
+    )
+    for one in outbound:
+        one["spec"].differs("egress rules restrict only connections that leave the cluster")
+    endpoints = [] if is_open else pod.group.endpoints
+    public = {one.label for one in endpoints if one.published or one.routes or one.udp}
+    for endpoint in endpoints:
+        if endpoint.label not in public:
+            endpoint.allow = sorted(callers | {f"{workload.namespace}/{workload.id}"})
+    if not is_open and (public or set(pod.group.ports) - {one.label for one in endpoints}):
+        inbound[0].differs(
+            f'job "{workload.id}" has ports that anyone who reaches its node can use: those that are '
+            "published, routed, UDP or in no Service"
+        )
+
+
+def _has_type(spec: Field, kind: str) -> bool:
+    implied = ["Ingress", *(["Egress"] if list(spec["egress"]) else [])]
+    return kind in (spec["policyTypes"].texts() or implied)
+
+
+def _egress(rules: list[Field]) -> tuple[str, ...] | None:
+    """Return the allowed IPv4 blocks, or None for all."""
+    blocks: list[ipaddress.IPv4Network] = []
+    is_open = False
+    for rule in rules:
+        ports = [one["port"].text() for one in rule["ports"]]
+        rule["ports"].read = True
+        if ports and set(ports) <= {"53"} and not any(one["ipBlock"] for one in rule["to"]):
+            # DNS is always allowed.
+            rule.read = True
+            continue
+        rule["ports"].differs("every port of these destinations is allowed")
+        is_open |= not list(rule["to"])
+        for peer in rule["to"]:
+            peer.ignore("podSelector", "namespaceSelector")
+            blocks += _blocks(peer["ipBlock"]) if peer["ipBlock"] else []
+    return None if is_open else tuple(map(str, ipaddress.collapse_addresses(blocks)))
+
+
+def _blocks(block: Field) -> list[ipaddress.IPv4Network]:
+    left = _ipv4(block["cidr"])
+    for hole in (network for one in block["except"] for network in _ipv4(one)):
+        kept = [one for one in left if not one.subnet_of(hole)]
+        left = [
+            part
+            for one in kept
+            for part in (one.address_exclude(hole) if hole.subnet_of(one) else [one])
+        ]
+    return left
+
+
+def _ipv4(cidr: Field) -> list[ipaddress.IPv4Network]:
+    try:
+        network = ipaddress.ip_network(cidr.required(), strict=False)
+    except ValueError as error:
+        raise cidr.invalid("a CIDR block") from error
+    if isinstance(network, ipaddress.IPv4Network):
+        return [network]
+    cidr.skip("the cluster network has no IPv6")
+    return []

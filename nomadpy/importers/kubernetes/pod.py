@@ -1,0 +1,64 @@
+"""A pod template while it is being imported."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from nomadpy.importers.kubernetes.objects import Objects, data_of
+from nomadpy.importers.model import Endpoint, Group, Secret
+from nomadpy.importers.source import Field
+
+
+@dataclass
+class Pod:
+    """A pod template being imported.
+
+    claims: the volume for each claim template. ports: maps pod port names to labels. unassigned: the
+    endpoints to publish once all services are known, with their ports.
+    """
+
+    objects: Objects
+    namespace: str
+    spec: Field
+    group: Group
+    labels: dict[str, str]
+    metadata: Field
+    claims: dict[str, str] = field(default_factory=dict)
+    ports: dict[str, str] = field(default_factory=dict)
+    unassigned: list[tuple[Endpoint, Field]] = field(default_factory=list)
+
+    def port(self, port: Field) -> str:
+        """The label of a port that is given by its number or name."""
+        if port.required().isdecimal():
+            return self.group.port(port.integer(least=1, most=65535))
+        if port.text() not in self.ports:
+            raise port.invalid("a port number or the name of a container port")
+        return self.ports[port.text()]
+
+    def items(self, kind: str, source: Field, keys: list[str]) -> dict[str, bytes | Secret]:
+        """Items of the ConfigMap or Secret that `source` names; all without `keys`. The user supplies what the files lack."""
+        name = (source["secretName"] or source["name"]).required()
+        optional = source["optional"].flag()
+        document = self.objects.find(kind, self.namespace, name)
+        prefix = name.replace("-", "_")
+        if document is None:
+            if optional:
+                source.skip(f"this optional {kind} is not in the imported files")
+                return {}
+            if not keys:
+                raise source.error(
+                    f'requires every key of {kind} "{name}"; add the file that defines it'
+                )
+            return {key: Secret(f"{prefix}__{key}", None, f"{kind}/{name}/{key}") for key in keys}
+        data = data_of(document)
+        if not optional and (missing := [key for key in keys if key not in data]):
+            raise source.error(
+                f'requires key "{missing[0]}", which is missing from {kind} "{name}"'
+            )
+        return {
+            key: Secret(f"{prefix}__{key}", value, f"{kind}/{name}/{key}")
+            if kind == "Secret"
+            else value
+            for key, value in data.items()
+            if key in keys or not keys
+        }

@@ -1,0 +1,171 @@
+"""Kubernetes behavior that an import must keep or report. Expected values follow the Kubernetes API reference."""
+
+import json
+
+import pytest
+
+from nomadpy.cli.files.volume_spec import read_spec
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.import_samples import imported
+
+
+def obj(kind, name, metadata=None, **fields):
+    return {"kind": kind, "metadata": {"name": name, **(metadata or {})}, **fields}
+
+
+def pod(name, spec=None, namespace="default", **container):
+    containers = [{"name": "c", "image": "i", **container}]
+    metadata = {"labels": {"app": name}, "namespace": namespace}
+    return obj("Pod", name, metadata, spec={"containers": containers, **(spec or {})})
+
+
+def service(name, **spec):
+    ports = [{"port": 80, "name": "http", "targetPort": 0}]
+    return obj("Service", name, spec={"selector": {"app": name}, "ports": ports, **spec})
+
+
+def k8s(*objects):
+    return imported("kubernetes", json.dumps({"kind": "List", "items": objects}, indent=1))
+
+
+def group_of(found, name):
+    return found.group([job.id for job in found.stack.jobs].index(name))
+
+
+def reasons(found):
+    return " | ".join(one.reason for one in found.report)
+
+
+def test_probes_expand_literal_variables_and_read_zero_as_the_default():
+    probe = {"exec": {"command": ["psql", "$(USER)"]}, "periodSeconds": 0, "failureThreshold": 0}
+    found = k8s(pod("db", env=[{"name": "USER", "value": "app"}], livenessProbe=probe))
+    (check,) = found.group().services[0].checks
+    assert (check.args, check.interval, check.check_restart.limit) == (["app"], 10 * 10**9, 3)
+
+
+def test_a_second_load_balancer_on_a_port_gets_another_one():
+    services = [service(name, type="LoadBalancer") for name in ("shop", "admin")]
+    found = k8s(*services, pod("admin"), pod("shop"))
+    assert [group_of(found, n).services[0].proxy.port for n in ("shop", "admin")] == [80, 8080]
+    assert "port 8080, because 80 is taken" in reasons(found)
+
+
+def test_pods_get_service_variables_unless_they_opt_out():
+    client = pod("client", args=["$(MY_DB_SERVICE_HOST):$(MY_DB_SERVICE_PORT)"])
+    found = k8s(service("my-db"), pod("my-db", {"enableServiceLinks": False}), client)
+    assert group_of(found, "client").tasks[0].config["args"] == ["my-db:80"]
+    assert not group_of(found, "my-db").tasks[0].env
+
+
+def test_a_projected_volume_replaces_its_directory():
+    facts = [
+        {"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}},
+        {"path": "cpu", "resourceFieldRef": {"containerName": "c", "resource": "limits.cpu"}},
+        {"path": "uid", "fieldRef": {"fieldPath": "metadata.uid"}},
+    ]
+    sources = [{"configMap": {"name": "m"}}, {"downwardAPI": {"items": facts}}]
+    volumes = {"volumes": [{"name": "v", "projected": {"sources": sources}}]}
+    mounts = [{"name": "v", "mountPath": "/etc/conf.d"}]
+    app = pod("app", volumes, volumeMounts=mounts, resources={"limits": {"cpu": "1500m"}})
+    (task,) = k8s(obj("ConfigMap", "m", data={"own.conf": "x"}), app).group().tasks
+    (bind,) = task.config["volumes"]
+    folder = bind.removesuffix(":/etc/conf.d:ro")
+    assert {one.dest_path: one.embedded_tmpl for one in task.templates} == {
+        f"{folder}/own.conf": "x",
+        f"{folder}/labels": r'{{ "app=\"app\"" }}',
+        f"{folder}/cpu": '{{ "2" }}',
+        f"{folder}/uid": '{{ "" }}{{ env "NOMAD_ALLOC_ID" }}{{ "" }}',
+    }
+    with pytest.raises(InvalidRequestError, match="outside the volume"):
+        k8s(obj("ConfigMap", "m", data={"../x": "x"}), app)
+
+
+def ingress(annotations=None, **path):
+    backend = {"service": {"name": "web", "port": {"name": "http"}}}
+    paths = [{"path": "/api", "pathType": "Prefix", "backend": backend, **path}]
+    spec = {"rules": [{"host": "a.example.org", "http": {"paths": paths}}]}
+    return obj("Ingress", "i", {"annotations": annotations or {}}, spec=spec)
+
+
+def routes(found):
+    return [one.ingress for one in found.group().services if one.ingress]
+
+
+def test_an_ingress_becomes_a_route():
+    limit = {"nginx.ingress.kubernetes.io/proxy-body-size": "8m", "cert-manager.io/issuer": "x"}
+    found = k8s(ingress(limit), service("web"), pod("web"))
+    (route,) = routes(found)
+    assert (route.prefixes, route.max_body_mb, route.redirect) == (["a.example.org/api/"], 8, False)
+    assert found.missing == []
+
+
+@pytest.mark.parametrize(
+    ("document", "reason"),
+    [
+        (ingress({"nginx.ingress.kubernetes.io/auth-type": "basic"}), "auth-type"),
+        (ingress({"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"}), "backend-protocol"),
+        (ingress(pathType="Exact"), "paths below it"),
+        (ingress(path="/api(/|$)"), "regular expressions"),
+    ],
+)
+def test_an_ingress_that_would_expose_more_creates_no_route(document, reason):
+    found = k8s(document, service("web"), pod("web"))
+    assert routes(found) == []
+    assert reason in reasons(found)
+
+
+def test_network_policies_are_combined_for_addresses_and_service_names():
+    def policy(name, **spec):
+        return obj("NetworkPolicy", name, spec={"podSelector": {}, **spec})
+
+    def app(name):
+        return {"matchLabels": {"app": name}}
+
+    elsewhere = {"matchLabels": {"kubernetes.io/metadata.name": "ops"}}
+    peers = [{"podSelector": app("web")}, {"namespaceSelector": elsewhere, "podSelector": app("m")}]
+    block = {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.128.0.0/9"]}}
+    found = k8s(
+        policy("deny"),
+        policy("db", podSelector=app("db"), ingress=[{"from": peers}], egress=[{"to": [block]}]),
+        service("db"),
+        *(pod(name) for name in ("db", "web", "m")),
+        pod("m", namespace="ops"),
+    )
+    by_name = {(job.namespace, job.id): found.job(at) for at, job in enumerate(found.stack.jobs)}
+    rules = by_name["default", "db"].network_policy
+    assert (rules.isolate, rules.allow_from) == (True, ["default/web", "ops/m"])
+    assert rules.egress.allow == ["10.0.0.0/9"]
+    assert group_of(found, "db").services[0].proxy.allow == ["default/db", "default/web", "ops/m"]
+    assert by_name["default", "web"].network_policy.isolate
+    assert by_name["ops", "m"].network_policy is None
+
+
+def test_claims_become_csi_volumes_if_the_files_name_a_driver():
+    def claim(name, **spec):
+        size = {"requests": {"storage": "1Gi"}}
+        return obj("PersistentVolumeClaim", name, spec={"resources": size, **spec})
+
+    names = ("new", "old", "plain")
+    volumes = [{"name": n, "persistentVolumeClaim": {"claimName": n}} for n in names]
+    parameters = {"type": "${gp3}", "csi.storage.k8s.io/fstype": "xfs"}
+    found = k8s(
+        obj("StorageClass", "fast", provisioner="ebs.csi.aws.com", parameters=parameters),
+        obj("PersistentVolume", "pv", spec={"csi": {"driver": "nfs", "volumeHandle": "h"}}),
+        claim("new", storageClassName="fast"),
+        claim("old", volumeName="pv", accessModes=["ReadWriteMany"]),
+        claim("plain"),
+        pod(
+            "db",
+            {"volumes": volumes},
+            volumeMounts=[{"name": n, "mountPath": f"/{n}"} for n in names],
+        ),
+    )
+    assert {name: (one.type, one.access_mode) for name, one in found.group().volumes.items()} == {
+        "new": ("csi", "single-node-writer"),
+        "old": ("csi", "multi-node-multi-writer"),
+        "plain": ("host", ""),
+    }
+    assert [set(one.names) for one in found.stack.volumes] == [{"plain"}]
+    new, old = (read_spec(one.specification(), name="f") for one in found.stack.csi_volumes)
+    assert (new["Parameters"], new["RequestedCapacityMin"]) == ({"type": "${gp3}"}, 2**30)
+    assert (new["MountOptions"]["FSType"], old["ExternalID"]) == ("xfs", "h")
