@@ -46,6 +46,7 @@ class FingerprintConfig(msgspec.Struct, frozen=True, kw_only=True):
     cgroup_parent: str = "nomad.slice"
     http_addr: str = ""
     version: str = "2.0.0"
+    query_aws: bool = False
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from nomadpy.agent.drivers.base import DriverFingerprint
-from nomadpy.agent.fingerprint import cpu, drivers, host, memory, network, storage
+from nomadpy.agent.fingerprint import aws, cpu, drivers, host, memory, network, storage
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, FingerprintResult, Part, parse_ids
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import (
@@ -41,6 +41,7 @@ FINGERPRINTERS: dict[str, Fingerprinter] = {
     "storage": storage.fingerprint,
     "network": network.fingerprint,
     "volumes": storage.volumes,
+    "aws": aws.LastKnown(),
 }
 
 

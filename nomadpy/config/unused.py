@@ -55,7 +55,7 @@ REASONS: dict[str, str] = {
     "client.default_ineligible": "new nodes always register as eligible; use `nomadpy node eligibility`",
     "client.disk_free_mb": "free disk space is detected automatically",
     "client.drain_on_shutdown": "tasks keep running when the client stops; drain the node first",
-    "client.fingerprint": "fingerprinters inspect only the local host, and failures are logged",
+    "client.fingerprint": "fingerprinters run every minute, and failures are logged",
     "client.gc_inode_usage_threshold": "allocations are garbage collected based on count and disk usage",
     "client.gc_parallel_destroys": _TUNING,
     "client.gc_volumes_on_node_gc": _VOLUMES,

@@ -371,7 +371,11 @@ def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
     """Build the operator's fingerprint overrides."""
     client = config.client
     reserved = client.reserved
+    denied = client.options.get("fingerprint.denylist") or client.options.get(
+        "fingerprint.blacklist"
+    )
     return FingerprintConfig(
+        query_aws="env_aws" not in (denied or ""),
         data_dir=client.alloc_dir,
         network_interface=client.network_interface,
         network_speed=client.network_speed,

@@ -22,7 +22,7 @@ _IN_TEXT = {
         r"\w:850[1-3]\b|\bconsul (acl|config|connect|intention|snapshot)\b|CONSUL_GRPC_ADDR",
         "Consul's API that is not built in",
     ),
-    "cloud attribute": (r"attr\.(unique\.)?platform\.", "is never set"),
+    "cloud attribute": (r"attr\.(unique\.)?platform\.(?!aws\.)", "is never set"),
 }
 
 Blocker = tuple[str, str]

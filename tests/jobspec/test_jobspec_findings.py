@@ -46,7 +46,7 @@ def service(**fields):
         (env("http://${attr.unique.network.ip-address}:8500"), "Consul's API"),
         ({"Env": {"CONSUL_HTTP_ADDR": "somewhere"}}, "Consul's API"),
         (env("--providers.consulcatalog=true"), "Consul's API"),
-        (env("${attr.unique.platform.aws.public-ipv4}"), "cloud metadata"),
+        (env("${attr.unique.platform.gce.hostname}"), "cloud metadata"),
         (template("set -e\nconsul config write a.hcl"), 'line 2: "consul config"'),
         ({"Vault": {"Policies": ["db"]}}, 'token_policies = "db"'),
         (env("${NOMAD_ENVOY_ADMIN_ADDR_web}"), "Envoy"),

@@ -17,7 +17,7 @@ _REPLACEMENTS = {
     "containerd-driver": 'use driver = "docker"',
     "exec2": 'use driver = "exec"',
 }
-_NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?platform\.")
+_NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?platform\.(?!aws\.)")
 _REFERENCE = re.compile(r"(?<!\$)\$\{\s*(attr|meta|node)\.([\w./-]+)\s*\}")
 _IN_TEMPLATE = re.compile(r'\b(?:env|mustEnv)\s+["`](attr|meta|node)\.([\w./-]+)["`]')
 
@@ -91,7 +91,7 @@ def in_text(text: str, cluster: Cluster, *, is_template: bool) -> Iterator[str]:
         present = cluster.has(scope, name)
         if not present and scope == "attr" and _NOT_FINGERPRINTED.match(name):
             yield (
-                f"{shown} is never set, because nodes do not fingerprint cloud metadata; "
+                f"{shown} is never set, because nodes fingerprint cloud metadata only on AWS; "
                 "set the value in the client's meta block and refer to meta.NAME"
             )
         elif present is False and scope == "attr":
