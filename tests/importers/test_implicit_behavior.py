@@ -83,3 +83,8 @@ jobs = [make(step('a', 64*MB), step('b', 32*MB), instances=2, container=Docker(i
     assert (found.group().count, first.lifecycle.hook, second.lifecycle) == (2, "prestart", None)
     assert (second.resources.memory_mb, second.config["volumes"]) == (64, ["/h:/c:ro"])
     assert first.config["args"] == ["[ -f .thermos_profile ] && . ./.thermos_profile; a"]
+
+
+def test_an_aurora_role_can_be_the_current_user():
+    text = "import getpass\njobs = [Job(role=getpass.getuser(), task=SimpleTask('t', 'true'))]"
+    assert imported("aurora", text, USER="ann").job().id == "ann-devel-t"

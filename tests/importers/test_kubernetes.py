@@ -169,3 +169,8 @@ def test_claims_become_csi_volumes_if_the_files_name_a_driver():
     new, old = (read_spec(one.specification(), name="f") for one in found.stack.csi_volumes)
     assert (new["Parameters"], new["RequestedCapacityMin"]) == ({"type": "${gp3}"}, 2**30)
     assert (new["MountOptions"]["FSType"], old["ExternalID"]) == ("xfs", "h")
+
+
+def test_tabs_at_the_end_of_a_line_are_ignored():
+    text = "kind: Pod\t\nmetadata: {name: a}\t# b\nspec:\t\r\n  containers: [{name: c, image: i}]\t"
+    assert imported("kubernetes", text).job().id == "a"

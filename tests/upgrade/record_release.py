@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
 from tests.support.upgrade.one_node import TOKEN, running, told
 
@@ -115,6 +116,7 @@ def write(api: ApiClient) -> None:
     attend(api)
     extend(api)
     store_keys(api)
+    configure_network(api)
     by_clock = _job("yearly", "true", "batch")
     by_clock["Periodic"] = {"Enabled": True, "SpecType": "cron", "Spec": "0 0 1 1 *"}
     register(by_clock)
@@ -216,6 +218,16 @@ def store_keys(api: ApiClient) -> None:
     ]
     api.put("/v1/kv/txn", [{"KV": one} for one in operations])
     api.put("/v1/namespace/platform", {"Name": "platform", "SharedWith": ["team"]})
+
+
+def configure_network(api: ApiClient) -> None:
+    """The cluster network's settings, and an uploaded ingress certificate."""
+    settings = api.get("/v1/network/configuration")
+    api.put("/v1/network/configuration", settings | {"IsolateNamespaces": True})
+    now_ns = SystemClock().now_ns()
+    pair = issue_from_ca(*create_ca(now_ns=now_ns), "www.example.org", now_ns=now_ns)
+    upload = {"Certificate": pair.chain_pem, "PrivateKey": pair.key_pem.decode()}
+    api.put("/v1/ingress/certificate/site", upload)
 
 
 def let_join(api: ApiClient) -> None:

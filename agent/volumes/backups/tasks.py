@@ -73,6 +73,9 @@ class BackupTasks:
         """Own the tasks, and publish restic's version once it is installed."""
         async with self._group:
             self._ready.set()
+            for path in filter(os.path.isabs, (self._block.repository, self._block.password_file)):
+                if not await asyncio.to_thread(os.path.exists, path):
+                    log.warning("volume backups will fail: a path does not exist", path=path)
             if not (version := await restic_version()):
                 log.warning("volume_backups is configured, but restic is not installed")
             while not version:

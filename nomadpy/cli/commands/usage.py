@@ -117,7 +117,9 @@ def service_usage(call: Call) -> int:
     name = call.operand()
     history = _history(call, {"by": "service", "service": name})
     if _is_printable(
-        call, history, f'No proxy traffic recorded for service "{name}" in this period'
+        call,
+        history,
+        f'No traffic recorded for service "{name}" in this period. New traffic appears within a minute',
     ):
         for series in history["Series"]:
             _heading(history, series, ("Service", name), ("Namespace", series["Namespace"]))

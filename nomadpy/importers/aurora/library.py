@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -16,14 +16,20 @@ LifecycleConfig HttpLifecycleConfig PartitionPolicy PercentageSlaPolicy CountSla
 BatchUpdateStrategy QueueUpdateStrategy VariableBatchUpdateStrategy SequentialTask Struct""".split()
 
 
-def library(budget: Budget) -> dict[str, Any]:
+def library(budget: Budget, environment: Mapping[str, str]) -> dict[str, Any]:
     """Aurora's objects and units, the types of its schemas, and a few functions of Python."""
 
     def numbers(*bounds: int) -> list[int]:
         budget.spend(len(range(*bounds)))
         return list(range(*bounds))
 
+    def user() -> str:
+        if not (name := environment.get("LOGNAME") or environment.get("USER")):
+            raise ValueError("getpass.getuser() needs the USER environment variable")
+        return name
+
     return {
+        "getpass": Functions(getuser=user),
         **{kind: Struct(kind) for kind in _KINDS},
         **{unit: 1024**power for power, unit in enumerate(("BYTES", "KB", "MB", "GB", "TB"))},
         **dict.fromkeys(("String", "Integer", "Float", "Boolean")),

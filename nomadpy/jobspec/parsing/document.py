@@ -168,6 +168,17 @@ _TAG = "tag:yaml.org,2002:"
 class _Loader(yaml.SafeLoader):
     """A safe YAML loader that keeps timestamps and a lone `=` as strings, since job fields have no such types."""
 
+    def scan_to_next_token(self) -> None:
+        """Also skip tabs at the end of a line, which YAML allows and PyYAML rejects."""
+        while True:
+            super().scan_to_next_token()  # type: ignore[no-untyped-call]
+            length = 0
+            while self.peek(length) in " \t":
+                length += 1
+            if not length or self.peek(length) not in "#\r\n\0":
+                return
+            self.forward(length)
+
 
 _Loader.yaml_implicit_resolvers = {
     first: [

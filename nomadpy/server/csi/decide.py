@@ -277,7 +277,7 @@ def _no_controller(plugin: PluginRef) -> Step:
 
 
 def _check_plugin(plugin: PluginRef) -> str:
-    return f"Check the plugin with `nomadpy plugin status {plugin.id}`."
+    return f"Run the plugin's job if it is stopped, or check `nomadpy plugin status {plugin.id}`."
 
 
 def _confirm(

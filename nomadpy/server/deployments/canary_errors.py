@@ -10,6 +10,8 @@ from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.server.deployments.progress import Review, waits_for_canaries
 
+REPORT_DELAY_NS = 7_000_000_000
+"""Automatic promotion waits this long for the nodes' last samples."""
 MIN_REQUESTS = 20
 MIN_ERRORS = 3
 """With fewer requests or errors than these, one unlucky request could decide."""
@@ -43,6 +45,12 @@ def failing_canaries(
                     revert=state.auto_revert,
                 )
     return None
+
+
+def has_limits(allocs: Iterable[Allocation]) -> bool:
+    """Whether the job of a deployment's allocations limits its canaries' errors."""
+    job = next((alloc.job for alloc in allocs if alloc.job is not None), None)
+    return job is not None and any(any(_limits(group)) for group in job.task_groups or ())
 
 
 def unused_limits(job: Job) -> Iterator[str]:

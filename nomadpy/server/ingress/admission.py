@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE
+from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.deployments.canary_errors import unused_limits
 from nomadpy.server.ingress.job_routes import job_routes
 from nomadpy.server.ingress.route_table import claimed_routes
 from nomadpy.state.reads import Reads
+from nomadpy.state.schema import WEB_CERTIFICATES
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import MayRead
 
@@ -55,9 +56,23 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
         for route in routes
         if route.problem
     ]
-    if len(found) < len(routes):
+    found += filter(None, (missing_certificate(reads, route) for route in routes))
+    if not all(route.problem for route in routes):
         found += missing_haproxy(reads)
     return [*found, *unused_limits(job)]
+
+
+def missing_certificate(reads: Reads, route: Route) -> str:
+    """Return a warning if the route names an uploaded certificate that does not exist."""
+    name = route.certificate
+    if not name or name in ("acme", "cluster"):
+        return ""
+    if reads.rows(WEB_CERTIFICATES).get((route.namespace, "uploaded", name)) is not None:
+        return ""
+    return (
+        f'HTTPS for service "{route.service}" fails until certificate "{name}" is uploaded: run '
+        '`nomadpy ingress certificate upload`, or set certificate to "acme" or "cluster"'
+    )
 
 
 def missing_haproxy(reads: Reads) -> list[str]:

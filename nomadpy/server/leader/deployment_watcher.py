@@ -28,7 +28,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.core import Core
-from nomadpy.server.deployments.canary_errors import failing_canaries
+from nomadpy.server.deployments.canary_errors import REPORT_DELAY_NS, failing_canaries, has_limits
 from nomadpy.server.deployments.progress import (
     Review,
     failed_allocs,
@@ -69,6 +69,7 @@ class DeploymentWatcher(Duty):
         self._seen: dict[str, tuple[int, int]] = {}
         self._deadline: dict[str, int] = {}
         self._again: dict[str, int] = {}
+        self._promote_at: dict[str, int] = {}
         self._wake = asyncio.Event()
 
     def restore(self, _: Snapshot) -> None:
@@ -76,6 +77,7 @@ class DeploymentWatcher(Duty):
         self._seen.clear()
         self._deadline.clear()
         self._again.clear()
+        self._promote_at.clear()
 
     def changed(self, changes: ChangeSet) -> None:
         """Review deployments that changed, or whose allocations did."""
@@ -180,6 +182,7 @@ class DeploymentWatcher(Duty):
             self._seen.pop(deployment_id, None)
             self._deadline.pop(deployment_id, None)
             self._again.pop(deployment_id, None)
+            self._promote_at.pop(deployment_id, None)
             return
         allocs = snapshot.allocs_by_deployment(deployment_id)
         failed = failed_allocs(allocs) if deployment.status != "paused" else []
@@ -192,6 +195,10 @@ class DeploymentWatcher(Duty):
         if verdict is None:
             seen = self._seen.setdefault(deployment_id, (0, 0))
             verdict = review(deployment, allocs, now_ns=now_ns, seen=seen)
+        if verdict.promote and has_limits(allocs):
+            due = self._promote_at.setdefault(deployment_id, now_ns + REPORT_DELAY_NS)
+            if now_ns < due:
+                verdict = msgspec.structs.replace(verdict, promote=False, deadline_ns=due)
         if is_done(deployment):
             due = self._again.setdefault(deployment_id, now_ns + AGAIN_NS)
             if due <= now_ns:

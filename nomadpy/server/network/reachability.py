@@ -28,6 +28,7 @@ from nomadpy.state.tables.virtual_addresses import virtual_address
 MAX_ALLOCATIONS = 10
 """How many allocations are checked at each end."""
 _MAX_TEXT = 512
+_VIRTUAL_ZONE = ".virtual.nomad"
 _SHORT_ID = 8
 
 MayRead = Callable[[str], bool]
@@ -93,6 +94,9 @@ class _Tracer:
                 alloc = self._reads.alloc(owner.alloc_id)
                 return [_Target(self._label(alloc) if alloc else text, alloc)]
             return [_Target(text)]
+        if text.endswith(_VIRTUAL_ZONE):
+            name, _, namespace = text.removesuffix(_VIRTUAL_ZONE).partition(".")
+            text = f"{namespace}/{name}" if namespace else name
         namespace, name = self._qualified(text)
         if virtual_address(self._reads, namespace, name):
             return self._instances(namespace, name)
@@ -119,7 +123,10 @@ class _Tracer:
         address = virtual_address(self._reads, namespace, name)
         serving = self._serving(namespace, name, address)
         if not serving:
-            detail = f"{address} has no healthy instance in the cluster network"
+            detail = (
+                f"{address} has no healthy instance in the cluster network; allocations that started "
+                "before their node joined must be replaced"
+            )
             return [_Target(f"{namespace}/{name}", steps=(_blocked("service", detail),))]
         step = _passed("service", f"{name} is {address}; healthy instances: {len(serving)}")
         allocs = (self._reads.alloc(one.alloc_id) for one in serving[:MAX_ALLOCATIONS])

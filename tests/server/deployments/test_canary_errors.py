@@ -17,7 +17,7 @@ from tests.support.server.server_world import rolling, running
 
 def site(style, canaries=1):
     ingress = {"HostNames": ["a.example.org"], "CanaryMaxErrorPercent": 5}
-    update = rolling(Canary=canaries, AutoRevert=True)
+    update = rolling(Canary=canaries, AutoRevert=True, AutoPromote=bool(canaries))
     return service_job("web", {"Ingress": ingress}, config={"style": style}, Update=update)
 
 
@@ -25,10 +25,10 @@ def site(style, canaries=1):
     ("reports", "is_canary", "status"),
     [
         ([(50, 3), (50, 3)], True, "failed"),
-        ([(50, 5), (50, 0)], True, "running"),
-        ([(19, 19)], True, "running"),
-        ([(20, 2)], True, "running"),
-        ([(100, 100)], False, "running"),
+        ([(50, 5), (50, 0)], True, "successful"),
+        ([(19, 19)], True, "successful"),
+        ([(20, 2)], True, "successful"),
+        ([(100, 100)], False, "successful"),
     ],
 )
 async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary, status):
@@ -45,6 +45,8 @@ async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary,
         await world.obeyed(
             nodes, lambda: deployment(1) and deployment(1).task_groups["group"].healthy_allocs
         )
+        # The nodes' samples arrive after the canary is healthy.
+        await asyncio.sleep(5)
         (alloc,) = world.state.allocs_by_deployment(deployment(int(is_canary)).id)
         for node, (requests, errors) in zip(nodes, reports, strict=True):
             counts = (CanaryTraffic(alloc_id=alloc.id, requests=requests, errors=errors),)
@@ -53,8 +55,9 @@ async def test_the_canaries_errors_are_added_up_across_nodes(reports, is_canary,
             )
             report = TrafficReport(node_id=node.id, secret_id=node.node.secret_id, services=[row])
             await world.call(scaling.REPORT_TRAFFIC, report)
-        await asyncio.sleep(2)
+        await asyncio.sleep(10)
         assert deployment(1).status == status
+        assert deployment(1).task_groups["group"].promoted == (status != "failed")
         if status == "failed":
             assert deployment(1).status_description == (
                 'Failed due to canary errors: 6 of 100 requests to service "web" failed (limit: 5%)'

@@ -206,3 +206,10 @@ async def test_a_route_has_only_its_own_instances_and_follows_a_promotion():
         )
         (route,) = (await asyncio.wait_for(waiting, 5)).routes
         assert not any(one.canary for one in route.instances)
+
+
+async def test_a_certificate_that_was_not_uploaded_is_warned_about():
+    async with running() as world:
+        for name, is_missing in (("clutser", True), ("cluster", False)):
+            reply = await world.register(routed_job(HostNames=["a.example.org"], Certificate=name))
+            assert ("is uploaded" in reply["Warnings"]) == is_missing

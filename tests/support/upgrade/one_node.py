@@ -135,6 +135,7 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
     with contextlib.suppress(ApiError):
         ask("/v1/kv/entries")
         ask("/v1/kv/sessions")
+        ask("/v1/network/configuration")
     for policy in ask("/v1/sentinel/policies"):
         ask(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in ask("/v1/frameworks"):

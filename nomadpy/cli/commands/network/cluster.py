@@ -76,6 +76,12 @@ def enable(call: Call) -> int:
     changes = {name: read(flag) for flag, (name, read) in values.items() if flag in options.given}
     _update(call, {**changes, "Enabled": True})
     say("The cluster network is enabled. Run `nomadpy network status` to see the nodes join.")
+    if not call.client.get(_CONFIGURATION, doing="querying the cluster network")[
+        "AllowUnencrypted"
+    ]:
+        say(
+            "Nodes without WireGuard stay on their local bridge, unless you add -allow-unencrypted."
+        )
     return 0
 
 
