@@ -196,3 +196,23 @@ def test_what_no_node_allows_is_rejected_with_the_setting_and_a_crash_fails_up(s
     assert not site.api.get("/v1/jobs", prefix="bad")
     file.write_text("services: {a: {image: 'busybox:local', expose: [80], command: 'false'}}")
     assert 'Stack "bad" is not up' in nomadpy(site, "bad", "up", status=1)
+    file.write_text("services: {a: {image: 'busybox:local', command: 'true'}}")
+    assert "job stop -purge bad-a" in nomadpy(site, "bad", "up", status=1)
+
+
+def test_a_quota_counts_all_the_memory_of_a_service_without_a_limit(site):
+    limit = {"Region": "global", "RegionLimit": {"MemoryMB": 1500}}
+    site.api.put("/v1/quota/small", {"Name": "small", "Limits": [limit]})
+    site.api.put("/v1/namespace/team", {"Name": "team", "Quota": "small"})
+    (site.folder / "greedy").mkdir()
+    file = site.folder / "greedy/compose.yaml"
+    text = "services: {a: {image: 'busybox:local', command: sleep 600, scale: %d, environment: [KEY=%s]}}"
+    file.write_text(text % (1, "old-s3cret"))
+    assert "reserves 1024 MiB" in nomadpy(site, "greedy", "up", "-namespace=team")
+    file.write_text(text % (2, "new-s3cret"))
+    output = nomadpy(site, "greedy", "up", "-namespace=team", status=2)
+    assert ("quota" in output.lower(), "Env[KEY]" in output, "s3cret" in output) == (
+        True,
+        True,
+        False,
+    )

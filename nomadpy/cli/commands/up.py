@@ -6,6 +6,7 @@ import os
 import shlex
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
@@ -71,6 +72,7 @@ def up(call: Call) -> int:
         raise CliError(
             f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
         )
+    _check_types(call, draft)
     stack, _ = read(LocalImages(call, namespaces[0]).provide)
     preview = partial(_prepare, call, stack)
     applied = apply_stack(
@@ -156,6 +158,32 @@ def _job_stack(call: Call, paths: list[str], provide: _Provide) -> tuple[Stack, 
     return stack, []
 
 
+def _check_types(call: Call, stack: Stack) -> None:
+    """In a Compose file, a small edit such as adding `restart` can change a job's type."""
+    present = {job["ID"]: job for job in listed_jobs(call.client, stack.jobs[0].namespace)}
+    for job in stack.jobs:
+        old, new = present.get(job.id), job.job.get("Type") or "service"
+        if old and stack_name(old) == stack.name and old["Type"] != new:
+            hint = proposed(
+                call.client.settings, "job stop", ["-purge", job.id], namespace=job.namespace
+            )
+            raise CliError(
+                f'No changes were made: job "{job.id}" would change from {old["Type"]} to {new}, '
+                f"which cannot be done in place. Remove it first (its volumes are kept): {hint}"
+            )
+
+
+def _masked(part: Any) -> Any:
+    """Return a diff without the values of environment variables, which often come from a file of secrets."""
+    if isinstance(part, list):
+        return [_masked(one) for one in part]
+    if not isinstance(part, dict):
+        return part
+    if str(part.get("Name")).startswith("Env["):
+        return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
+    return {key: _masked(value) for key, value in part.items()}
+
+
 def _prepare(call: Call, stack: Stack, plans: list[tuple[JobText, Row]]) -> None:
     """Print the plan. Then stop the unchanged jobs that have exited, so that registering them runs them again."""
     exited = {
@@ -173,7 +201,9 @@ def _prepare(call: Call, stack: Stack, plans: list[tuple[JobText, Row]]) -> None
             again.append(job)
         lines = [f"{job.id}: {action}"]
         if action == "update":
-            lines += (f"  {one}" for one in diff_lines(diff, whole=call.options.on("verbose")))
+            lines += (
+                f"  {one}" for one in diff_lines(_masked(diff), whole=call.options.on("verbose"))
+            )
         say(each_line(f"  {line}" for line in lines if line.strip()))
     for job in again:
         where = {"namespace": job.namespace}

@@ -103,6 +103,9 @@ def _add(workload: Workload, unknown: str) -> bool:
         endpoint = Endpoint(slug(workload.id, port), group.port(port), port)
         group.endpoints.append(endpoint)
     endpoint.routes = ingresses
+    workload.origin["labels"].differs(
+        "the cluster's ingress serves the route on every node, without any settings of your own Traefik"
+    )
     return True
 
 

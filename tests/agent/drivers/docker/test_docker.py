@@ -18,6 +18,7 @@ from nomadpy.agent.drivers.base import (
     ExecOutput,
     TaskHandle,
     TaskNotFoundError,
+    TaskVolume,
 )
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.join import helper_name
@@ -427,3 +428,39 @@ async def test_host_paths_need_volumes_and_a_symbolic_link_does_not_help(
     assert log_text(tmp_path) == "f\n"
     await inside.destroy(task.id)
     await inside.close()
+
+
+async def test_an_empty_volume_gets_the_images_files_and_a_used_one_keeps_its_own(
+    docker_host: str, tmp_path: Path
+) -> None:
+    volume = tmp_path / "volume"
+    volume.mkdir()
+    driver = make_driver(docker_host)
+    task = make_task(
+        tmp_path, "true", volumes=[TaskVolume(name="v", path=str(volume), target="/etc")]
+    )
+    task = msgspec.structs.replace(task, config={**task.config, "seed_volumes": ["/etc"]})
+    for first_line in ("root:x:0:0::/:/bin/sh", "root:x:0:0:changed:/:"):
+        await driver.start(task)
+        await driver.wait(task.id)
+        await driver.destroy(task.id)
+        assert (volume / "passwd").read_text().splitlines()[0] == first_line
+        (volume / "passwd").write_text("root:x:0:0:changed:/:\n")
+    await driver.close()
+
+
+async def test_any_user_can_bind_port_80_in_a_groups_network(
+    docker_host: str, tmp_path: Path
+) -> None:
+    namespace = str(tmp_path / "netns")
+    await asyncio.to_thread(namespaces.create, namespace)
+    try:
+        driver = make_driver(docker_host)
+        task = make_task(tmp_path, "httpd -p 80", network_namespace=namespace, user="1000")
+        await driver.start(task)
+        result = await driver.wait(task.id)
+        await driver.destroy(task.id)
+        await driver.close()
+        assert result.exit_code == 0, log_text(tmp_path, "stderr")
+    finally:
+        await asyncio.to_thread(namespaces.remove, namespace)
