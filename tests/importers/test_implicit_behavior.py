@@ -76,12 +76,13 @@ def step(name, ram):
 def make(*tasks, **more):
   return Job(role='r', name='n', task=Tasks.concat(*tasks), **more)
 volume = Volume(container_path='/c', host_path='/h', mode=Mode('RO'))
-jobs = [make(step('a', 64*MB), step('b', 32*MB), instances=2, container=Docker(image='i', volumes=[volume]))]
+jobs = [make(step('a', 64*MB), step('b', 32*MB), instances=2, container=Mesos(image='{{docker.image[i][1]}}', volumes=[volume]))]
 """,
     )
     first, second = found.group().tasks
     assert (found.group().count, first.lifecycle.hook, second.lifecycle) == (2, "prestart", None)
     assert (second.resources.memory_mb, second.config["volumes"]) == (64, ["/h:/c:ro"])
+    assert first.config["image"] == "i:1"
     assert first.config["args"] == ["[ -f .thermos_profile ] && . ./.thermos_profile; a"]
 
 

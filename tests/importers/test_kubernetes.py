@@ -174,3 +174,11 @@ def test_claims_become_csi_volumes_if_the_files_name_a_driver():
 def test_tabs_at_the_end_of_a_line_are_ignored():
     text = "kind: Pod\t\nmetadata: {name: a}\t# b\nspec:\t\r\n  containers: [{name: c, image: i}]\t"
     assert imported("kubernetes", text).job().id == "a"
+
+
+def test_a_built_in_volume_type_becomes_a_volume_of_its_csi_driver():
+    disk = {"name": "v", "awsElasticBlockStore": {"volumeID": "aws://eu-west-1a/vol-1"}}
+    found = k8s(pod("db", {"volumes": [disk]}, volumeMounts=[{"name": "v", "mountPath": "/v"}]))
+    (needed,) = found.stack.csi_volumes
+    assert (needed.volume.plugin, needed.request()["ExternalID"]) == ("ebs.csi.aws.com", "vol-1")
+    assert found.group().volumes[needed.id].type == "csi"

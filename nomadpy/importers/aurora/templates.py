@@ -11,6 +11,7 @@ from nomadpy.importers.source import Field, below
 
 MAX_DEPTH = 40
 _TEMPLATE = re.compile(r"\{\{(&?)([^{}]+)\}\}")
+_IMAGE = re.compile(r"docker\.image\[([^][]+)\]\[([^][]+)\]")
 _PORT = re.compile(r"thermos\.ports\[([\w-]+)\]")
 _AT_RUN_TIME = {
     "mesos.instance": "NOMAD_ALLOC_INDEX",
@@ -66,6 +67,8 @@ class Filler:
             if port := _PORT.fullmatch(name):
                 self.ports.append(identifier(port[1]))
                 return reference(f"NOMAD_PORT_{self.ports[-1]}")
+            if image := _IMAGE.fullmatch(name):
+                return f"{image[1]}:{image[2]}"
             if name in _AT_RUN_TIME:
                 return reference(_AT_RUN_TIME[name])
             self._budget.spend(len(scopes))

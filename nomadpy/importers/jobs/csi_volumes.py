@@ -26,7 +26,7 @@ class NeededVolume(NamedTuple):
     @property
     def _name(self) -> str:
         """The provider's names span namespaces, and a slug alone could collide."""
-        return slug(self.namespace, identifier(f"{self.namespace}/{self.id}"), longest=63)
+        return slug(identifier(f"{self.namespace}/{self.id}"), longest=63)
 
     def request(self) -> dict[str, Any]:
         """The volume as the API takes it."""

@@ -14,6 +14,13 @@ _ACCESS = {
     "ReadOnlyMany": "multi-node-reader-only",
     "ReadWriteMany": "multi-node-multi-writer",
 }
+_MIGRATED = {
+    "awsElasticBlockStore": ("ebs.csi.aws.com", "volumeID"),
+    "azureDisk": ("disk.csi.azure.com", "diskURI"),
+    "cinder": ("cinder.csi.openstack.org", "volumeID"),
+    "portworxVolume": ("pxd.portworx.com", "volumeID"),
+}
+"""The built-in volume types that Kubernetes hands to CSI drivers, with the field that holds the volume's ID."""
 _RESERVED = "csi.storage.k8s.io/"
 _DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 
@@ -35,6 +42,33 @@ def read_claim(objects: Objects, claim: Field) -> CsiVolume | None:
     return None
 
 
+def existing_volume(source: Field) -> CsiVolume | None:
+    """Return the storage that a PersistentVolume or a pod's volume names, if a CSI driver serves it."""
+    if (csi := source["csi"])["volumeHandle"]:
+        return CsiVolume(
+            csi["driver"].required(),
+            external_id=csi["volumeHandle"].required(),
+            context=csi["volumeAttributes"].mapping(),
+            fs_type=csi["fsType"].text(),
+        )
+    if nfs := source["nfs"]:
+        server, share = nfs["server"].required(), nfs["path"].required()
+        return CsiVolume(
+            "nfs.csi.k8s.io",
+            _ACCESS["ReadOnlyMany" if nfs["readOnly"].flag() else "ReadWriteMany"],
+            external_id=f"{server}#{share}##",
+            context={"server": server, "share": share},
+        )
+    for kind, (plugin, key) in _MIGRATED.items():
+        if disk := source[kind]:
+            volume_id = disk[key].required()
+            volume_id = (
+                volume_id.rpartition("/")[2] if volume_id.startswith("aws://") else volume_id
+            )
+            return CsiVolume(plugin, external_id=volume_id, fs_type=disk["fsType"].text())
+    return None
+
+
 def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
     for one in objects.peek("PersistentVolume"):
         spec, wanted = one["spec"], claim["spec"]["volumeName"].value
@@ -43,17 +77,11 @@ def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
             holder["name"].value == claim["metadata"]["name"].value
             and holder["namespace"].value in (None, objects.namespace(claim))
         )
-        if is_bound and (csi := spec["csi"]):
+        if is_bound and (volume := existing_volume(spec)):
             objects.use(one)
             spec.ignore("capacity", "accessModes", "storageClassName", "claimRef")
             spec.accept(volumeMode="Filesystem", persistentVolumeReclaimPolicy="Retain")
-            return CsiVolume(
-                csi["driver"].required(),
-                external_id=csi["volumeHandle"].required(),
-                context=csi["volumeAttributes"].mapping(),
-                fs_type=csi["fsType"].text(),
-                mount_flags=spec["mountOptions"].texts(),
-            )
+            return volume._replace(mount_flags=spec["mountOptions"].texts())
     return None
 
 

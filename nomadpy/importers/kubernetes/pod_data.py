@@ -6,10 +6,10 @@ import posixpath
 import re
 
 from nomadpy.importers.docker import NEEDS_VOLUMES
-from nomadpy.importers.kubernetes.claims import read_claim
+from nomadpy.importers.kubernetes.claims import existing_volume, read_claim
 from nomadpy.importers.kubernetes.downward import fact
 from nomadpy.importers.kubernetes.pod import Pod
-from nomadpy.importers.model import Container, File, Mount, Secret, slug
+from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
 from nomadpy.importers.source import Field
 
 MAX_VALUE = 1024 * 1024
@@ -105,6 +105,14 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
         host.differs(NEEDS_VOLUMES)
         path = posixpath.join(host["path"].required(), *entry["subPath"].texts())
         container.mounts.append(mount._replace(kind="host", source=path))
+    elif csi := existing_volume(volume):
+        volume.differs(f'a CSI plugin with the ID "{csi.plugin}" must be running')
+        # Pods that name the same storage share one volume.
+        name = slug(csi.plugin.partition(".")[0], identifier(csi.external_id))
+        pod.group.csi[name] = csi
+        read_only = any(one["readOnly"].flag() for one in volume.children() if not one.is_text)
+        mount = Mount("external", name, mount.target, mount.read_only or read_only)
+        container.mounts.append(_part(mount, entry, pod))
     elif set(volume.entries()) <= {"name", "emptyDir"}:
         volume["emptyDir"].accept(medium="")
         container.mounts.append(_part(mount, entry, pod))
