@@ -76,6 +76,8 @@ async def test_every_method_of_a_node_is_served() -> None:
             "Client.Usage",
             "ClientLogs.Search",  # registered in nomadpy/daemon/setup/client_setup.py
         }
+        # Only with a volume_backups block.
+        served |= {"ClientHostVolume.Run", "ClientHostVolume.Backups"}
         assert served == {name for name, row in METHODS.items() if row.where == "node"}
         await world.servers.until(lambda: world.servers.beats)
 

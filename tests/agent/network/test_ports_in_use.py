@@ -8,6 +8,7 @@ import pytest
 
 from nomadpy.agent.hooks.base import SetupError
 from nomadpy.agent.hooks.network import check_free
+from nomadpy.demo.cluster import free_ports
 from nomadpy.models.jobs.resources import PortMapping
 
 
@@ -15,7 +16,7 @@ from nomadpy.models.jobs.resources import PortMapping
 @pytest.mark.parametrize("host_ip", ["", "127.0.0.1"])
 def test_a_port_with_a_listener_is_refused_and_a_free_one_is_not(kind: int, host_ip: str) -> None:
     with socket.socket(socket.AF_INET, kind) as taken:
-        taken.bind(("127.0.0.1", 0))
+        taken.bind(("127.0.0.1", *free_ports(1)))
         if kind == socket.SOCK_STREAM:
             taken.listen()
         port = PortMapping(label="http", value=taken.getsockname()[1], host_ip=host_ip)
