@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import sys
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -135,7 +136,7 @@ def test_a_pushed_image_runs_after_the_node_that_received_it_is_lost(laptop, tmp
         assert "Deleted" in cluster.command(cluster.servers[0], "image", "delete", reference)
 
 
-def test_podman_runs_a_pushed_image(laptop, tmp_path):
+def test_podman_runs_a_pushed_image_and_both_layouts_give_the_same_one(laptop, tmp_path):
     with private_podman() as podman:
         plugin = f'plugin "podman" {{\n  config {{\n    socket_path = "unix://{podman.socket}"\n  }}\n}}\n'
         hosts = [f"unix://{tmp_path}/no-docker.sock"]
@@ -145,3 +146,14 @@ def test_podman_runs_a_pushed_image(laptop, tmp_path):
             (alloc,) = cluster.run(web(reference, driver="podman"))
             cluster.wait_log(alloc, "for podman")
             cluster.stop_job("web")
+
+            # Docker 25 and later write this layout, as containerd does.
+            saved, oci = str(tmp_path / "saved.tar"), str(tmp_path / "oci.tar")
+            docker_cli(laptop, "save", "-o", saved, "web:latest")
+            ctr = ["ctr", "-a", f"{laptop.root}/containerd/c.sock", "images"]
+            subprocess.run([*ctr, "import", "--no-unpack", "--compress-blobs", saved], check=True)
+            subprocess.run([*ctr, "export", oci, "docker.io/library/web:latest"], check=True)
+            with tarfile.open(oci) as archive:
+                assert "oci-layout" in archive.getnames()
+            pushed = cluster.command(cluster.servers[0], "image", "push", "-archive", oci, "web")
+            assert reference in pushed

@@ -45,7 +45,7 @@ class ImageKeeper(Duty):
 
     def changed(self, changes: ChangeSet) -> None:
         """See Duty."""
-        if self._core.snapshot().table_index(IMAGES.name) >= changes.index:
+        if changes.restored or self._core.snapshot().table_index(IMAGES.name) >= changes.index:
             self._wake.set()
 
     async def run(self) -> None:
@@ -53,13 +53,14 @@ class ImageKeeper(Duty):
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._wake.clear()
-                # A snapshot restore can add images without waking this loop.
-                if len(self._core.snapshot().rows(IMAGES)):
-                    try:
-                        await self._round(tasks)
-                    except NomadError as error:
-                        log.warning("failed to update images", error=error.message)
-                    await asyncio.sleep(PAUSE_S)
+                if not len(self._core.snapshot().rows(IMAGES)):
+                    await self._wake.wait()
+                    continue
+                try:
+                    await self._round(tasks)
+                except NomadError as error:
+                    log.warning("failed to update images", error=error.message)
+                await asyncio.sleep(PAUSE_S)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL_S):
                         await self._wake.wait()

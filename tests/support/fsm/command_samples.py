@@ -612,6 +612,7 @@ COMMANDS: list[c.Command] = [
             ],
         )
     ),
+    c.CSIVolumeDelete(namespace="default", volume_id="db", force=True),
     c.CSIAttachmentSet(
         attachment=Attachment(
             namespace="default",
@@ -634,7 +635,6 @@ COMMANDS: list[c.Command] = [
             publish_context={"device": "/dev/xvdb"},
         )
     ),
-    c.CSIVolumeDelete(namespace="default", volume_id="db", force=True),
     c.HostVolumeOperationSet(
         namespace="default",
         id="v1",
