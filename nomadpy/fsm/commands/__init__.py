@@ -132,8 +132,8 @@ Command = (
     | ClusterNetworkSet
     | SubnetClaim
     | SubnetRelease
-    | AllocAddressBind
     | WebCertificatesWrite
+    | AllocAddressBind
     | CSIVolumeSet
     | CSIVolumeDelete
     | CSIAttachmentSet

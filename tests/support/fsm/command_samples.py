@@ -576,7 +576,6 @@ COMMANDS: list[c.Command] = [
     c.ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
     c.SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
     c.SubnetRelease(subnets=[]),
-    c.AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"),
     c.WebCertificatesWrite(
         rows=[
             StoredCertificate(
@@ -599,6 +598,7 @@ COMMANDS: list[c.Command] = [
         ],
         deleted=[("default", "cluster", "old.example.org")],
     ),
+    c.AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"),
     c.CSIVolumeSet(
         volume=StoredVolume(
             namespace="default",
