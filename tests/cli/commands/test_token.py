@@ -19,6 +19,7 @@ MORE = {
     "acl binding-rule create": ("-auth-method=a", "-bind-type=role", "-bind-name=a"),
     "acl role create": ("-name=a", "-policy=a"),
     "export": ("compose", "a"),
+    "image push": ("-archive", "a", "a"),
     "import": ("-apply", "compose", "compose.yaml"),
     "job action": ("-job=a",),
     "job init": ("-list-templates",),
@@ -55,6 +56,7 @@ BY_ANOTHER_COMMAND = {"chaos"}
 TWO_CLUSTERS = {"migrate-from"}
 """Its own tests give each cluster another token."""
 REFUSE_THE_FILE = {
+    "image push",
     "kv import",
     "node pool apply",
     "operator snapshot restore",
