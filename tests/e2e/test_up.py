@@ -131,6 +131,8 @@ def test_an_application_behaves_as_it_does_under_docker_compose(site, name):
         expect(answer, host.address, port)
     if name != "shop":
         nomadpy(site, name, "down")
+        allocs = [one for one in site.api.get("/v1/allocations") if one["JobID"].startswith(name)]
+        assert "running" not in {one["ClientStatus"] for one in allocs}
 
 
 def test_a_source_change_sends_one_layer_and_loses_no_request(site):

@@ -20,7 +20,7 @@ from nomadpy.cli.files import job_file
 from nomadpy.cli.files.application import application_files, is_compose
 from nomadpy.cli.files.hcl_job import VARIABLES, variables
 from nomadpy.cli.local_images import LocalImages
-from nomadpy.cli.progress.stack_rollout import follow_stack
+from nomadpy.cli.progress.stack_rollout import follow_stack, stop_jobs
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -116,6 +116,8 @@ def down(call: Call) -> int:
     if not jobs:
         say(f'Stack "{name}" is not running in this namespace.')
         return 0
+    # A new instance must not start on a volume that an old one still writes to.
+    stop_jobs(call, jobs)
     remove(call.client, jobs, say)
     hint = proposed(call.client.settings, "volume status", [], namespace=jobs[0]["Namespace"])
     say(f'Stack "{name}" is down. Volumes are kept; to list them, run: {hint}')
@@ -169,7 +171,7 @@ def _check_types(call: Call, stack: Stack) -> None:
             )
             raise CliError(
                 f'No changes were made: job "{job.id}" would change from {old["Type"]} to {new}, '
-                f"which cannot be done in place. Remove it first (its volumes are kept): {hint}"
+                f"which a rolling update cannot do. Remove it first (its volumes are kept): {hint}"
             )
 
 

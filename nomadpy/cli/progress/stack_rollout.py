@@ -1,4 +1,4 @@
-"""Follow a stack's jobs in dependency order, until each one is up or one has failed."""
+"""Follow a stack's jobs as they come up in dependency order, and as they stop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.core.output import each_line, now_ns, say, warn
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
 from nomadpy.cli.progress.placement import waits
 from nomadpy.cli.progress.retrying_reads import SteadyReader
@@ -18,6 +18,7 @@ from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
+STOP_TIMEOUT_S = 60
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
@@ -40,6 +41,21 @@ def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
     return 0
 
 
+def stop_jobs(call: Call, jobs: list[Row]) -> None:
+    """Stop listed jobs, and wait up to STOP_TIMEOUT_S for their tasks to exit."""
+    for job in jobs:
+        where = {"namespace": job["Namespace"]}
+        call.client.delete(f"/v1/job/{escaped(job['ID'])}", where, doing="stopping job")
+    deadline_ns = now_ns() + STOP_TIMEOUT_S * 10**9
+    for job in jobs:
+        for rows in _watch(call, job["Namespace"], job["ID"], "allocations"):
+            if not any(one["ClientStatus"] in ("pending", "running") for one in rows):
+                break
+            if now_ns() > deadline_ns:
+                warn(one_line(f'The tasks of job "{job["ID"]}" are still stopping.'))
+                break
+
+
 def _follow(call: Call, job: JobText, response: Row, awaited: bool) -> int:
     follower = Follower.of(call)
     if status := follower.evaluation(_deciding_evaluation(call, job, response)):
@@ -47,12 +63,12 @@ def _follow(call: Call, job: JobText, response: Row, awaited: bool) -> int:
     return 0 if follower.saw_deployment else _started(call, job, to_end=awaited)
 
 
-def _watch(call: Call, job: JobText, part: str) -> Iterator[list[Row]]:
+def _watch(call: Call, namespace: str, job_id: str, part: str) -> Iterator[list[Row]]:
     reader, index = SteadyReader(call.client, warn), 0
     while True:
-        query = {"namespace": job.namespace, "index": index, "wait": "5s"}
+        query = {"namespace": namespace, "index": index, "wait": "5s"}
         rows, index = reader.get_indexed(
-            f"/v1/job/{escaped(job.id)}/{part}", query, doing=f"listing {part}"
+            f"/v1/job/{escaped(job_id)}/{part}", query, doing=f"listing {part}"
         )
         yield rows or []
 
@@ -60,7 +76,7 @@ def _watch(call: Call, job: JobText, part: str) -> Iterator[list[Row]]:
 def _deciding_evaluation(call: Call, job: JobText, response: Row) -> str:
     """Return the first evaluation since the registration that did not just wait for dependencies."""
     shown: list[str] = []
-    for rows in _watch(call, job, "evaluations"):
+    for rows in _watch(call, job.namespace, job.id, "evaluations"):
         for one in sorted(rows, key=lambda one: one["CreateIndex"]):
             if one["CreateIndex"] < response["EvalCreateIndex"] and one["ID"] != response["EvalID"]:
                 continue
@@ -77,7 +93,7 @@ def _deciding_evaluation(call: Call, job: JobText, response: Row) -> str:
 def _started(call: Call, job: JobText, *, to_end: bool) -> int:
     """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
     unfinished = ("pending", "running") if to_end else ("pending",)
-    for rows in _watch(call, job, "allocations"):
+    for rows in _watch(call, job.namespace, job.id, "allocations"):
         current = [
             one for one in rows if one["DesiredStatus"] == "run" and not one.get("NextAllocation")
         ]
