@@ -226,7 +226,7 @@ def configure_network(api: ApiClient) -> None:
     api.put("/v1/network/configuration", settings | {"IsolateNamespaces": True})
     now_ns = SystemClock().now_ns()
     pair = issue_from_ca(*create_ca(now_ns=now_ns), "www.example.org", now_ns=now_ns)
-    upload = {"Certificate": pair.chain_pem, "PrivateKey": pair.key_pem.decode()}
+    upload = {"Name": "site", "Certificate": pair.chain_pem, "PrivateKey": pair.key_pem.decode()}
     api.put("/v1/ingress/certificate/site", upload)
 
 

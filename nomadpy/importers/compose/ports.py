@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Container, Endpoint, Group, Workload, slug
+from nomadpy.importers.model import Container, Endpoint, Group, Secret, Workload, slug
 from nomadpy.importers.source import Field
 
 MAX_RANGE = 100
@@ -86,8 +86,10 @@ def _mentions(group: Group) -> Iterator[tuple[str, int]]:
 def _mentions_in(container: Container) -> Iterator[tuple[str, int]]:
     texts = [*container.env.values(), *container.entrypoint, *container.args]
     for file in container.files:
-        content = file.content if isinstance(file.content, bytes) else file.content.content
-        texts.append((content or b"").decode(errors="replace"))
+        content = file.content.content if isinstance(file.content, Secret) else file.content
+        texts.append(
+            content.decode(errors="replace") if isinstance(content, bytes) else content or ""
+        )
     for name, host in container.env.items():
         if name.endswith("HOST"):
             texts.append(f"{host}:{container.env.get(name.removesuffix('HOST') + 'PORT', '')}")

@@ -171,7 +171,7 @@ class _Loader(yaml.SafeLoader):
     def scan_to_next_token(self) -> None:
         """Also skip tabs at the end of a line, which YAML allows and PyYAML rejects."""
         while True:
-            super().scan_to_next_token()  # type: ignore[no-untyped-call]
+            super().scan_to_next_token()
             length = 0
             while self.peek(length) in " \t":
                 length += 1

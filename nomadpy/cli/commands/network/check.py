@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
+from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.output import say, table
 
 BLOCKED = 2
@@ -14,7 +14,7 @@ BLOCKED = 2
     "<from> is a job or an allocation ID. <to> is a service, a job, an allocation ID or an IPv4 address, with an optional "
     ":PORT. Write NAMESPACE/NAME for another namespace. The check uses the servers' state and sends no packets.\n\n"
     "Exits with 0 if every path is allowed, 2 if one is blocked, and 1 on an error.",
-    flags=(JSON, TEMPLATE),
+    flags=(JSON,),
     operands=(2, 2),
     examples=("nomadpy network check web db:5432", "nomadpy network check web billing/api"),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.cli.core.command import JSON, TEMPLATE, VERBOSE, Call, command
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import each_line, pairs, say, section, short, table
 
@@ -15,7 +15,7 @@ _CONFIGURATION = "/v1/network/configuration"
 @command(
     "network status [options]",
     "Show the cluster network's settings, each node's subnet and tunnel, and why a node does not take part.",
-    flags=(JSON, TEMPLATE, VERBOSE),
+    flags=(JSON, VERBOSE),
     operands=(0, 0),
 )
 def status(call: Call) -> int:
