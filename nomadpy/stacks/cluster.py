@@ -20,10 +20,12 @@ Row = dict[str, Any]
 def describe(client: Client, namespace: str, report: Callable[[str], None]) -> Cluster:
     """Return the cluster's abilities. What the token cannot read counts as absent. Raises CliError."""
     status = _readable(client, "/v1/network/status")
-    network = any(node["Backend"] for node in (status or {}).get("Nodes") or ())
+    # Nodes keep their tunnels after `network disable`, for the allocations that still use them.
+    enabled = status is not None and status["Config"]["Enabled"]
+    network = enabled and any(node["Backend"] for node in status["Nodes"] or ())
     if not network:
         cause = (
-            "No node is in the cluster network (see `nomadpy network enable`)"
+            "The cluster network is disabled or has no nodes (see `nomadpy network enable`)"
             if status is not None
             else "This token cannot read the cluster network's status"
         )

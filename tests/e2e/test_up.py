@@ -218,3 +218,12 @@ def test_a_quota_counts_all_the_memory_of_a_service_without_a_limit(site):
         True,
         False,
     )
+
+
+def test_without_the_cluster_network_up_uses_upstreams_and_says_so(site):
+    shutil.copytree(APPLICATIONS / "shop", site.folder / "fallback")
+    nomadpy(site, "fallback", "down", "-name=shop")
+    nomadpy(site, "fallback", "network", "disable")
+    assert "services connect through upstreams" in nomadpy(site, "fallback", "up")
+    port, answer = ANSWERS["shop"]
+    expect(answer, site.hosts[0].address, port)
