@@ -1,5 +1,6 @@
 """Host volume backups with the real restic on two clients."""
 
+import asyncio
 import os
 import stat
 import subprocess
@@ -9,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.volumes.backups import confine
+from nomadpy.agent.volumes.backups.restic import Repository
+from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.demo.client import ApiError, until
 from tests.support.real_cluster import group, job, real_cluster, shell
 
@@ -173,3 +176,20 @@ def test_the_backup_process_cannot_follow_a_symlink_out_of_the_volume(tmp_path):
     line = [sys.executable, confine.__file__, tmp_path, "/bin/cat", tmp_path / "swapped/passwd"]
     done = subprocess.run(line, capture_output=True, text=True, check=False)
     assert "Too many levels of symbolic links" in done.stderr
+
+
+async def test_files_that_vanish_during_a_backup_do_not_fail_it(tmp_path):
+    """https://github.com/restic/restic/issues/3098"""
+    (tmp_path / "password").write_text("password")
+    (volume := tmp_path / "volume").mkdir()
+    block = VolumeBackupsBlock(repository=str(tmp_path), password_file=f"{tmp_path}/password")
+    repository = Repository(block, tmp_path / "cache", "default", "busy")
+    await repository.ensure()
+    churn = "while :; do seq 300 | xargs touch; seq 300 | xargs rm; done"
+    process = await asyncio.create_subprocess_exec("sh", "-c", churn, cwd=volume)
+    try:
+        made = [await repository.back_up(str(volume), "v", "manual") for _ in range(3)]
+    finally:
+        process.kill()
+        await process.wait()
+    assert [one.id for one in await repository.backups()] == made

@@ -29,6 +29,11 @@ _EXIT_GRACE_S = 10.0
 _ERROR_BYTES = 4096
 _INHERITED = ("PATH", "HOME", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _CONFINE = str(Path(__file__).with_name("confine.py"))
+_EXIT_INCOMPLETE = 3
+_VANISHED = re.compile(
+    rb"(error|scan|can not obtain).*no such file or directory\s*"
+    rb"|Warning: (at least one source file|failed to read all source data).*"
+)
 _NO_REPOSITORY = re.compile(
     r"unable to open config file: .*(does not exist|no such file|not found|NoSuchKey)"
     r"|repository does not exist",
@@ -86,13 +91,26 @@ class Repository:
         return found or []
 
     async def back_up(self, path: str, volume_id: str, reason: str) -> str:
-        """Back up a directory, and return the backup's ID. A file that cannot be read fails the backup."""
+        """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted meanwhile."""
+        earlier = {one.id for one in await self.backups()}
         tags = ("--tag", f"volume={volume_id},reason={reason}")
-        name = f"./{os.path.basename(path)}"
-        output = await self._restic("backup", "--json", *self._host, *tags, name, confine=path)
-        if not (found := re.search(rb'"snapshot_id":\s*"([0-9a-f]{8})', output)):
-            raise BackupError("restic did not report a snapshot ID")
-        return found[1].decode()
+
+        async def created() -> list[str]:
+            found = await self.backups()
+            return [one.id for one in found if one.volume_id == volume_id and one.id not in earlier]
+
+        try:
+            await self._restic(
+                "backup", *self._host, *tags, f"./{os.path.basename(path)}", confine=path
+            )
+        except BackupError:
+            # restic saves a partial snapshot, which must not be restored.
+            with contextlib.suppress(BackupError):
+                await self.delete(await created())
+            raise
+        if not (backup_ids := await created()):
+            raise BackupError("restic did not create a snapshot")
+        return backup_ids[-1]
 
     async def restore(self, backup_id: str, target: Path) -> None:
         """Restore a backup as the only entry of a new directory, and verify its contents."""
@@ -167,20 +185,23 @@ async def _run(command: list[str], environment: dict[str, str], confine: str) ->
     assert process.stdout is not None
     assert process.stderr is not None
     try:
-        output, errors = await asyncio.gather(process.stdout.read(), _tail(process.stderr))
+        output, errors = await asyncio.gather(process.stdout.read(), _errors(process.stderr))
         code = await process.wait()
     finally:
         await _interrupt(process)
-    if code:
+    if code and (code != _EXIT_INCOMPLETE or errors.strip()):
         raise BackupError(f"restic failed: {' '.join(errors.decode(errors='replace').split())}")
     return output
 
 
-async def _tail(stream: asyncio.StreamReader) -> bytes:
-    kept = b""
+async def _errors(stream: asyncio.StreamReader) -> bytes:
+    """Return the last lines, other than those about files that were deleted during a backup."""
+    kept = partial = b""
     while chunk := await stream.read(_ERROR_BYTES):
-        kept = (kept + chunk)[-_ERROR_BYTES:]
-    return kept
+        *lines, partial = (partial[-4 * _ERROR_BYTES :] + chunk).split(b"\n")
+        kept += b"".join(line + b"\n" for line in lines if not _VANISHED.fullmatch(line))
+        kept = kept[-_ERROR_BYTES:]
+    return kept + partial
 
 
 async def _interrupt(process: asyncio.subprocess.Process) -> None:
