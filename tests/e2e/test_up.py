@@ -197,9 +197,20 @@ def test_what_no_node_allows_is_rejected_with_the_setting_and_a_crash_fails_up(s
     assert re.search(r'allow_caps = \[.*"net_admin"', nomadpy(site, "bad", "up", status=1))
     assert not site.api.get("/v1/jobs", prefix="bad")
     file.write_text("services: {a: {image: 'busybox:local', expose: [80], command: 'false'}}")
-    assert 'Stack "bad" is not up' in nomadpy(site, "bad", "up", status=1)
+    assert 'Stack "bad" did not deploy' in nomadpy(site, "bad", "up", status=1)
     file.write_text("services: {a: {image: 'busybox:local', command: 'true'}}")
     assert "job stop -purge bad-a" in nomadpy(site, "bad", "up", status=1)
+
+
+def test_a_crash_without_ports_fails_up_and_the_plan_hides_its_command(site):
+    (site.folder / "once").mkdir()
+    for secret in ("hunter2", "hunter3"):
+        command = f"[sh, -c, 'sleep 1; exit 3', {secret}]"
+        text = f"services: {{a: {{image: 'busybox:local', command: {command}}}}}"
+        (site.folder / "once/compose.yaml").write_text(text)
+        printed = nomadpy(site, "once", "up", status=1)
+        assert 'Job "once-a" has failed' in printed
+        assert "hunter" not in printed
 
 
 def test_a_quota_counts_all_the_memory_of_a_service_without_a_limit(site):

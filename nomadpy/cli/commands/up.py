@@ -34,6 +34,7 @@ from nomadpy.stacks.cluster import check_nodes, describe
 from nomadpy.stacks.job_files import stack_job
 
 _Provide = Callable[[ImageSource], str]
+_HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")
 _WHICH = (
     many(
         "f",
@@ -82,7 +83,9 @@ def up(call: Call) -> int:
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
     hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespaces[0])
     if status:
-        warn(f'\nStack "{stack.name}" is not up. To list its allocations, run: {hint}')
+        warn(
+            f'\nStack "{stack.name}" did not deploy; services that were rolled back keep running. To list its allocations, run: {hint}'
+        )
         return status
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
     if addresses := addresses_of(call.client, stack):
@@ -176,12 +179,12 @@ def _check_types(call: Call, stack: Stack) -> None:
 
 
 def _masked(part: Any) -> Any:
-    """Return a diff without the values of environment variables, which often come from a file of secrets."""
+    """Return a diff without the values that often come from a file of secrets, such as `.env`."""
     if isinstance(part, list):
         return [_masked(one) for one in part]
     if not isinstance(part, dict):
         return part
-    if str(part.get("Name")).startswith("Env["):
+    if str(part.get("Name")).lower().startswith(_HIDDEN):
         return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
     return {key: _masked(value) for key, value in part.items()}
 

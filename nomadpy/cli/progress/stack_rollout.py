@@ -19,6 +19,8 @@ from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
 STOP_TIMEOUT_S = 60
+SETTLE_S = 3
+"""How long a new task without a deployment is watched, so that one that crashes at once is reported."""
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
@@ -60,13 +62,13 @@ def _follow(call: Call, job: JobText, response: Row, awaited: bool) -> int:
     follower = Follower.of(call)
     if status := follower.evaluation(_deciding_evaluation(call, job, response)):
         return status
-    return 0 if follower.saw_deployment else _started(call, job, to_end=awaited)
+    return 0 if follower.saw_deployment else _started(call, job, response, to_end=awaited)
 
 
 def _watch(call: Call, namespace: str, job_id: str, part: str) -> Iterator[list[Row]]:
     reader, index = SteadyReader(call.client, warn), 0
     while True:
-        query = {"namespace": namespace, "index": index, "wait": "5s"}
+        query = {"namespace": namespace, "index": index, "wait": "1s"}
         rows, index = reader.get_indexed(
             f"/v1/job/{escaped(job_id)}/{part}", query, doing=f"listing {part}"
         )
@@ -90,9 +92,10 @@ def _deciding_evaluation(call: Call, job: JobText, response: Row) -> str:
     raise AssertionError
 
 
-def _started(call: Call, job: JobText, *, to_end: bool) -> int:
+def _started(call: Call, job: JobText, response: Row, *, to_end: bool) -> int:
     """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
     unfinished = ("pending", "running") if to_end else ("pending",)
+    settled_ns = 0
     for rows in _watch(call, job.namespace, job.id, "allocations"):
         current = [
             one for one in rows if one["DesiredStatus"] == "run" and not one.get("NextAllocation")
@@ -103,7 +106,11 @@ def _started(call: Call, job: JobText, *, to_end: bool) -> int:
             hint = proposed(call.client.settings, "job status", [job.id], namespace=job.namespace)
             warn(one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}'))
             return 1
-        if not any(one["ClientStatus"] in unfinished for one in current):
+        if any(one["ClientStatus"] in unfinished for one in current):
+            continue
+        settled_ns = settled_ns or now_ns() + SETTLE_S * 10**9
+        new = [one for one in current if one["CreateIndex"] >= response["EvalCreateIndex"]]
+        if now_ns() >= settled_ns or all(one["ClientStatus"] != "running" for one in new):
             break
     return 0
 
