@@ -1,6 +1,7 @@
 """A task driver in one file: a task counts down from a number in its log. Copy it, and start something real instead."""
 
 import asyncio
+import math
 import time
 from pathlib import Path
 
@@ -35,13 +36,14 @@ class CountdownDriver(TaskDriver):
     def take_up(self, task, state):
         """Count in a task of the event loop, so `wait` and `stop` have something to wait for."""
         log = Path(task.paths.logs) / f"{task.task}.stdout.0"
-        self.tasks[task.id] = asyncio.create_task(self.count(log, state["ends"]))
+        first = math.ceil((state["ends"] - time.time()) / self.pause_s)
+        self.tasks[task.id] = asyncio.create_task(self.count(log, first, state["ends"]))
 
-    async def count(self, log, ends):
+    async def count(self, log, first, ends):
         """Blocking calls belong in a thread: others share this event loop."""
-        while (left := ends - time.time()) > 0:
-            await asyncio.to_thread(self.write, log, f"{round(left / self.pause_s)}\n")
-            await asyncio.sleep(min(self.pause_s, left))
+        for number in range(first, 0, -1):
+            await asyncio.to_thread(self.write, log, f"{number}\n")
+            await asyncio.sleep(ends - (number - 1) * self.pause_s - time.time())
 
     @staticmethod
     def write(log, text):
