@@ -175,9 +175,8 @@ def steady_writes(cluster, names):
     assert set(outcomes) == {"ok"}
 
 
-def test_a_rotation_fails_no_request_and_restarts_no_task(cluster):
-    starts = cluster.root / "starts"
-    starts.mkdir()
+def test_a_rotation_fails_no_request_and_restarts_no_task(cluster, tmp_path):
+    starts = tmp_path
     task = shell(f"echo $$ >> {starts}/pids; exec sleep 3600")
     cluster.api().put("/v1/jobs", {"Job": job("web", group(task, count=2))})
     pids = cluster.wait(
@@ -250,11 +249,11 @@ def test_a_revoked_client_cannot_reach_the_servers(cluster):
     cluster.stop("c2")
 
 
-def test_after_the_stolen_server_runbook_nothing_on_its_disk_grants_access(cluster):
+def test_after_the_stolen_server_runbook_nothing_on_its_disk_grants_access(cluster, tmp_path):
     api, stolen_token = cluster.api(), cluster.token
     stolen_key = api.get("/v1/operator/keyring/keys")[0]["KeyID"]
     (node,) = api.get("/v1/nodes")
-    before = cluster.root / "before.snap"
+    before = tmp_path / "before.snap"
     cluster.cli("operator", "snapshot", "save", before)
 
     assert "Revoked server s3" in cluster.cli("node", "revoke", "s3")
