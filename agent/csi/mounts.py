@@ -151,9 +151,9 @@ class NodeMounts:
                 # Another node may have written since, so the old mount must not be reused.
                 raise SetupError(f'volume "{volume[1]}": {error.message}') from error
             return "", None
-        except NomadError:
+        except NomadError as error:
             await asyncio.sleep(1.0)
-            return "the servers to confirm its claim", None
+            return f"the servers to confirm its claim (last error: {error.message})", None
         return reply.reason, reply.payload
 
     async def unmount_all(self, state: HookState) -> None:

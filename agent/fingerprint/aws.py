@@ -10,6 +10,9 @@ import os
 from pathlib import Path
 
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
 
 METADATA_ADDRESS = "169.254.169.254"
 TIMEOUT_S = 2.0
@@ -56,11 +59,16 @@ def _request(address: str, method: str, path: str, headers: dict[str, str]) -> s
     import http.client
 
     with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
-        connection.request(method, f"/latest/{path}", headers=headers)
-        response = connection.getresponse()
-        if response.status not in (200, 404):
-            raise OSError(f"the EC2 metadata service returned {response.status} for {path}")
-        body = response.read(MAX_VALUE_BYTES) if response.status == 200 else b""
+        try:
+            connection.request(method, f"/latest/{path}", headers=headers)
+            response = connection.getresponse()
+            body = response.read(MAX_VALUE_BYTES) if response.status == 200 else b""
+        except http.client.HTTPException as error:
+            raise OSError(
+                f"the EC2 metadata service sent an invalid response for {path}"
+            ) from error
+    if response.status not in (200, 404):
+        raise OSError(f"the EC2 metadata service returned {response.status} for {path}")
     return body.decode(errors="replace").strip()
 
 
@@ -74,7 +82,8 @@ class LastKnown:
         """Raises OSError only if no query has succeeded yet."""
         try:
             self._part = fingerprint(config)
-        except OSError:
+        except OSError as error:
             if self._part is None:
                 raise
+            log.warning("failed to refresh EC2 attributes", error=str(error))
         return self._part

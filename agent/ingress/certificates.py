@@ -12,7 +12,6 @@ from typing import NoReturn
 import msgspec
 
 from nomadpy.agent.ingress.backends import digest
-from nomadpy.agent.ingress.haproxy import write_private
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.envelope import QueryOptions
@@ -20,6 +19,7 @@ from nomadpy.models.network.certificates import Bundle, Bundles, BundlesRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import web_certificates
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 
@@ -92,7 +92,7 @@ class Certificates:
     def _current(self) -> Bundles:
         path, fetched = self._directory / SAVED, self._fetched
         if fetched is not None and fetched is not self._saved:
-            write_private(path, msgspec.json.encode(fetched))
+            replace_file(path, msgspec.json.encode(fetched), 0o600, fsync=False)
             self._saved = fetched
         if self._saved is None:
             try:

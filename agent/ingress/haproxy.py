@@ -19,6 +19,7 @@ import psutil
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.ingress.configuration import FILES, Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
+from nomadpy.runtime.atomic_file import replace_file
 
 OLDEST = (2, 6)
 """The first version that adds servers without a reload."""
@@ -93,8 +94,8 @@ class Haproxy:
         files, candidate = self.directory / FILES, self.directory / f"{CONFIG}.new"
         present = set(os.listdir(files))
         for name in sorted(config.files.keys() - present):
-            write_private(files / name, config.files[name].encode())
-        write_private(candidate, config.text.encode())
+            replace_file(files / name, config.files[name].encode(), 0o600, fsync=False)
+        replace_file(candidate, config.text.encode(), 0o600, fsync=False)
         if check:
             _run([program.path, "-c", "-f", f"../{candidate.name}"], self.directory / SOCKETS)
         candidate.replace(self.directory / CONFIG)
@@ -187,14 +188,6 @@ class Haproxy:
 
     def _output(self) -> str:
         return (self.directory / OUTPUT).read_text(errors="replace")
-
-
-def write_private(path: Path, data: bytes) -> None:
-    """Replace a file atomically with one that only its owner can read."""
-    temporary = path.with_name(f"{path.name}.tmp")
-    with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(data)
-    temporary.replace(path)
 
 
 def _signal_master(worker: Worker, number: signal.Signals) -> bool:

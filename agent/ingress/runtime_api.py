@@ -64,7 +64,7 @@ class RuntimeApi:
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise NotRunningError("HAProxy is not running") from error
         except OSError as error:
-            raise HaproxyError(f"HAProxy is not responding: {error or 'timeout'}") from error
+            raise HaproxyError(f"HAProxy is not responding: {str(error) or 'timeout'}") from error
 
     async def worker(self) -> Worker | None:
         """Return the current worker, or None if HAProxy is not running."""

@@ -254,7 +254,8 @@ class Overlay:
             self._conflict = host.conflict(config) if self._settings.enabled else _OPTED_OUT
             self._uplink_mtu = host.uplink_mtu(self._node_address())
         tunnels = self._tunnels(address)
-        problem = self._conflict if tunnels else self._without_tunnels()
+        lacks_tunnels = self._settings.enabled and not tunnels
+        problem = self._without_tunnels() if lacks_tunnels else self._conflict
         if own is None and (problem or not config.enabled):
             self._wanted = None
             self._kernel.disconnect()

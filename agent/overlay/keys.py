@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from nomadpy.agent.overlay.peers import write_private
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.entropy import Entropy
 
 
@@ -45,4 +45,5 @@ def load(path: Path) -> list[Key]:
 
 def store(path: Path, keys: list[Key]) -> None:
     """Store the keys. Raises OSError."""
-    write_private(path, msgspec.json.encode(keys))
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    replace_file(path, msgspec.json.encode(keys), 0o600)

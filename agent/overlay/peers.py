@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import msgspec
 
 from nomadpy.models.calls import NetworkChanges
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
+from nomadpy.runtime.atomic_file import replace_file
 
 Change = tuple[NodeSubnet | None, NodeSubnet | None]
 """A subnet before and after an update; None if it was not, or is no longer, routed."""
@@ -75,20 +75,10 @@ class Journal:
         # After a restart or a failed write, the file may end in an incomplete line.
         lines, self._lines = self._lines, None
         if lines is None or update.complete or lines > max(len(table.subnets), _MIN_JOURNAL_LINES):
-            write_private(self._path, msgspec.json.encode(table.whole()) + b"\n")
+            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            replace_file(self._path, msgspec.json.encode(table.whole()) + b"\n", 0o600)
             self._lines = 1
         else:
             with self._path.open("ab") as file:
                 file.write(msgspec.json.encode(update) + b"\n")
             self._lines = lines + 1
-
-
-def write_private(path: Path, content: bytes) -> None:
-    """Replace a file atomically with one that only its owner can read. Raises OSError."""
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_suffix(".new")
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)

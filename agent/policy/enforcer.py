@@ -26,6 +26,7 @@ from nomadpy.models.envelope import QueryOptions
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
@@ -34,7 +35,7 @@ log = logs.get(__name__)
 
 STATE_FILE = "network-policy"
 VERIFY_S = 10.0
-"""How often the rules are checked. A deleted table is detected at once."""
+"""How often the rules are checked. A deleted table is detected immediately."""
 PAUSE_S = 0.2
 """The minimum time between queries, so that a burst of changes becomes one update."""
 _WAIT_S = 120.0
@@ -278,10 +279,7 @@ def _saved(path: Path) -> _State:
 
 def _save(path: Path, state: _State) -> None:
     """No fsync, because the networks that it describes do not survive a reboot either."""
-    fresh = path.with_suffix(".new")
     try:
-        fresh.touch(0o600)
-        fresh.write_bytes(msgspec.msgpack.encode(state))
-        fresh.replace(path)
+        replace_file(path, msgspec.msgpack.encode(state), 0o600, fsync=False)
     except OSError as error:
         log.warning("failed to save network policy", file=str(path), error=str(error))

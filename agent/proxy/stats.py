@@ -35,8 +35,8 @@ class ServiceFigures(ServiceStats, kw_only=True):
 class RouteCounts(msgspec.Struct, kw_only=True):
     """A service's ingress traffic in one interval.
 
-    errors: 5xx responses. latency_ms: the sum over all requests. concurrency: the most requests in
-    progress at once. canaries: requests and errors by allocation ID.
+    errors: 5xx responses. latency_ms: the sum over all requests. concurrency: the peak number of
+    concurrent requests. canaries: requests and errors by allocation ID.
     """
 
     namespace: str

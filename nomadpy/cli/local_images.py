@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call
@@ -24,6 +25,12 @@ class LocalImages:
         self._namespace = namespace
         self._provided: dict[tuple[object, ...], str] = {}
         self._built: dict[str, str] = {}
+
+    def build_all(self, sources: Iterable[ImageSource]) -> None:
+        """Call this first, because a service may use the tag that a later one builds. Raises CliError."""
+        for source in sources:
+            if source.build:
+                self.provide(source)
 
     def provide(self, source: ImageSource) -> str:
         """Return what a task's `image` is set to. Raises CliError."""

@@ -104,19 +104,25 @@ def report_unset(spec: Field, container: Container) -> None:
 
 
 def add_host_volume(
-    volume: Field, container: Container, keys: tuple[str, str] = ("hostPath", "containerPath")
+    volume: Field,
+    container: Container,
+    keys: tuple[str, str] = ("hostPath", "containerPath"),
+    sandbox: tuple[str, str] = ("local", IMAGE_SANDBOX),
 ) -> None:
-    """Mount a path of the node. keys: of that path, and of the one inside."""
+    """Mount a host path, or a path in the sandbox if it is relative.
+
+    keys: the names of the source and target fields. sandbox: its path from the task directory, and in the container.
+    """
     source, target = volume[keys[0]].text(), volume[keys[1]].required()
     if container.image and source.startswith("/"):
         volume.differs(NEEDS_VOLUMES)
         container.mounts.append(Mount("host", source, target, is_read_only(volume)))
-    elif container.image and source and "MESOS_SANDBOX" in container.env:
-        source = posixpath.normpath(f"local/{_in_sandbox(volume[keys[0]])}")
-        target = posixpath.join(IMAGE_SANDBOX, target)
+    elif container.image and source:
+        source = posixpath.normpath(f"{sandbox[0]}/{_in_sandbox(volume[keys[0]])}")
+        target = posixpath.join(sandbox[1], target)
         container.mounts.append(Mount("sandbox", source, target, is_read_only(volume)))
     elif container.image:
-        volume.skip("the host path must be absolute")
+        volume.skip("it has no host path")
     else:
         volume.skip("only image-based containers can mount a host path; use a host volume")
 

@@ -71,7 +71,7 @@ class File(NamedTuple):
     uid: int | None = None
     gid: int | None = None
     copied_with: Mount | None = None
-    """The directory mount that it is part of, if it is not mounted by itself."""
+    """The directory mount that it is part of, if it has no mount of its own."""
 
 
 class Mount(NamedTuple):

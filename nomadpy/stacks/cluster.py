@@ -17,16 +17,24 @@ from nomadpy.runtime.printable import one_line
 Row = dict[str, Any]
 
 
+def has_network(client: Client) -> bool | None:
+    """Return whether new allocations can join the cluster network, or None if the token cannot tell. Raises CliError."""
+    status = _readable(client, "/v1/network/status")
+    if status is None:
+        return None
+    # Nodes keep their tunnels after `network disable`, for the allocations that still use them.
+    return bool(status["Config"]["Enabled"]) and any(
+        node["Backend"] for node in status["Nodes"] or ()
+    )
+
+
 def describe(client: Client, namespace: str, report: Callable[[str], None]) -> Cluster:
     """Return the cluster's abilities. What the token cannot read counts as absent. Raises CliError."""
-    status = _readable(client, "/v1/network/status")
-    # Nodes keep their tunnels after `network disable`, for the allocations that still use them.
-    enabled = status is not None and status["Config"]["Enabled"]
-    network = enabled and any(node["Backend"] for node in status["Nodes"] or ())
+    network = has_network(client)
     if not network:
         cause = (
             "The cluster network is disabled or has no nodes (see `nomadpy network enable`)"
-            if status is not None
+            if network is not None
             else "This token cannot read the cluster network's status"
         )
         report(
@@ -37,9 +45,9 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
     sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in _docker_nodes(client) or ()]
     # Quotas do not count borrowed memory.
     if found is None or found.get("Quota") or not sizes:
-        return Cluster(network)
+        return Cluster(bool(network))
     # A power of two, so that small differences between nodes do not change the jobs.
-    return Cluster(network, borrow_mb=1 << max(0, min(sizes).bit_length() - 2))
+    return Cluster(bool(network), borrow_mb=1 << max(0, min(sizes).bit_length() - 2))
 
 
 def check_nodes(client: Client, stack: Stack, report: Callable[[str], None]) -> None:

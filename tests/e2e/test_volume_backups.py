@@ -171,6 +171,18 @@ def test_scheduled_backups_are_pruned_and_a_failing_action_shows_in_the_status(c
     assert "after" in (Path(volume["HostPath"]) / "hooks").read_text()
 
 
+def test_canceling_a_backup_stops_it_on_the_node(cluster, tmp_path):
+    volume = create(cluster, tmp_path, "slow", 0)
+    cluster.run(writer("slow", "echo before >>data/hooks; sleep 300"))
+    hooks = Path(volume["HostPath"]) / "hooks"
+    nomadpy(cluster, "volume", "backup", "create", "-detach", "slow")
+    until(hooks.exists, seconds=90, what="the before-backup action")
+    nomadpy(cluster, "volume", "cancel", "slow")
+    until(lambda: "after" in hooks.read_text(), seconds=60, what="the after-backup action")
+    assert cluster.any_api.get(f"/v1/volume/host/{volume['ID']}/backups") == []
+    cluster.stop_job("slow")
+
+
 def test_the_backup_process_cannot_follow_a_symlink_out_of_the_volume(tmp_path):
     (tmp_path / "swapped").symlink_to("/etc")
     line = [sys.executable, confine.__file__, tmp_path, "/bin/cat", tmp_path / "swapped/passwd"]

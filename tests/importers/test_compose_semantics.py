@@ -168,6 +168,16 @@ def test_a_project_directory_is_a_volume_a_copy_or_reported():
     assert found.missing == ["services.a.volumes[2]"]
 
 
+@pytest.mark.parametrize("placeholder", [".gitkeep", ".keep", ".gitignore"])
+def test_a_directory_with_only_a_placeholder_keeps_its_data(placeholder):
+    found = service(
+        "volumes: ['./data:/data']",
+        files={f"data/{placeholder}": ""},
+        list_files={"data": [placeholder]}.get,
+    )
+    assert list(found.group().volumes) == ["s-dir-data"]
+
+
 def test_the_error_for_forbidden_options_has_the_settings_that_allow_them():
     fields = "cap_add: [NET_ADMIN, CHOWN], volumes: ['/srv:/srv'], devices: ['/dev/fuse']"
     found = service(fields)

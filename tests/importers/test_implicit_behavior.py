@@ -86,6 +86,16 @@ jobs = [make(step('a', 64*MB), step('b', 32*MB), instances=2, container=Mesos(im
     assert first.config["args"] == ["[ -f .thermos_profile ] && . ./.thermos_profile; a"]
 
 
+def test_an_aurora_volume_with_relative_paths_is_in_the_sandbox():
+    text = """
+volume = Volume(container_path='in', host_path='conf', mode=Mode('RO'))
+container = Mesos(image=DockerImage(name='i', tag='1'), volumes=[volume])
+jobs = [Job(role='r', task=SimpleTask('t', 'true'), container=container)]
+"""
+    (task,) = imported("aurora", text).group().tasks
+    assert task.config["volumes"] == ["../alloc/data/conf:/alloc/data/in:ro"]
+
+
 def test_an_aurora_role_can_be_the_current_user():
     text = "import getpass\njobs = [Job(role=getpass.getuser(), task=SimpleTask('t', 'true'))]"
     assert imported("aurora", text, USER="ann").job().id == "ann-devel-t"

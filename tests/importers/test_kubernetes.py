@@ -182,3 +182,27 @@ def test_a_built_in_volume_type_becomes_a_volume_of_its_csi_driver():
     (needed,) = found.stack.csi_volumes
     assert (needed.volume.plugin, needed.request()["ExternalID"]) == ("ebs.csi.aws.com", "vol-1")
     assert found.group().volumes[needed.id].type == "csi"
+
+
+def test_a_claim_that_also_allows_readers_stays_writable():
+    spec = {"storageClassName": "s", "accessModes": ["ReadWriteOnce", "ReadOnlyMany"]}
+    volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": "v"}}]
+    found = k8s(
+        obj("StorageClass", "s", provisioner="ebs.csi.aws.com"),
+        obj("PersistentVolumeClaim", "v", spec=spec),
+        pod("db", {"volumes": volumes}, volumeMounts=[{"name": "v", "mountPath": "/v"}]),
+    )
+    volume = found.group().volumes["v"]
+    assert (volume.access_mode, volume.read_only) == ("single-node-writer", False)
+
+
+@pytest.mark.parametrize(
+    ("annotations", "spec"),
+    [({"kubernetes.io/ingress.class": "internal"}, {}), ({}, {"ingressClassName": "internal"})],
+)
+def test_an_ingress_class_is_reported(annotations, spec):
+    path = {"path": "/", "backend": {"service": {"name": "web", "port": {"number": 80}}}}
+    rules = [{"host": "a.example", "http": {"paths": [path]}}]
+    ingress = obj("Ingress", "i", {"annotations": annotations}, spec={"rules": rules, **spec})
+    found = k8s(ingress, service("web"), pod("web"))
+    assert ("no ingress classes" in reasons(found), found.missing) == (True, [])

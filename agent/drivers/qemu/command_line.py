@@ -14,7 +14,7 @@ MONITOR_SOCKET = "qm.sock"
 AGENT_SOCKET = "qa.sock"
 MIN_MEMORY_MB = 128
 _INTERFACES = ("ide", "scsi", "sd", "mtd", "floppy", "pflash", "virtio", "none")
-_NAME = re.compile(r"\w[\w.:-]{0,63}", re.ASCII)
+_NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)
 _TASK_DIRECTORIES = ("/alloc", "/local", "/secrets", "/tmp")  # noqa: S108 - in the container
 
 

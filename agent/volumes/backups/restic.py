@@ -91,7 +91,7 @@ class Repository:
         return found or []
 
     async def back_up(self, path: str, volume_id: str, reason: str) -> str:
-        """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted meanwhile."""
+        """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup."""
         earlier = {one.id for one in await self.backups()}
         tags = ("--tag", f"volume={volume_id},reason={reason}")
 

@@ -88,6 +88,12 @@ class BackupTasks:
     async def run_task(self, _context: object, request: VolumeTask) -> VolumeTaskReply:
         """ClientHostVolume.Run. Raises VolumeUnavailableError and VolumeInUseError."""
         await self._ready.wait()
+        if request.kind == "cancel":
+            # The entry stays, so that a request that is still in flight does not start the task again.
+            task_id, running = self._tasks.get(request.volume_id, ("", None))
+            if running is not None and task_id == request.id and not running.cancelling():
+                running.cancel()
+            return VolumeTaskReply()
         record = self._volumes.available(request.volume_id)
         while record.id in self._tasks and self._tasks[record.id][0] != request.id:
             await self._cancel(record.id)

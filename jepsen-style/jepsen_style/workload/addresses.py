@@ -75,7 +75,7 @@ def _addresses_of(pid: int) -> list[str]:
 
 
 def check_addresses(history: History) -> Result:
-    """Check that no address ever had two owners at once. The verdict is unknown unless several allocations had one."""
+    """Check that no address ever had two owners at the same time. The verdict is unknown unless several allocations had one."""
     allocations: set[str] = set()
     for call in history.calls("look"):
         owners: dict[str, str] = {}

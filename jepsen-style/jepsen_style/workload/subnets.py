@@ -16,7 +16,7 @@ _RANGES = 512
 
 
 class Subnets(OnAgents):
-    """Each new range makes all nodes claim at once. Nothing is released, so a subnet must keep its first owner."""
+    """Each new range makes all nodes claim concurrently. Nothing is released, so a subnet must keep its first owner."""
 
     name: ClassVar[str] = "subnets"
     about: ClassVar[str] = "renumber the cluster network and purge nodes: no subnet has two owners"

@@ -72,6 +72,7 @@ class TaskReference(msgspec.Struct):
 
     task_id: Id
     uuid: bytes = b""
+    kill_policy: dict[str, Any] | None = None
 
 
 class Reconcile(msgspec.Struct):

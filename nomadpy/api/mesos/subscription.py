@@ -131,6 +131,10 @@ class Subscription:
             case Call(type="DECLINE", decline=OfferReply() as reply):
                 await self._decline(caller, reply, target)
             case Call(type="KILL", kill=TaskReference() as task):
+                if task.kill_policy:
+                    log.warning(
+                        "ignoring kill_policy of Mesos KILL call", framework=self.framework_id
+                    )
                 kill = bodies.TaskKill(task_id=task.task_id.value)
                 try:
                     await caller.call(frameworks.KILL, own.KillCall(body=kill, **target))

@@ -19,7 +19,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 SECRETS_HEADER = "X-Nomad-CSI-Secrets"
 PLUGIN_WAIT_S = 90.0
-"""A plugin has a minute, and the way there takes time too."""
+"""The plugin's 60-second timeout, plus RPC forwarding."""
 
 
 async def list_plugins(api: Api, request: Request) -> Reply:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import json
 from typing import Any
-from urllib.parse import quote
 
-from nomadpy.api_client.client import Client, Query
+from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace, say_none
-from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table
+from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table, warn
 
 SECRET = many("secret", "A secret for the plugin. Can be repeated.", "key=value")
 
@@ -161,6 +160,8 @@ def write(call: Call, volume: dict[str, Any], *, create: bool) -> int:
         say(f'Volume "{made["ID"]}" updated (capacity {size(made["Capacity"])})')
     elif create:
         say(f"Created external volume {made['ExternalID']} with ID {made['ID']}")
+        if volume.get("ExternalID") not in (None, "", made["ExternalID"]):
+            warn("external_id was ignored. To use existing storage, run `nomadpy volume register`.")
     else:
         say(f'Volume "{made["ID"]}" registered')
     return 0
@@ -189,7 +190,7 @@ def visible_volumes(client: Client, query: Query | None = None) -> list[Row]:
     try:
         return list_volumes(client, query)
     except ApiError as error:
-        if error.status != 403:
+        if error.code != 403:
             raise
         return []
 
@@ -351,7 +352,7 @@ def _whole(client: Client, row: Row) -> Row:
 
 
 def _path(volume_id: str) -> str:
-    return f"/v1/volume/csi/{quote(volume_id, safe='')}"
+    return f"/v1/volume/csi/{escaped(volume_id)}"
 
 
 def _bool(value: bool) -> str:

@@ -19,10 +19,11 @@ from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import FORMATS, convert
 from nomadpy.importers.report import NOT_TAKEN, Finding
+from nomadpy.importers.target import Cluster
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, Row, apply_stack, deployment_after, supply_command
-from nomadpy.stacks.cluster import describe
+from nomadpy.stacks.cluster import describe, has_network
 
 MAX_COPIED_ENTRIES = 100
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
@@ -98,8 +99,12 @@ def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
     if inputs.compose_semantics and call.options.on("apply"):
         inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
     elif format_.lower() in ("kubernetes", "k8s") and call.options.on("apply"):
-        # Only whether the cluster network is enabled matters here, and the report covers that.
-        inputs.cluster = describe(call.client, inputs.namespace or "default", lambda _: None)
+        if (network := has_network(call.client)) is None:
+            warn(
+                "Cannot read the cluster network's status, which needs node:read, "
+                "so the jobs get no network_policy blocks."
+            )
+        inputs.cluster = Cluster(bool(network))
     try:
         stack, report = convert(format_, inputs)
     except NomadError as error:

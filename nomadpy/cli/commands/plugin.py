@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote
-
+from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.csi_volume import segments_of
 from nomadpy.cli.commands.job.status import allocs_table
@@ -41,7 +40,7 @@ def status(call: Call) -> int:
         raise CliError(f'No plugin matches "{wanted}". To list plugins, run: nomadpy plugin status')
     if len(found) > 1:
         raise CliError(f"{wanted!r} matches multiple plugins.\n\n{_table(found)}")
-    path = f"/v1/plugin/csi/{quote(found[0]['ID'], safe='')}"
+    path = f"/v1/plugin/csi/{escaped(found[0]['ID'])}"
     plugin: Row = call.client.get(path, doing="querying plugin")
     if not call.formatted(plugin):
         _show(call, plugin)

@@ -64,8 +64,14 @@ def up(call: Call) -> int:
         read = partial(_compose_stack, call, paths, describe(call.client, namespace, warn))
     else:
         read = partial(_job_stack, call, paths)
+    sources: list[ImageSource] = []
+
+    def collect(source: ImageSource) -> str:
+        sources.append(source)
+        return source.tag
+
     # Find every problem in the files before spending minutes on a build.
-    draft, report = read(lambda source: source.tag)
+    draft, report = read(collect)
     show_report(call, report)
     check_nodes(call.client, draft, lambda _: None)
     namespaces = sorted({job.namespace for job in draft.jobs})
@@ -74,7 +80,9 @@ def up(call: Call) -> int:
             f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
         )
     _check_types(call, draft)
-    stack, _ = read(LocalImages(call, namespaces[0]).provide)
+    images = LocalImages(call, namespaces[0])
+    images.build_all(sources)
+    stack, _ = read(images.provide)
     preview = partial(_prepare, call, stack)
     applied = apply_stack(
         call.client, stack, prune=call.options.on("prune"), report=say, preview=preview

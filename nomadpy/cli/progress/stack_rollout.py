@@ -20,7 +20,7 @@ from nomadpy.runtime.printable import one_line
 Row = dict[str, Any]
 STOP_TIMEOUT_S = 60
 SETTLE_S = 3
-"""How long a new task without a deployment is watched, so that one that crashes at once is reported."""
+"""How long a new task without a deployment is watched, so that one that crashes on startup is reported."""
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:

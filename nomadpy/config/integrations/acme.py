@@ -1,4 +1,4 @@
-"""`server { acme { ... } }`: the certificate authority that issues ingress certificates."""
+"""`server { acme { ... } }`: the CA that issues ingress certificates."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class AcmeBlock(msgspec.Struct, frozen=True, kw_only=True):
 def acme_errors(block: AcmeBlock) -> Iterator[tuple[str, str]]:
     """Yield each error with its setting's name."""
     if not block.accept_terms:
-        yield "accept_terms", "must be true, to accept the certificate authority's terms of service"
+        yield "accept_terms", "must be true, to accept the CA's terms of service"
     if not block.directory.startswith("https://"):
         yield "directory", "must be an https:// URL"
     if block.challenge not in ("http-01", "dns-01"):

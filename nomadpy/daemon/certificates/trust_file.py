@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import msgspec
@@ -12,9 +11,9 @@ from nomadpy.models.cluster.trust import TrustBundle
 from nomadpy.pki.certificate_authority import UNREADABLE
 from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.rotation import issued_by
-from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
@@ -50,23 +49,6 @@ def save_again(data_dir: Path, gate: PeerGate) -> None:
     path, content = data_dir / FILE, _encode(gate.bundle)
     if not path.exists() or path.read_bytes() != content:
         replace_file(path, content, 0o600)
-
-
-def replace_file(path: Path, content: bytes, mode: int) -> None:
-    """Replace a file atomically and durably. Raises OSError."""
-    aside = path.with_name(f".{path.name}.{os.getpid()}.new")
-    try:
-        with aside.open("wb") as file:
-            os.fchmod(file.fileno(), mode)
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        aside.replace(path)
-    except OSError:
-        if aside.exists():
-            aside.unlink()
-        raise
-    RealFiles().sync_directory(str(path.parent))
 
 
 def _encode(bundle: TrustBundle) -> bytes:

@@ -102,7 +102,9 @@ def _container(process: Field, spec: Field) -> Container:
     )
     mesos.add_parameters(docker["parameters"], container)
     for volume in docker["volumes"]:
-        mesos.add_host_volume(volume, container, ("host_path", "container_path"))
+        mesos.add_host_volume(
+            volume, container, ("host_path", "container_path"), (f"..{SANDBOX}", SANDBOX)
+        )
     if process["final"].flag():
         container.stage, container.restart = "poststop", Restart(0)
     elif process["ephemeral"].flag():

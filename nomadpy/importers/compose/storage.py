@@ -17,6 +17,8 @@ MAX_CARRIED_BYTES = 16 * 1024
 """A mounted file up to this size is copied to the nodes."""
 MAX_COPIED_BYTES = 32 * 1024
 """The same for a project directory, with Compose's semantics."""
+_PLACEHOLDERS = frozenset((".gitkeep", ".keep", ".gitignore"))
+"""Files that only keep an empty directory in git."""
 _CLOCK_FILES = ("/etc/localtime", "/etc/timezone")
 _FOLDERS = {"configs": "/", "secrets": "/run/secrets"}
 _SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
@@ -149,7 +151,7 @@ def _project_directory(project: Project, entry: Field, mount: Mount) -> Mount | 
     names = project.inputs.list_files(mount.source)
     if names is None:
         return None
-    if not names:
+    if _PLACEHOLDERS.issuperset(names):
         relative = os.path.relpath(mount.source, project.folder)
         volume = project.scoped(f"dir-{relative}")
         entry.differs(

@@ -35,7 +35,9 @@ def read_claim(objects: Objects, claim: Field) -> CsiVolume | None:
         spec.differs(f'a CSI plugin with the ID "{volume.plugin}" must be running')
         modes = [one.choice(_ACCESS, "") for one in spec["accessModes"]]
         size = math.ceil(quantity(spec["resources"]["requests"]["storage"]))
-        return volume._replace(access_mode=min(modes, default=volume.access_mode), size_bytes=size)
+        # A volume has one mode here: prefer one that can write, and then one for several nodes.
+        modes.sort(key=lambda mode: (mode.endswith("reader-only"), mode))
+        return volume._replace(access_mode=next(iter(modes), volume.access_mode), size_bytes=size)
     spec["resources"].skip("the volume is a directory on a single node and has no size limit")
     if any(mode.endswith("Many") for mode in spec["accessModes"].texts()):
         spec["accessModes"].differs("all pods that use the volume run on its node")

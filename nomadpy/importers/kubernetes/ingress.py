@@ -35,7 +35,8 @@ def add_ingress(ingress: Field, targets: Targets) -> None:
         )
         return
     annotations.read = True
-    spec.ignore("ingressClassName")
+    if spec["ingressClassName"].text() or annotations["kubernetes.io/ingress.class"]:
+        ingress.differs("there are no ingress classes, so an internal route is public too")
     secured = {host for one in spec["tls"] for host in one["hosts"].texts()}
     for one in spec["tls"]:
         one["secretName"].skip(

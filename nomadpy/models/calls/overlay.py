@@ -35,7 +35,7 @@ class SubnetClaimRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 class NetworkChangesRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """A blocking query for what changed after `options.min_index`; 0 requests everything.
 
-    It returns at once if `restored` is not the index of the last snapshot restore.
+    It returns immediately if `restored` is not the index of the last snapshot restore.
     """
 
     node_id: str

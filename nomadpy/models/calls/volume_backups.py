@@ -9,7 +9,7 @@ from nomadpy.models.nodes.volume_backup import Reason, VolumeBackup
 
 
 class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ClientHostVolume.Run: start a backup or restore, or with the same `id`, wait for it again.
+    """ClientHostVolume.Run: start a backup or restore, or with the same `id`, wait for it again or cancel it.
 
     keep: how many backups with this reason to retain, or 0 for all. unused: wait until no allocation uses the volume.
     """
@@ -17,7 +17,7 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     id: str
     node_id: str
     volume_id: str
-    kind: Literal["backup", "restore"]
+    kind: Literal["backup", "restore", "cancel"]
     reason: Reason = "manual"
     keep: int = 0
     unused: bool = False

@@ -208,7 +208,7 @@ def lacks(
     if volume is None:
         return f'its volume "{source}" is not in namespace "{job.namespace}"'
     if volume.node_id != node.id:
-        return f'its copy of volume "{source}" belongs to a move'
+        return f'it has only a temporary copy of volume "{source}" from a move'
     if volume.state != READY:
         return f'its volume "{source}" is {volume.state}'
     access, attachment = access_of(request), attachment_of(request)

@@ -19,7 +19,7 @@ from nomadpy.server.forward import Router
 T = TypeVar("T")
 
 CALL_TIMEOUT_S = 70.0
-"""A plugin has a minute, and the way there takes time too."""
+"""The plugin's 60-second timeout, plus RPC forwarding."""
 
 
 class Topology(msgspec.Struct, frozen=True):

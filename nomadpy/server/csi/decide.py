@@ -64,7 +64,7 @@ def attached(row: Attachment, publish_context: dict[str, str]) -> Attachment:
 
 
 def detached(row: Attachment) -> Attachment:
-    """Return the state after the volume was detached. Claims that arrived meanwhile start over."""
+    """Return the state after the volume was detached. Claims that arrived in the meantime start over."""
     return Attachment(
         namespace=row.namespace, volume_id=row.volume_id, node_id=row.node_id, claims=row.claims
     )

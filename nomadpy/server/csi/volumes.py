@@ -170,7 +170,7 @@ class CSIVolumes:
         return (await self._core.propose(CSIVolumeSet(volume=sealed, cas=cas))).index
 
     def _credentials(self, wanted: CSIVolume, before: StoredVolume | None) -> Credentials:
-        """Reads never return credentials, so an update keeps those that it omits or sends back redacted."""
+        """Reads never return credentials, so an update keeps omitted secrets and redacted mount flags."""
         flags = (wanted.mount_options.mount_flags if wanted.mount_options else None) or []
         redacted = flags == [REDACTED]
         kept = Credentials()

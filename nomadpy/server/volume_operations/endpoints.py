@@ -5,17 +5,22 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.models import calls
-from nomadpy.models.calls.volume_backups import VolumeBackupsRequest
+from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup, VolumeOperation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
-from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S
 from nomadpy.server.host_volume_rules import backup_problem, check_idle, place
 from nomadpy.server.volume_operations import progress
+
+log = logs.get(__name__)
+
+CANCEL_TIMEOUT_S = 5.0
 
 
 class VolumeOperationEndpoints:
@@ -76,11 +81,28 @@ class VolumeOperationEndpoints:
     async def cancel(self, _: CallContext, request: calls.Write) -> Answer:
         """Cancel the operation in progress."""
         volume = self._find(request)
-        if not volume.is_busy:
+        if volume.operation is None or not volume.is_busy:
             raise ConflictError("the volume has no operation in progress")
         applied = await self._core.propose(
             progress.failed(volume, progress.CANCELED, incomplete=True)
         )
+        request_to_stop = VolumeTask(
+            id=progress.task_id(volume.operation),
+            node_id=progress.step_node_id(volume, volume.operation),
+            volume_id=volume.id,
+            kind="cancel",
+        )
+        try:
+            await self._router.call(
+                client.RUN_VOLUME_TASK, request_to_stop, timeout_s=CANCEL_TIMEOUT_S
+            )
+        except NomadError as error:
+            # Canceling is the way out when the node is down, so this must not fail.
+            log.warning(
+                "failed to stop canceled volume operation on its node",
+                volume_id=volume.id,
+                error=error.message,
+            )
         return written({"Index": applied.index}, applied.index)
 
     async def _start(self, volume: HostVolume, operation: VolumeOperation) -> Answer:

@@ -25,6 +25,17 @@ _MOVE: dict[Step, Step] = {
 }
 
 
+def step_node_id(volume: HostVolume, operation: VolumeOperation) -> str:
+    """Return the node that runs the operation's current step."""
+    is_elsewhere = operation.step in ("create", "restore", "cleanup") and operation.node_id
+    return operation.node_id if is_elsewhere else volume.node_id
+
+
+def task_id(operation: VolumeOperation) -> str:
+    """Return the ID under which a node runs the operation's current step."""
+    return f"{operation.id}/{operation.step}"
+
+
 def change(volume: HostVolume, operation: VolumeOperation) -> HostVolumeOperationSet:
     """Return the command that stores an operation, provided that the volume's has not changed."""
     return HostVolumeOperationSet(

@@ -129,8 +129,7 @@ class VolumeOperations(Duty):
         return RETRY_S
 
     async def _step(self, volume: HostVolume, operation: VolumeOperation) -> HostVolumeOperationSet:
-        is_elsewhere = operation.step in ("create", "restore", "cleanup") and operation.node_id
-        node_id = operation.node_id if is_elsewhere else volume.node_id
+        node_id = progress.step_node_id(volume, operation)
         node = self._core.snapshot().node(node_id)
         if node is None or node.status != "ready":
             state = f"{node.name} is {node.status}" if node else f"{node_id} is not registered"
@@ -192,7 +191,7 @@ class VolumeOperations(Duty):
         if operation.kind == "move":
             reason, keep = "move", int(operation.step == "backup")
         request = VolumeTask(
-            id=f"{operation.id}/{operation.step}",
+            id=progress.task_id(operation),
             node_id=there.node_id,
             volume_id=volume.id,
             kind="restore" if operation.step == "restore" else "backup",

@@ -45,7 +45,14 @@ MAX_ORDERS = 4
 MAX_RATE_LIMIT_S = 7 * 86_400.0
 _INPUTS = frozenset(
     spec.name
-    for spec in (schema.JOBS, schema.WEB_CERTIFICATES, schema.ROOT_KEYS, schema.NODE_AUTHORITY)
+    for spec in (
+        schema.JOBS,
+        schema.WEB_CERTIFICATES,
+        schema.ROOT_KEYS,
+        schema.NODE_AUTHORITY,
+        schema.CLUSTER,
+        schema.NAMESPACES,
+    )
 )
 
 

@@ -15,8 +15,6 @@ from nomadpy.models.network.certificates import (
 )
 
 SECOND = 1_000_000_000
-SETTLE_NS = 5 * SECOND
-"""How long clients get to route a new host name's challenge before it is ordered."""
 BACKOFF_S = (120, 600, 1800, 3600, 7200, 14_400, 28_800, 86_400)
 """The delay after each failed order. It allows four in the first hour; Let's Encrypt allows five."""
 KEEP_NS = 86_400 * SECOND
@@ -58,7 +56,7 @@ def plan(
             namespace=first.namespace,
             kind=_kind(first, issuers),
             name=first.host_name,
-            retry_ns=now_ns + SETTLE_NS if key[1] == "acme" else 0,
+            retry_ns=now_ns if key[1] == "acme" else 0,
         )
         row = msgspec.structs.replace(row, jobs=tuple(dict.fromkeys(one.job_id for one in wanting)))
         if row.kind == "reference":
@@ -67,6 +65,9 @@ def plan(
             row = msgspec.structs.replace(row, uploaded=first.source, error=error)
         elif obstacle := _obstacle(row, issuers):
             row = msgspec.structs.replace(row, error=obstacle)
+        elif row.error and not row.attempts:
+            # No order has failed, so the error was about a setting that has been fixed.
+            row = msgspec.structs.replace(row, error="")
         elif (due_ns := max(renewal_ns(row, issuers), row.retry_ns)) <= now_ns:
             due.append(row)
         else:

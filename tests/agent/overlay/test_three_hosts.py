@@ -3,6 +3,7 @@
 The tests share the cluster and run in order. `./run test-host` covers WireGuard.
 """
 
+import shutil
 import signal
 import subprocess
 import sys
@@ -10,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy.agent.overlay.host import wireguard_obstacle
 from tests.support.lan_hosts import lan, wait
 from tests.support.real_cluster import group, job, on_node, shell
 
@@ -21,12 +21,25 @@ ECHO = (
     "[(c.sendall(a[0].encode().ljust(200000)), c.close()) for c, a in iter(s.accept, None)]"
 )
 ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 2).makefile().read().strip())"
+HIDDEN = "WireGuard is hidden"
 
 
 @pytest.fixture(scope="module")
-def cluster():
-    if not wireguard_obstacle():
-        pytest.skip("these hosts would use WireGuard")
+def without_wireguard(tmp_path_factory):
+    """Fail the agents' probe, so that they use VXLAN on any kernel."""
+    wrapper = tmp_path_factory.mktemp("bin") / "unshare"
+    wrapper.write_text(
+        f'#!/bin/sh\ncase "$*" in *"type wireguard") echo {HIDDEN} >&2; exit 1;; esac\n'
+        f'exec {shutil.which("unshare")} "$@"\n'
+    )
+    wrapper.chmod(0o755)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(wrapper.parent), prepend=":")
+        yield
+
+
+@pytest.fixture(scope="module")
+def cluster(without_wireguard):
     with lan() as add_host:
         hosts = [add_host(f"h{number}", 10 + number) for number in (1, 2, 3)]
         hosts[1].ip("link set eth0 mtu 1400")
@@ -73,6 +86,7 @@ def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_say_why(c
         ),
         "all nodes to report the problem",
     )
+    assert all(HIDDEN in one["Problem"] for one in nodes(cluster).values())
     cluster.early = start(cluster, "early", cluster.hosts[1])
     assert cluster.early.address.startswith("172.26.")
     assert "instead of the cluster network" in cluster.server.cli(

@@ -142,6 +142,7 @@ QEMU = [
     ({"drive_interface": "ide,file=/etc/passwd"}, "drive_interface"),
     ({"machine_type": "pc,firmware=/etc/passwd"}, "machine_type"),
     ({"accelerator": "tcg,dumpdtb=/x"}, "accelerator"),
+    ({"accelerator": "kvm:tcg"}, "accelerator"),
     ({"emulator": "../../sh"}, "plain name"),
     ({"emulator": "i386"}, "emulators_allowlist"),
     *(({"args": [flag, "x"]}, "args_allowlist") for flag in ("-drive", "--drive")),

@@ -300,3 +300,23 @@ def test_init_writes_an_example_that_create_takes(
     )
     status, _, err = run(capsys, "volume", "init")
     assert (status, "already exists" in err) == (1, True)
+
+
+def test_a_token_for_host_volumes_needs_no_csi_capability(capsys, monkeypatch):
+    def listed(query, _):
+        return [STUB] if query["type"] == "host" else (403, "Permission denied")
+
+    routes = {LIST: listed, READ: VOLUME, f"DELETE /v1/volume/host/{ID}/delete": {"Index": 9}}
+    with answering(routes, monkeypatch):
+        for words in (("status",), ("status", "data"), ("delete", "data")):
+            status, out, err = run(capsys, "volume", *words)
+            assert (status, ID[:8] in out) == (0, True), err
+
+
+def test_creating_a_csi_volume_warns_about_an_external_id(capsys, monkeypatch, tmp_path):
+    spec = tmp_path / "volume.hcl"
+    spec.write_text('type = "csi"\nid = "db"\nplugin_id = "p"\nexternal_id = "vol-1"\n')
+    made = {"ID": "db", "ExternalID": "vol-2", "CreateIndex": 1, "ModifyIndex": 1}
+    with answering({"PUT /v1/volume/csi/db/create": {"Volumes": [made]}}, monkeypatch):
+        status, _, err = run(capsys, "volume", "create", str(spec))
+    assert (status, "nomadpy volume register" in err) == (0, True)

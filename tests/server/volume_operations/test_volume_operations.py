@@ -58,6 +58,8 @@ class StorageNode:
         return calls.ClientHostVolumeDeleteReply(volume_name=request.name, volume_id=request.id)
 
     def run(self, request):
+        if request.kind == "cancel":
+            return VolumeTaskReply()
         if self.rng.random() < self.failures["task"]:
             return VolumeTaskReply(done=True, error="disk full", incomplete=True)
         if request.kind == "restore":

@@ -19,6 +19,7 @@ from nomadpy.models.network.certificates import (
     CertificateUpload,
     CertificateWrite,
     StoredCertificate,
+    WantedCertificate,
 )
 from nomadpy.pki.issuing import create_ca
 from nomadpy.pki.web import issue_from_ca, key_pair
@@ -27,6 +28,7 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.health.assess import assess
 from nomadpy.server.web_certificates import orders
 from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.plan import Issuers, plan
 from nomadpy.state import schema
 from tests.support.server.routed_jobs import routed_job
 from tests.support.server.server_world import body, running
@@ -162,6 +164,22 @@ async def test_a_rate_limit_cannot_be_skipped(ca):
         assert row(world).retry_ns - now_ns(world) > 4.9 * HOUR_S * SECOND
         with pytest.raises(ConflictError, match="rate limited"):
             await world.call(web_certificates.RETRY, calls.Write(id=HOST))
+
+
+def test_a_configuration_error_is_cleared_without_waiting_for_a_renewal():
+    valid = StoredCertificate(
+        namespace="default",
+        kind="acme",
+        name=HOST,
+        chain_pem="chain",
+        issuer=ACME.directory,
+        not_after_ns=90 * HOUR_S * SECOND,
+    )
+    wanted = [WantedCertificate(namespace="default", job_id="web", host_name=HOST, source="acme")]
+    (blocked,) = plan({valid.key: valid}, wanted, Issuers("", ""), 0).rows
+    assert "ACME is not configured" in blocked.error
+    (fixed,) = plan({valid.key: blocked}, wanted, Issuers(ACME.directory, ""), 0).rows
+    assert fixed.error == ""
 
 
 def test_one_namespace_cannot_use_up_the_accounts_orders():
