@@ -332,13 +332,15 @@ def template_settings(
 def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSettings:
     configured, options = config.client.artifact, config.client.options
     usual = ArtifactSettings()
+    # As on Nomad, 0 turns a limit off.
+    unlimited = 1 << 62
     try:
         settings = ArtifactSettings(
-            most_bytes=parse_size(configured.http_max_size),
-            most_unpacked_bytes=parse_size(configured.decompression_size_limit),
-            most_files=configured.decompression_file_count_limit,
-            web_timeout_s=configured.http_read_timeout / 1e9,
-            git_timeout_s=configured.git_timeout / 1e9,
+            most_bytes=parse_size(configured.http_max_size) or unlimited,
+            most_unpacked_bytes=parse_size(configured.decompression_size_limit) or unlimited,
+            most_files=configured.decompression_file_count_limit or unlimited,
+            web_timeout_s=(configured.http_read_timeout or unlimited) / 1e9,
+            git_timeout_s=(configured.git_timeout or unlimited) / 1e9,
             denied=_listed(options, "artifacts.deny", usual.denied),
             local_paths=_listed(options, "artifacts.local_paths", ()),
             cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),

@@ -182,3 +182,21 @@ def test_an_address_gets_the_port_only_when_it_names_none() -> None:
     assert with_port("10.0.0.2:99", 4647) == "10.0.0.2:99"
     assert with_port("[::1]:99", 4647) == "[::1]:99"
     assert with_port("::1", 4647) == "[::1]:4647"
+
+
+def test_an_artifact_limit_of_zero_means_no_limit() -> None:
+    text = """
+    data_dir = "/tmp/x"
+    client {
+      artifact {
+        http_max_size                  = "0"
+        decompression_size_limit       = "0"
+        decompression_file_count_limit = 0
+        http_read_timeout              = "0s"
+        git_timeout                    = "0s"
+      }
+    }
+    """
+    found = agent_config(load_text(text, dev=True), "127.0.0.1:4646", []).artifacts
+    assert min(found.most_bytes, found.most_unpacked_bytes, found.most_files) > 1 << 50
+    assert min(found.web_timeout_s, found.git_timeout_s) > 365 * 86_400
