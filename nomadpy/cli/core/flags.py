@@ -31,12 +31,16 @@ class UnknownFlagError(UsageError):
 
 
 class Flag(NamedTuple):
-    """A flag definition. `kind` is switch, text, number, or many (repeatable). `value` is the placeholder in help."""
+    """A flag definition. `kind` is switch, text, number, or many (repeatable). `value` is the placeholder in help.
+
+    With `may_be_empty`, an empty number counts as unset, so that a script can pass an optional variable.
+    """
 
     name: str
     help: str
     kind: str = "switch"
     value: str = ""
+    may_be_empty: bool = False
 
 
 def text(name: str, help_: str, value: str = "value") -> Flag:
@@ -44,9 +48,9 @@ def text(name: str, help_: str, value: str = "value") -> Flag:
     return Flag(name, help_, "text", value)
 
 
-def number(name: str, help_: str, value: str = "number") -> Flag:
+def number(name: str, help_: str, value: str = "number", *, may_be_empty: bool = False) -> Flag:
     """Define an integer flag."""
-    return Flag(name, help_, "number", value)
+    return Flag(name, help_, "number", value, may_be_empty)
 
 
 def many(name: str, help_: str, value: str = "value") -> Flag:
@@ -114,7 +118,9 @@ def parse(
             if not rest:
                 raise UsageError(f"flag needs an argument: -{name}")
             value = rest.pop(0)
-        if flag.kind == "number":
+        if flag.may_be_empty and not value:
+            given.pop(name, None)
+        elif flag.kind == "number":
             if not re.fullmatch(r"[+-]?\d{1,18}", value):
                 raise UsageError(f'invalid value "{value}" for flag -{name}: must be an integer')
             given[name] = int(value)

@@ -44,6 +44,7 @@ _YES = Flag("yes", "Skip the confirmation prompt.")
             "Update the job only if its modify index matches this value from `job plan`. "
             "Use 0 to require that the job does not exist.",
             "index",
+            may_be_empty=True,
         ),
         DETACH,
         _PRIORITY,
@@ -179,7 +180,10 @@ def _stop_one(call: Call, name: str) -> int:
     "Change a task group's count. The group name is optional if the job has only one group.",
     flags=(
         number(
-            "check-index", "Scale the job only if its modify index matches this value.", "index"
+            "check-index",
+            "Scale the job only if its modify index matches this value.",
+            "index",
+            may_be_empty=True,
         ),
         DETACH,
         Flag("policy-override", "Override soft-mandatory policies."),

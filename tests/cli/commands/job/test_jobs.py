@@ -183,6 +183,18 @@ def test_run_detached_prints_the_evaluation(
         assert len(agent.asked) == 1
 
 
+def test_an_empty_check_index_counts_as_unset(job_file, capsys, monkeypatch):
+    routes = {**follow_routes(), "PUT /v1/job/web/scale": recorded("jobs", "scale")}
+    routes |= status_routes() | {"GET /v1/job/web/scale": recorded("jobs", "scale-status")}
+    with answering(routes, monkeypatch) as agent:
+        assert run(capsys, "job", "run", "-detach", "-check-index=", job_file)[0] == 0
+        assert run(capsys, "job", "scale", "-detach", "-check-index", "", "web", "4")[0] == 0
+        assert run(capsys, "job", "run", "-detach", "-check-index=x", job_file)[0] == 1
+        for route in ("PUT /v1/jobs", "PUT /v1/job/web/scale"):
+            ((_, body),) = agent.of(route)
+            assert not body.keys() & {"EnforceIndex", "JobModifyIndex"}
+
+
 def test_run_says_when_the_index_does_not_hold(
     job_file: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
