@@ -2,8 +2,31 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
+import msgspec
+import pytest
+
+from nomadpy.agent.drivers import config_schema
 from nomadpy.former_names import moved_modules
+from tests.support.docs.doc_blocks import ROOT
+
+# Internal modules that were deleted, rewritten or split into packages.
+WITHOUT_SUCCESSOR = {
+    "nomadpy.agent.hooks.unsupported",
+    "nomadpy.agent.runner.hooks",
+    "nomadpy.api.eager",
+    "nomadpy.cli.alloc",
+    "nomadpy.cli.job",
+    "nomadpy.cli.node",
+    "nomadpy.cli.operator",
+    "nomadpy.hcl.lexer",
+    "nomadpy.hcl.parser",
+    "nomadpy.hcl.source",
+    "nomadpy.hcl.syntax",
+    "nomadpy.hcl.tokens",
+    "nomadpy.mutations",
+}
 
 CHECK = """
 import importlib
@@ -40,3 +63,32 @@ def test_a_former_name_runs_as_a_program():
 
 def test_a_name_that_never_existed_is_still_missing():
     assert "ModuleNotFoundError" in python("-c", "import nomadpy.chaos.nothing").stderr
+
+
+@pytest.mark.parametrize("release", ["7652b5c", "0b19932c"])
+def test_every_module_of_a_release_exists_or_has_a_former_name(release):
+    listing = subprocess.run(
+        ["git", "ls-tree", "-r", "--name-only", release, "nomadpy", "agent"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+    )
+    if listing.returncode:
+        pytest.skip("an archive or a shallow clone has no history")
+    files = [Path(name) for name in listing.stdout.splitlines() if name.endswith(".py")]
+    assert len(files) > 300
+    gone = {
+        "nomadpy." + ".".join(file.with_suffix("").parts).removeprefix("nomadpy.")
+        for file in files
+        if file.stem != "__init__"
+        and not (ROOT / file).exists()
+        and not (ROOT / file.with_suffix("") / "__init__.py").exists()
+    }
+    assert gone - moved_modules().keys() - WITHOUT_SUCCESSOR == set()
+
+
+def test_a_driver_can_check_its_config_with_the_former_function_name():
+    class Config(msgspec.Struct):
+        seconds: int
+
+    assert config_schema.faults({}, Config) == ["seconds is required"]
