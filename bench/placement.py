@@ -141,10 +141,11 @@ class Api:
     async def placed(self, job_id: str) -> int:
         """How many allocations of the job exist."""
         summary = await self.ask("GET", f"/v1/job/{job_id}/summary")
-        return _placed(summary["Summary"])
+        return placed_count(summary["Summary"])
 
 
-def _placed(summary: dict[str, dict[str, int]] | None) -> int:
+def placed_count(summary: dict[str, dict[str, int]] | None) -> int:
+    """Return how many allocations a job summary shows."""
     return sum(
         number
         for group in (summary or {}).values()
@@ -212,7 +213,7 @@ async def many_small(
     while True:
         asked = time.perf_counter()
         stubs = await api.ask("GET", f"/v1/jobs?prefix={prefix}")
-        if sum(_placed(stub["JobSummary"]["Summary"]) for stub in stubs) >= jobs * count:
+        if sum(placed_count(stub["JobSummary"]["Summary"]) for stub in stubs) >= jobs * count:
             break
         if time.perf_counter() - began > PLACE_S:
             raise RuntimeError(f"not all of {jobs} jobs placed in {PLACE_S:.0f} s")

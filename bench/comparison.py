@@ -1,0 +1,59 @@
+"""Measurements of two products, and the table that compares their medians."""
+
+from __future__ import annotations
+
+import enum
+import statistics
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+
+class Better(enum.Enum):
+    """Which direction is an improvement. NEITHER marks values that only help to interpret others."""
+
+    HIGHER = enum.auto()
+    LOWER = enum.auto()
+    NEITHER = enum.auto()
+
+
+@dataclass(frozen=True)
+class Measurement:
+    work: str
+    unit: str
+    value: float
+    better: Better = Better.LOWER
+
+
+def table(other_name: str, other: Iterable[Measurement], ours: Iterable[Measurement]) -> str:
+    """Return a Markdown table of medians and ranges. A ratio above 1 means that our value is better."""
+    lines = [f"| work | measurement | {other_name} | nomadpy | better by |", "|---" * 5 + "|"]
+    theirs = _by_row(other)
+    for row, values in _by_row(ours).items():
+        work, unit, better = row
+        ratio = _ratio(statistics.median(values), statistics.median(theirs[row]), better)
+        lines.append(f"| {work} | {unit} | {_cell(theirs[row])} | {_cell(values)} | {ratio} |")
+    return "\n".join(lines)
+
+
+def _by_row(measurements: Iterable[Measurement]) -> dict[tuple[str, str, Better], list[float]]:
+    rows: dict[tuple[str, str, Better], list[float]] = {}
+    for one in measurements:
+        rows.setdefault((one.work, one.unit, one.better), []).append(one.value)
+    return rows
+
+
+def _ratio(ours: float, theirs: float, better: Better) -> str:
+    if better is Better.NEITHER or min(ours, theirs) <= 0:
+        return "-"
+    return f"{ours / theirs if better is Better.HIGHER else theirs / ours:.2f}"
+
+
+def _cell(values: list[float]) -> str:
+    median = _number(statistics.median(values))
+    if len(values) == 1:
+        return median
+    return f"{median} ({_number(min(values))} to {_number(max(values))})"
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
