@@ -192,7 +192,8 @@ def main() -> None:
         options.save.write_bytes(msgspec.json.format(msgspec.json.encode(results)) + b"\n")
     failed = regressions(results, baseline, options.tolerance) if baseline else []
     for name in names if options.top else failed:
-        _print_functions(name, counts[name], baseline and baseline.paths[name], options.top or 10)
+        before = baseline.paths[name] if baseline else None
+        _print_functions(name, counts[name], before, options.top or 10)
     if failed:
         raise SystemExit(f"\nCalls rose by more than {options.tolerance:g}%: {', '.join(failed)}")
 

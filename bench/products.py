@@ -157,7 +157,7 @@ class Agent:
             ready = sum(node["Status"] == "ready" for node in self.api.get("/v1/nodes"))
             # Listing many nodes too often would slow down their registration.
             time.sleep((count - ready) / 2000)
-            return ready >= count
+            return bool(ready >= count)
 
         self.wait_for(f"{count} ready nodes", are_ready)
 
