@@ -29,7 +29,10 @@ def test_a_token_of_ours_is_accepted_and_any_other_is_not_found(agent):
 
 def test_the_catalog_can_be_opened_without_revealing_jobs_or_keys(agent):
     set_anonymous_policy(agent, 'service "web" { policy = "write" }')
-    assert agent.consul.get(SERVICES).status == 403
+    denied = agent.consul.get(SERVICES)
+    assert denied.status == 403
+    assert 'add service "*" { policy = "read" } to the "anonymous" ACL policy' in denied.text
+    assert "read-job" not in denied.text
     set_anonymous_policy(agent, 'service "*" { policy = "read" }')
     assert "nomad-client" in agent.consul.get(SERVICES).json
     assert agent.consul.get("/v1/kv/a").status == 403

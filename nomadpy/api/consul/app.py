@@ -12,7 +12,7 @@ from nomadpy.api.audit import AUDITED_CALLER
 from nomadpy.api.consul import agent, catalog, kv, sessions, status, txn
 from nomadpy.api.consul.browsers import reject_web_pages
 from nomadpy.api.consul.call import Call, ConsulRoute
-from nomadpy.api.consul.callers import identify, require_access, token_of
+from nomadpy.api.consul.callers import anonymous_catalog_denial, identify, require_access, token_of
 from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.consul.errors import error_response, unsupported_route
 from nomadpy.api.context import Api, Route
@@ -24,7 +24,7 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER
 from nomadpy.rpc.methods.catalog import DATACENTERS
-from nomadpy.runtime.errors import InvalidRequestError, NomadError
+from nomadpy.runtime.errors import InvalidRequestError, NomadError, PermissionDeniedError
 
 MAX_BODY_BYTES = 1024 * 1024
 
@@ -95,7 +95,12 @@ def _checked(api: ConsulApi, route: ConsulRoute) -> Route:
         call = Call(api, request, identity)
         if request.query.get("dc") not in local_names and "dc" not in route.parameters:
             await _check_datacenter(call)
-        return await route.handler(call)
+        try:
+            return await route.handler(call)
+        except PermissionDeniedError as error:
+            if identity.is_anonymous and route.access == "catalog:read":
+                raise anonymous_catalog_denial(identity.namespace) from error
+            raise
 
     return Route(route.methods, route.path, handle)
 

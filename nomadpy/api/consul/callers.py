@@ -15,6 +15,7 @@ import msgspec
 from aiohttp import hdrs
 from multidict import istr
 
+from nomadpy.acl.missing_permission import MAX_PLACE
 from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.messages import Request
 from nomadpy.models.calls import AccessRequest
@@ -79,6 +80,14 @@ def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
             f'Permission denied: anonymous callers lack "{access}"; send an ACL token or a workload identity, '
             "run the task in bridge mode, or add it to consul.anonymous_access in the agent's configuration"
         )
+
+
+def anonymous_catalog_denial(namespace: str) -> PermissionDeniedError:
+    """Name the narrowest rule. The servers ask for `read-job`, which would publish every job specification."""
+    return PermissionDeniedError(
+        f"Permission denied: anonymous callers cannot read the catalog of namespace {namespace[:MAX_PLACE]!a}; "
+        'send an ACL token or a workload identity, or add service "*" { policy = "read" } to the "anonymous" ACL policy'
+    )
 
 
 async def _is_acl_token(api: ConsulApi, token: str) -> bool:
