@@ -130,6 +130,17 @@ def test_migration_copies_keys_but_not_locks_and_overwrites_only_on_request(agen
     assert "did not return a Consul" in cli("migrate-from", "-consul-kv", nomad, status=1)
 
 
+def test_migration_reports_the_services_that_no_job_registers(agent, cli):
+    agent.consul.put("/v1/kv/a", "1")
+    command = ("migrate-from", "-consul-kv", f"http://{agent.consul.address}")
+    assert "service" not in cli(*command)
+    agent.consul.put("/v1/agent/service/register", {"Name": "nas", "Port": 5000})
+    report = cli(*command)
+    agent.consul.put("/v1/agent/service/deregister/nas")
+    assert f'service "nas": no job registers it on {NODE}' in report
+    assert "1 skipped, 1 unchanged" in report
+
+
 @pytest.mark.long
 def test_keys_move_to_and_from_a_real_consul(cli):
     with real_consul() as consul:
@@ -141,7 +152,10 @@ def test_keys_move_to_and_from_a_real_consul(cli):
         assert "No keys" in cli("migrate-from", "-consul-kv", f"http://{consul.address}", status=1)
         for path, value in ((f"a?flags={FLAGS}", b"\0\xff"), ("b/", b""), ("b/caf%C3%A9", b"1")):
             consul.put(f"/v1/kv/{path}", value)
-        cli("migrate-from", "-consul-kv", f"http://{consul.address}")
+        for name, service_id in (("nas", "nas"), ("web", "_nomad-task-1-web")):
+            consul.put("/v1/agent/service/register", {"Name": name, "ID": service_id})
+        report = cli("migrate-from", "-consul-kv", f"http://{consul.address}")
+        assert ('service "nas"' in report, 'service "web"' in report) == (True, False)
         ours, theirs = cli("kv", "export"), consul_kv("export").stdout
         assert json.loads(ours) == json.loads(theirs)
         consul.delete("/v1/kv/?recurse")

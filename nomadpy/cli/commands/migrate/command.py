@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 from collections import Counter
@@ -12,7 +13,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.output import each_line, say, section, table
-from nomadpy.migration import consul_kv
+from nomadpy.migration import consul_kv, consul_services
 from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
 from nomadpy.migration.kinds import Setting
 from nomadpy.migration.reading import rows_of
@@ -146,7 +147,7 @@ def migrate_from(call: Call) -> int:
 
 
 def _consul_keys(call: Call) -> Iterator[Outcome]:
-    """Read Consul's KV store now, and return the steps that copy it."""
+    """Read Consul now, and return the steps that copy its keys and report its external services."""
     options = call.options
     for name in _NOMAD_ONLY_FLAGS:
         if name in options.given:
@@ -155,14 +156,15 @@ def _consul_keys(call: Call) -> Iterator[Outcome]:
             )
     settings = _source_settings(call, "CONSUL_HTTP_TOKEN")
     try:
-        source = consul_kv.read_source(
-            Client(settings._replace(token=""), answer_s=ANSWER_S), settings.token
-        )
+        consul = Client(settings._replace(token=""), answer_s=ANSWER_S)
+        source = consul_kv.read_source(consul, settings.token)
+        services = list(consul_services.report_external(consul, settings.token))
     except CliError as error:
         raise CliError(_about_source(str(error))) from error
-    return consul_kv.copy_keys(
+    keys = consul_kv.copy_keys(
         source, call.client, dry_run=options.on("dry-run"), overwrite=options.on("overwrite")
     )
+    return itertools.chain(keys, services)
 
 
 def _copy(call: Call, steps: Iterator[Outcome], outcomes: list[Outcome]) -> int:
