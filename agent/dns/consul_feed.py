@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.agent.proxy.controller.table_watcher import NAMES_WAIT_S, pause_s, tables
-from nomadpy.agent.proxy.listen_addresses import Names
+from nomadpy.agent.proxy.host_names import Names
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.nodes.proxy import ConsulNames, unpack_consul
 from nomadpy.rpc.caller import Caller

@@ -1,20 +1,18 @@
-"""Determine the proxy's listen addresses, such as bridge gateways, and resolve instance hostnames."""
+"""Determine the proxy's listen addresses, such as bridge gateways."""
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import os
 import re
 import socket
 from collections.abc import Mapping
 
-import msgspec
 import psutil
 
 from nomadpy.agent.overlay.membership import BRIDGE
 from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table
-from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE, ProxiedService
+from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 
 ADDRESSES = "proxy.addresses"
 """The option of the `client` block that replaces `local_addresses`."""
@@ -31,9 +29,6 @@ HTTP_PORT = "ingress.http_port"
 UNATTRIBUTED = "services.unattributed_namespaces"
 """The option with the namespaces that callers outside an allocation's own network may look up, when lookups are restricted."""
 _PORTS = {PORT: 4649, WEB_PORT: 443, HTTP_PORT: 80}
-RESOLVED_S = 30.0
-"""How long a resolved address is cached."""
-_LOOKUP_S = 5.0
 _DOCKER = re.compile(r"docker0|br-[0-9a-f]{12}")
 """The names of Docker's bridges. Other bridges may be reachable from outside the host."""
 
@@ -98,55 +93,3 @@ def docker_gateways() -> list[str]:
     """This host's IPv4 addresses on Docker's default bridge."""
     entries = psutil.net_if_addrs().get("docker0", ())
     return [entry.address for entry in entries if entry.family == socket.AF_INET]
-
-
-class Names:
-    """Resolves instances that are registered with a hostname, such as a load balancer's."""
-
-    def __init__(self) -> None:
-        self._known: dict[str, tuple[float, str]] = {}
-        self._deadline_s = 0.0
-
-    async def resolved(self, services: list[ProxiedService]) -> list[ProxiedService]:
-        """The same services with addresses only. An instance whose name is not known now is left out.
-
-        Lookups stop after a while, so that slow names cannot delay all others. The next call continues with the rest.
-        """
-        self._deadline_s = asyncio.get_running_loop().time() + _LOOKUP_S
-        return [
-            service
-            if all(map(_is_address, (one.address for one in service.instances)))
-            else msgspec.structs.replace(
-                service,
-                instances=[
-                    msgspec.structs.replace(one, address=address)
-                    for one in service.instances
-                    if (address := await self._address(one.address))
-                ],
-            )
-            for service in services
-        ]
-
-    async def _address(self, name: str) -> str:
-        if _is_address(name):
-            return name
-        loop = asyncio.get_running_loop()
-        asked_s, address = self._known.get(name, (-RESOLVED_S, ""))
-        if asked_s + RESOLVED_S <= loop.time() < self._deadline_s:
-            try:
-                async with asyncio.timeout(_LOOKUP_S):
-                    rows = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-                address = str(rows[0][4][0])
-            except (OSError, UnicodeError):
-                # The last known address may still be valid.
-                pass
-            self._known[name] = (loop.time(), address)
-        return address
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True

@@ -23,6 +23,7 @@ from nomadpy.rpc.methods import catalog
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.fair_slots import FairSlots
 
 log = logs.get(__name__)
 
@@ -49,7 +50,7 @@ class RegisteredChecks:
         self._may_probe = may_probe
         self._entropy = entropy
         self._probes = Probes()
-        self._room = asyncio.Semaphore(MAX_AT_ONCE)
+        self._slots = FairSlots(MAX_AT_ONCE)
         self._recorded: dict[_Key, NodeProbe] = {}
 
     async def run(self) -> None:
@@ -89,7 +90,7 @@ class RegisteredChecks:
     async def _repeat(self, key: _Key) -> None:
         namespace, _, probe = key
         while True:
-            async with self._room:
+            async with self._slots.slot(namespace):
                 status, output = await self._check(namespace, probe)
             recorded = self._recorded[key]
             if status != recorded.status or not recorded.output:

@@ -178,6 +178,11 @@ class CompiledRights:
         kind, _, wanted = capability.partition(":")
         if kind == "service":
             denied = DENY in self._places["namespace"].find(place.partition(_SEPARATOR)[0])
+            if wanted == "write-some":
+                return not denied and any(
+                    "write" in granted and glob_matches(rule.partition(_SEPARATOR)[0], place)
+                    for rule, granted in self._services.rules()
+                )
             return not denied and wanted in self._services.find(place)
         places = self._places.get(kind)
         if places is not None:

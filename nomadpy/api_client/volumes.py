@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
 from typing import Any
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError
 
 _WAITS = 7
 _WAIT = "10s"
@@ -12,14 +14,22 @@ _WAIT = "10s"
 
 
 def wait_until_offered(client: Client, volume: dict[str, Any]) -> bool:
-    """Wait up to a minute for the node to report the volume as available."""
+    """Wait up to a minute for the node to report the volume as available.
+
+    A token that cannot read nodes does not wait: the volume exists, and a job that is submitted too early waits for it.
+    """
     index = 0
     for _ in range(_WAITS):
-        node, index = client.get_indexed(
-            f"/v1/node/{volume['NodeID']}",
-            {"index": index or None, "wait": _WAIT},
-            doing="querying node",
-        )
+        try:
+            node, index = client.get_indexed(
+                f"/v1/node/{volume['NodeID']}",
+                {"index": index or None, "wait": _WAIT},
+                doing="querying node",
+            )
+        except ApiError as error:
+            if error.code == HTTPStatus.FORBIDDEN:
+                return True
+            raise
         there = (node.get("HostVolumes") or {}).get(volume["Name"]) or {}
         if there.get("ID") == volume["ID"]:
             return True

@@ -19,7 +19,7 @@ from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
-from nomadpy.agent.proxy.listen_addresses import Names
+from nomadpy.agent.proxy.host_names import Names
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
 from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures
 from nomadpy.agent.proxy.table import Resident, Table

@@ -31,6 +31,7 @@ from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.fair_slots import FairSlots
 
 log = logs.get(__name__)
 
@@ -59,7 +60,7 @@ class BackupTasks:
         self._users = users
         self._publish = publish
         self._tasks: dict[str, tuple[str, asyncio.Task[VolumeTaskReply]]] = {}
-        self._slots = asyncio.Semaphore(CONCURRENCY)
+        self._slots = FairSlots(CONCURRENCY)
         self._group = asyncio.TaskGroup()
         self._ready = asyncio.Event()
         volumes.before_delete = self._cancel
@@ -129,7 +130,7 @@ class BackupTasks:
 
     async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
         try:
-            async with self._slots:
+            async with self._slots.slot(record.namespace):
                 path = await asyncio.to_thread(_checked_path, record.path)
                 if request.kind == "backup":
                     backup_id = await self._back_up(record, path, request)

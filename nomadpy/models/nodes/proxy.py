@@ -37,7 +37,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     there is none), `tags` and `failing`, which means that a check is failing or pending. Names in the `consul` domain
     use `weight` and `datacenter`. Nodes outside the `scope` of its address use `host_address` and `host_port`, if it has them.
     `alloc_address` is the allocation's address in the cluster network, or "".
-    Only ingress routes set `canary`.
+    If `address` is a host name, it must not resolve into the CIDR block `forbidden_cidr`. Only ingress routes set `canary`.
     """
 
     id: str
@@ -57,6 +57,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     scope: Scope = ""
     host_address: str = ""
     host_port: int = 0
+    forbidden_cidr: str = ""
 
 
 class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from nomadpy.acl.compiled import service_place
 from nomadpy.acl.missing_permission import service_refusal
-from nomadpy.acl.permissions import NOTHING
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
@@ -102,6 +101,7 @@ class CatalogWrites:
     async def update_check(self, context: CallContext, request: calls.CatalogWrite) -> Answer:
         """Restart a check's TTL. The log is written only if the status or the output changed."""
         namespace, node, check_id = await self._begin(request), request.node, _id(request)
+        _require_writer(context, namespace)
         status, output = requests.check_update(request.body, request.flags)
         snapshot = self._core.snapshot()
         check, service_id = external.known_check(snapshot, namespace, node, check_id)
@@ -126,6 +126,7 @@ class CatalogWrites:
     ) -> Answer:
         """Take an external service out of rotation, or put it back."""
         namespace, node, service_id = await self._begin(request), request.node, _id(request)
+        _require_writer(context, namespace)
         check_id = SERVICE_MAINTENANCE + service_id
         check = _maintenance(request, check_id, "service")
         name = external.name_of(self._core.snapshot(), namespace, node, service_id)
@@ -163,6 +164,7 @@ class CatalogWrites:
         self, context: CallContext, request: calls.CatalogWrite, change: Registration
     ) -> Answer:
         snapshot, namespace = self._core.snapshot(), change.namespace
+        _require_writer(context, namespace, change.service.name if change.service else "")
         if change.service is not None and change.service.name.lower() in CLUSTER_SERVICES:
             raise InvalidRequestError(
                 f'the service name "{change.service.name}" is reserved for agents; choose another'
@@ -191,6 +193,7 @@ class CatalogWrites:
     async def _remove(
         self, context: CallContext, request: calls.CatalogWrite, change: Removal
     ) -> Answer:
+        _require_writer(context, change.namespace)
         if (change.service_id or change.check_id).startswith("_nomad-"):
             raise InvalidRequestError(
                 "this service or check belongs to a job or an agent; stop or update the job instead"
@@ -198,8 +201,6 @@ class CatalogWrites:
         try:
             names = external.affected_names(self._core.snapshot(), change)
         except NotFoundError:
-            if context.principal.rights is NOTHING:
-                raise service_refusal(change.namespace, external.ANY_NAME) from None
             return done()
         _authorize(context, change.namespace, names)
         command = commands.CatalogDeregister(change=change, permitted=names)
@@ -214,6 +215,12 @@ class CatalogWrites:
                 address = nodes.host_of(member.hello.rpc)
                 return NodeEntry(namespace=change.namespace, name=change.node, address=address)
         return None
+
+
+def _require_writer(context: CallContext, namespace: str, name: str = "") -> None:
+    """Reject outsiders before any lookup, whose errors would reveal the namespace's services. name: one that the caller sent."""
+    if not context.principal.rights.allows("service:write-some", namespace):
+        raise service_refusal(namespace, name or external.ANY_NAME)
 
 
 def _authorize(context: CallContext, namespace: str, names: list[str]) -> None:

@@ -24,6 +24,8 @@ from nomadpy.server.job_admission.admission import admit, check_registration_ena
 from nomadpy.server.job_admission.namespace_rules import allows
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import FRAMEWORKS
+from nomadpy.state.tables.frameworks import MAX_FRAMEWORKS
 
 TASKS_IN_ONE_CALL = 100
 IDS_IN_ONE_CALL = 10_000
@@ -105,6 +107,8 @@ def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
             raise InvalidRequestError(
                 f"invalid TaskSize {size}: CPU must be at least 1 and MemoryMB at least 10"
             )
+    if snapshot.framework(namespace, sent.id) is None:
+        _check_share(snapshot, namespace)
     space = snapshot.namespace(namespace)
     pools = space.node_pool_configuration if space is not None else None
     pool = sent.node_pool or (pools.default if pools is not None else "") or DEFAULT_POOL
@@ -115,6 +119,16 @@ def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
     return msgspec.structs.replace(
         sent, namespace=namespace, role=sent.role or namespace, node_pool=pool, task_size=size
     )
+
+
+def _check_share(snapshot: Snapshot, namespace: str) -> None:
+    """A namespace gets at most half of the room that the others leave, so it cannot use up the cluster's limit."""
+    own = sum(1 for _ in snapshot.frameworks(namespace))
+    if own and own >= MAX_FRAMEWORKS - len(snapshot.rows(FRAMEWORKS)):
+        raise InvalidRequestError(
+            f'namespace "{namespace}" has {own} frameworks, which is its share of the cluster\'s '
+            f"{MAX_FRAMEWORKS}: tear down one that is not needed"
+        )
 
 
 def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:

@@ -12,13 +12,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.acl.host_rules import host_rule_error
-from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.network.certificates import WantedCertificate
 from nomadpy.models.network.ingress import ANY_HOST, Route
 from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.server.ingress.job_routes import job_routes
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import direct_instances, no_other_namespace
 
@@ -67,6 +69,8 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
         alloc = reads.alloc(one.alloc_id) if one.alloc_id else None
         if alloc is None or alloc.job is None or (alloc.job_id, alloc.task_group) not in groups:
             continue
+        if _may_lead_elsewhere(reads, alloc, route.service, one.address):
+            continue
         canary = alloc.deployment_status is not None and alloc.deployment_status.canary
         if route.source != "ingress":
             # An older version's instances may rely on a middleware that the current one has dropped.
@@ -77,6 +81,19 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
                 continue
         found.append(replace(one, canary=canary))
     return replace(route, instances=tuple(found))
+
+
+def _may_lead_elsewhere(reads: Reads, alloc: Allocation, name: str, address: str) -> bool:
+    """Whether an instance may come from a service block of the same name that sets `address`, such as the node's loopback."""
+    group = find_group(alloc.job, alloc.task_group)
+    holders = (group, *(group.tasks or ())) if group is not None else ()
+    services = (one for holder in holders for one in holder.services or ())
+    if not any(one.address and (one.name == name or "${" in one.name) for one in services):
+        return False
+    resources, endpoint = alloc.allocated_resources, endpoint_of(reads, alloc.id)
+    own = [port.host_ip for port in (resources.shared.ports if resources else None) or ()]
+    own += [one.address for one in (endpoint, alloc.network_status) if one is not None]
+    return address not in own
 
 
 def _exposed_groups(job: Job, route: Route) -> frozenset[str]:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.policy import FALLBACK_TAG, AllocEndpoint, Profile
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, NotFoundError
@@ -36,10 +37,19 @@ def is_borrowed(reads: Reads, row: ServiceRegistration) -> bool:
     Policy trusts the nodes' proxies, so they must not connect to such an address on that namespace's behalf.
     """
     config = cluster_network(reads)
-    if not config.modify_index or not contains(config.cidr, row.address):
+    if not config.modify_index:
         return False
-    owner = reads.rows(ALLOC_ENDPOINTS).get(row.address)
+    address = str(destination_of(row.address))
+    if not contains(config.cidr, address):
+        return False
+    owner = reads.rows(ALLOC_ENDPOINTS).get(address)
     return owner is None or owner.profile.namespace != row.namespace
+
+
+def forbidden_cidr(reads: Reads, row: ServiceRegistration) -> str:
+    """Return the block that a registration's host name must not resolve into, or "". Only nodes resolve names."""
+    config = cluster_network(reads)
+    return config.cidr if config.modify_index and destination_of(row.address) is None else ""
 
 
 def profile_of(job: Job) -> Profile:

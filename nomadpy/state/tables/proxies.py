@@ -18,7 +18,7 @@ from nomadpy.models.nodes.proxy import (
     ProxiedService,
 )
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.alloc_endpoints import is_borrowed
+from nomadpy.state.tables.alloc_endpoints import forbidden_cidr, is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy
 
 SINCE_FORMAT = 7
@@ -150,6 +150,7 @@ def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list
             node_id=row.node_id,
             job=row.job_id,
             via=(node.attributes or {}).get(PEER_ATTRIBUTE, "") if node is not None else "",
+            forbidden_cidr=forbidden_cidr(reads, row),
         )
         # Only the proxy on its own node connects to a meshed instance.
         found.append(instance if meshed else for_proxy(reads, row, instance))

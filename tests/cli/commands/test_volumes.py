@@ -159,6 +159,20 @@ def test_create_sends_the_volume_waits_for_its_node_and_shows_it(
     assert f"    Host Path = /volumes/{ID}" in lines
 
 
+def test_create_succeeds_for_a_token_that_cannot_read_nodes(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "stdin", io.StringIO(SPEC))
+    routes = {
+        CREATE: {"Volume": VOLUME},
+        f"GET /v1/node/{NODE}": (403, "Permission denied"),
+        READ: VOLUME,
+    }
+    with answering(routes, monkeypatch):
+        status, _, err = run(capsys, "volume", "create", "-")
+    assert (status, err) == (0, "")
+
+
 def test_create_reads_standard_input_and_may_return_at_once(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

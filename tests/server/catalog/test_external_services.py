@@ -132,6 +132,34 @@ async def test_a_token_changes_only_the_names_that_its_policy_lists() -> None:
             await world.get(catalog.SERVICES, token=token)
 
 
+async def test_errors_tell_another_namespace_nothing_about_services_and_checks() -> None:
+    async with managed() as operator:
+        world = operator.world
+        await client(world)
+        await operator.policy("other", 'namespace "other" {\n service "*" { policy = "write" }\n}')
+        token = (await operator.token("other"))["SecretID"]
+
+        async def errors() -> list[str]:
+            requests: list[tuple[Any, Any, dict[str, str]]] = [
+                (catalog.UPDATE_CHECK, {"Status": "passing"}, {"identity": "service:one"}),
+                (catalog.DEREGISTER_CHECK, None, {"identity": "service:one"}),
+                (catalog.DEREGISTER_SERVICE, None, {"identity": "one"}),
+                (catalog.SERVICE_MAINTENANCE, None, {"identity": "one", "enable": "true"}),
+                (catalog.REGISTER_CHECK, {"Name": "c", "TTL": "5s", "ServiceID": "one"}, {}),
+                (catalog.DEREGISTER, {"Node": "n0", "ServiceID": "one"}, {}),
+            ]
+            found = []
+            for method, body, more in requests:
+                with pytest.raises(PermissionDeniedError) as denied:
+                    await put(world, method, body, token=token, **more)
+                found.append(str(denied.value))
+            return found
+
+        before = await errors()
+        await put(world, catalog.REGISTER_SERVICE, {**TTL, "ID": "one"}, token=operator.secret)
+        assert await errors() == before
+
+
 @pytest.mark.parametrize(
     ("fields", "message"),
     [

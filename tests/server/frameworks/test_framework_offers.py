@@ -7,13 +7,16 @@ import asyncio
 import msgspec
 import pytest
 
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.calls import NamespaceWrite
 from nomadpy.models.frameworks.framework import Reservation, Size
 from nomadpy.models.frameworks.framework_api import Offer, OfferFilters
 from nomadpy.models.nodes.node import NodeCpuResources, NodeMemoryResources
-from nomadpy.rpc.methods import frameworks, jobs
+from nomadpy.rpc.methods import frameworks, jobs, namespaces
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
 from nomadpy.scheduler.offers.open_offers import OFFER_TIMEOUT_S
 from nomadpy.scheduler.schedule import schedule
+from nomadpy.server.frameworks import admission
 from tests.support.server.framework_world import SMALL, Scheduler, greedy, live_of, role, subscribed
 from tests.support.server.server_world import job, running
 
@@ -216,3 +219,14 @@ async def test_a_slow_framework_may_accept_an_overdue_offer_that_nobody_else_wan
         await world.node()
         one = await subscribed(world, policy=slow)
         await world.until(one.live, seconds=100)
+
+
+async def test_one_namespace_cannot_use_up_the_clusters_frameworks(monkeypatch) -> None:
+    monkeypatch.setattr(admission, "MAX_FRAMEWORKS", 4)
+    async with running() as world:
+        await world.call(namespaces.UPSERT, NamespaceWrite(namespace=Namespace(name="other")))
+        for name in ("a", "b", "a"):
+            await Scheduler(world, name).call(frameworks.REGISTER, id=name)
+        with pytest.raises(InvalidRequestError, match="has 2 frameworks, which is its share"):
+            await Scheduler(world, "c").call(frameworks.REGISTER, id="c")
+        await Scheduler(world, "c", namespace="other").call(frameworks.REGISTER, id="c")

@@ -213,3 +213,26 @@ async def test_a_certificate_that_was_not_uploaded_is_warned_about():
         for name, is_missing in (("clutser", True), ("cluster", False)):
             reply = await world.register(routed_job(HostNames=["a.example.org"], Certificate=name))
             assert ("is uploaded" in reply["Warnings"]) == is_missing
+
+
+@pytest.mark.parametrize("name", ["web", "${NOMAD_JOB_NAME}"])
+async def test_a_second_service_block_cannot_point_a_route_at_another_address(name):
+    async with running() as world:
+        node, job = await world.node(), routed_job(HostNames=[HOST])
+        other = {"Name": name, "PortLabel": "80", "Provider": "nomad", "Address": "10.0.0.99"}
+        job["TaskGroups"][0]["Services"].append(other)
+        await world.register(job)
+        await world.settled()
+        await node.obey()
+        (alloc,) = node.wanted()
+        own = alloc.allocated_resources.shared.ports[0].host_ip
+        rows = [
+            ServiceRegistration(id=address, service_name="web", address=address, port=80)
+            for address in (own, "10.0.0.99")
+        ]
+        report = calls.ServiceReport(
+            node_id=node.id, secret_id=node.node.secret_id, services={alloc.id: rows}
+        )
+        await world.call(service_registrations.REPORT, report)
+        (route,) = (await table(world, node)).routes
+        assert [one.address for one in route.instances] == [own]

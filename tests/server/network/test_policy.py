@@ -175,9 +175,14 @@ async def test_the_proxy_does_not_connect_to_another_namespaces_allocation_for_a
         await first.start("db", "10.160.0.2")
         service = {"Name": "relay", "PortLabel": "80", "Proxy": {"Port": 8080}}
         relay = await second.start("relay", "10.160.1.2", "other", services=[service])
-        for address, count in (("10.160.1.2", 1), ("10.160.0.2", 0)):
+        for address, count in (("10.160.1.2", 1), ("10.160.0.2", 0), ("::ffff:10.160.0.2", 0)):
             await second.serve(relay, "relay", address=address, port=80)
             assert len(proxies.table_of(world.state)[0].instances) == count
+        # The node's resolver turns each of these into an address, so the node has to check it.
+        for address in ("db.example.org", "10.160.2", "012.160.0.2"):
+            await second.serve(relay, "relay", address=address, port=80)
+            (instance,) = proxies.table_of(world.state)[0].instances
+            assert instance.forbidden_cidr == "10.160.0.0/11"
 
 
 async def test_check_names_the_step_that_blocks_a_path():

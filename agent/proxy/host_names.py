@@ -1,0 +1,89 @@
+"""Resolve instances that are registered with a host name, such as a load balancer's."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from ipaddress import ip_network
+
+from msgspec.structs import replace
+
+from nomadpy.models.network.addresses import destination_of
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+RESOLVED_S = 30.0
+"""How long a resolved address is cached."""
+_LOOKUP_S = 5.0
+
+
+class Names:
+    """A cache of resolved host names."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[float, str]] = {}
+        self._turns_s: dict[str, float] = {}
+
+    async def resolved(self, services: list[ProxiedService]) -> list[ProxiedService]:
+        """Return the services with IP addresses only. An instance without a known and permitted address is left out.
+
+        Lookups stop after a while, so that slow names cannot delay all others. The next call continues with the
+        namespaces and names that have waited longest.
+        """
+        named: dict[str, dict[str, str]] = {}
+        for service in services:
+            for one in service.instances:
+                if destination_of(one.address) is None:
+                    named.setdefault(service.namespace, {})[one.address] = one.forbidden_cidr
+        self._known = {name: self._entry(name) for names in named.values() for name in names}
+        self._turns_s = {namespace: self._turns_s.get(namespace, -1.0) for namespace in named}
+        await self._refresh(named)
+        return [self._with_addresses(one) if one.namespace in named else one for one in services]
+
+    def _entry(self, name: str) -> tuple[float, str]:
+        """Return when a name was last looked up, and its address."""
+        return self._known.get(name, (-RESOLVED_S, ""))
+
+    async def _refresh(self, named: dict[str, dict[str, str]]) -> None:
+        """named: the forbidden CIDR block of each host name, by namespace."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + _LOOKUP_S
+        for namespace in sorted(named, key=self._turns_s.__getitem__):
+            for name in sorted(named[namespace], key=self._entry):
+                asked_s, address = self._entry(name)
+                if not asked_s + RESOLVED_S <= loop.time() < deadline_s:
+                    break
+                # After a failure, the last known address may still be valid.
+                address = await _look_up(name) or address
+                self._known[name] = (loop.time(), address)
+                self._turns_s[namespace] = loop.time()
+                if _is_in(named[namespace][name], address):
+                    log.warning(
+                        "ignoring service address that resolves into the cluster network",
+                        namespace=namespace,
+                        host_name=name,
+                    )
+
+    def _with_addresses(self, service: ProxiedService) -> ProxiedService:
+        instances: list[ProxiedInstance] = []
+        for one in service.instances:
+            address = self._known[one.address][1] if one.address in self._known else one.address
+            if address and not _is_in(one.forbidden_cidr, address):
+                instances.append(replace(one, address=address, forbidden_cidr=""))
+        return replace(service, instances=instances)
+
+
+async def _look_up(name: str) -> str:
+    try:
+        async with asyncio.timeout(_LOOKUP_S):
+            rows = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except (OSError, ValueError):
+        return ""
+    return str(rows[0][4][0])
+
+
+def _is_in(cidr: str, address: str) -> bool:
+    destination = destination_of(address) if cidr else None
+    return destination is not None and destination in ip_network(cidr)
