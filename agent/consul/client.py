@@ -15,7 +15,7 @@ import msgspec
 from yarl import URL
 
 from nomadpy.config.integrations.consul import Consul
-from nomadpy.pki.pem import verifying_context
+from nomadpy.pki.pem import client_context, load_certificate
 from nomadpy.runtime.errors import (
     ConnectionLostError,
     InvalidRequestError,
@@ -149,10 +149,10 @@ def _decoded(data: bytes) -> Any:
 def _tls_context(settings: Consul) -> ssl.SSLContext:
     path = settings.ca_file
     try:
-        context = verifying_context(cafile=path or None)
+        context = client_context(path)
         if path := settings.cert_file:
-            # An empty password fails on an encrypted key instead of prompting for one.
-            context.load_cert_chain(path, settings.key_file, password="")
+            path = " or ".join(filter(None, (path, settings.key_file)))
+            load_certificate(context, settings.cert_file, settings.key_file, may_prompt=False)
     except OSError as cause:
         raise ConsulUnavailableError(
             f"cannot load the TLS file {path} for Consul: {cause.strerror}"

@@ -21,6 +21,7 @@ from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
 from nomadpy.models.network.certificates import Bundle
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
 from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)
@@ -243,7 +244,7 @@ class IngressController:
         proxy, own = wanted.proxy, []
         if proxy.web_certificate and wanted.named:
             try:
-                pem = Path(proxy.web_certificate).read_text(encoding="ascii", errors="ignore")
+                pem = plain_pem(Path(proxy.web_certificate).read_bytes()).decode("ascii", "ignore")
                 own.append(
                     Bundle(
                         host_names=[name for one in wanted.named for name in one.host_names],

@@ -61,5 +61,5 @@ def tls_context(files: ReceiverTls) -> ssl.SSLContext:
     """Load a receiver's TLS files. Blocks, and raises OSError."""
     context = client_context(files.ca_file)
     if files.cert_file:
-        load_certificate(context, files.cert_file, files.key_file)
+        load_certificate(context, files.cert_file, files.key_file, may_prompt=False)
     return context

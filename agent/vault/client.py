@@ -15,6 +15,7 @@ import msgspec
 from yarl import URL
 
 from nomadpy.config.integrations.vault import VaultCluster, is_valid_address
+from nomadpy.pki.pem import load_certificate, plain_path
 from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError
 
 TIMEOUT_S = 30.0
@@ -246,10 +247,10 @@ def _tls_context(cluster: VaultCluster) -> ssl.SSLContext:
         if not (cluster.ca_file or cluster.ca_path):
             context.load_default_certs()
         for current in files:
-            context.load_verify_locations(current)
-        if current := cluster.cert_file:
-            # An empty password fails on an encrypted key instead of prompting for one.
-            context.load_cert_chain(cluster.cert_file, cluster.key_file or None, password="")
+            context.load_verify_locations(plain_path(current))
+        if cluster.cert_file:
+            current = " or ".join(filter(None, (cluster.cert_file, cluster.key_file)))
+            load_certificate(context, cluster.cert_file, cluster.key_file, may_prompt=False)
     except OSError as cause:
         raise VaultUnavailableError(
             f"cannot load the TLS file {current} for Vault: {cause.strerror}"

@@ -13,6 +13,7 @@ from typing import Any
 
 from nomadpy.agent.vault.client import HttpTransport, Request, Response, VaultClient
 from nomadpy.config.integrations.vault import VaultCluster, cluster_from_environment
+from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.errors import ConfigError
 
 
@@ -31,8 +32,11 @@ class OperatorClient:
         if not cluster.address:
             raise ConfigError("VAULT_ADDR is not set. Set it to the URL of your Vault.")
         if not token:
-            with contextlib.suppress(OSError, RuntimeError):
-                token = (Path.home() / ".vault-token").read_text("utf-8-sig", "replace")
+            try:
+                with contextlib.suppress(OSError, RuntimeError):
+                    token = read_text((Path.home() / ".vault-token").read_bytes())
+            except ValueError as error:
+                raise ConfigError(f"~/.vault-token {error}") from None
         if not token.strip():
             raise ConfigError("VAULT_TOKEN is not set. Set it, or run `vault login`.")
         return cls(cluster, token.strip())

@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from typing import IO, Any, NamedTuple
 
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.pki.pem import plain_path
 from nomadpy.runtime.errors import NomadError
 
 CONNECT_TIMEOUT_S = 10.0
@@ -154,7 +155,7 @@ class Bucket:
             "s3",
             region_name=settings.s3_region or session.get_config_variable("region") or "us-east-1",
             endpoint_url=settings.s3_endpoint or None,
-            verify=settings.ca_file or None,
+            verify=plain_path(settings.ca_file) or None,
             aws_access_key_id=settings.access_key_id or None,
             aws_secret_access_key=settings.secret_access_key or None,
             aws_session_token=settings.session_token or None,

@@ -30,7 +30,8 @@ def read_text(data: bytes) -> str:
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise ValueError(f"is not a text file: line {line} contains a null character")
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    # A program that adds a byte order mark may not notice that there already is one.
+    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def _encoding(data: bytes) -> tuple[str, bytes]:

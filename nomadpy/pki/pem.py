@@ -65,11 +65,37 @@ def client_context(ca_file: str, ca_folder: str = "") -> ssl.SSLContext:
 
 
 def load_certificate(
-    context: ssl.SSLContext, certificate_file: str | Path, key_file: str | Path = ""
+    context: ssl.SSLContext,
+    certificate_file: str | Path,
+    key_file: str | Path = "",
+    *,
+    may_prompt: bool = True,
 ) -> None:
-    """Give a context its certificate. Without `key_file`, the first file holds the key too. Raises OSError."""
+    """Give a context its certificate. Without `key_file`, the first file holds the key too. Raises OSError.
+
+    may_prompt: whether to prompt for the password of an encrypted key, instead of failing.
+    """
     with _for_openssl(certificate_file) as certificate, _for_openssl(key_file) as key:
-        context.load_cert_chain(certificate, key or None)
+        context.load_cert_chain(certificate, key or None, password=None if may_prompt else "")
+
+
+def plain_path(ca_file: str) -> str:
+    """Return a path with the plain form of a CA file, for libraries that accept only paths. They report an unreadable file."""
+    try:
+        with _for_openssl(ca_file) as file:
+            return ca_file if file == ca_file else _kept_copy(Path(file).read_bytes())
+    except OSError:
+        return ca_file
+
+
+@functools.cache
+def _kept_copy(data: bytes) -> str:
+    """Return the path of an in-memory file that lasts as long as the process."""
+    from nomadpy.runtime import libc
+
+    with open(libc.memfd_create("pem"), "wb", closefd=False) as copy:
+        copy.write(data)
+        return f"/proc/self/fd/{copy.fileno()}"
 
 
 @contextlib.contextmanager

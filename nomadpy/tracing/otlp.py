@@ -17,6 +17,7 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 
+from nomadpy.pki.pem import plain_path
 from nomadpy.tracing.spans import Attributes, Span
 
 TIMEOUT_S = 10
@@ -57,7 +58,7 @@ class OtlpSender:
         self._exporter = OTLPSpanExporter(
             endpoint=endpoint.rstrip("/").removesuffix(_PATH) + _PATH,
             headers=dict(headers),
-            certificate_file=ca_file or ssl.get_default_verify_paths().cafile,
+            certificate_file=plain_path(ca_file) or ssl.get_default_verify_paths().cafile,
             session=session,
             timeout=TIMEOUT_S,
         )

@@ -10,8 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.agent.consul import client as consul_client
+from nomadpy.agent.vault import client as vault_client
+from nomadpy.config.integrations.consul import Consul
+from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.pki.issuing import create_ca, issue_certificate
-from nomadpy.pki.pem import client_context, load_certificate, plain_pem
+from nomadpy.pki.pem import client_context, load_certificate, plain_path, plain_pem
 from nomadpy.pki.tls import load_material, rpc_server_context
 from nomadpy.runtime.clock import SystemClock
 
@@ -43,6 +47,18 @@ def test_nodes_and_clients_load_saved_and_concatenated_files(way: str, tmp_path:
     load_certificate(client, saved("both", certificate, key))
     with pytest.raises(ssl.SSLError, match="MISMATCH"):
         load_certificate(client, saved("wrong", certificate, other[1]))
+
+    files = {
+        "ca_file": str(bundle),
+        "cert_file": str(tmp_path / "certificate"),
+        "key_file": str(tmp_path / "key"),
+    }
+    for context in (
+        consul_client._tls_context(Consul(**files)),
+        vault_client._tls_context(VaultCluster(**files)),
+        ssl.create_default_context(cafile=plain_path(str(bundle))),
+    ):
+        assert len(context.get_ca_certs()) == 2
 
 
 def test_a_truncated_block_is_not_dropped() -> None:

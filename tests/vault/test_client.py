@@ -9,6 +9,7 @@ from aiohttp.test_utils import RawTestServer
 
 from nomadpy.agent.vault import client
 from nomadpy.agent.vault.client import HttpTransport, Request, VaultClient
+from nomadpy.agent.vault.operator_client import OperatorClient
 from nomadpy.config.integrations.vault import VaultCluster
 from nomadpy.runtime.errors import NomadError
 
@@ -102,3 +103,13 @@ async def test_tls_is_verified_with_the_configured_ca_and_name(tmp_path):
         assert "cannot reach" in await call(address, tls_skip_verify=True)
         mutual = {"cert_file": certificate, "key_file": key, "tls_skip_verify": True}
         assert isinstance(await call(address, **mutual), dict)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("start", ["", "\ufeff"])
+def test_the_token_file_may_be_saved_on_windows(encoding, start, tmp_path, monkeypatch):
+    (tmp_path / ".vault-token").write_bytes(f"{start}hvs.abc\r\n".encode(encoding))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("VAULT_ADDR", "http://127.0.0.1:9")
+    monkeypatch.delenv("VAULT_TOKEN", raising=False)
+    assert OperatorClient.from_environment()._token == "hvs.abc"

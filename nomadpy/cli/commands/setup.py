@@ -150,9 +150,11 @@ def _auth_config(call: Call) -> dict[str, Any]:
         ca_file = ca_file or (settings.ca_cert if url.startswith("https:") else "")
     config = {"jwks_url": url, "jwt_supported_algs": ["RS256"], "default_role": NAME}
     if ca_file:
+        from nomadpy.pki.pem import plain_pem
+
         try:
-            with open(ca_file, encoding="utf-8-sig", errors="replace") as file:
-                config["jwks_ca_pem"] = file.read(1 << 20)
+            with open(ca_file, "rb") as file:
+                config["jwks_ca_pem"] = plain_pem(file.read(1 << 20)).decode(errors="replace")
         except OSError as error:
             raise CliError(f"Error reading {ca_file}: {error.strerror}") from error
     return config

@@ -17,6 +17,7 @@ from josepy.jwk import JWK, JWKEC
 
 from nomadpy import __version__
 from nomadpy.config.integrations.acme import AcmeBlock
+from nomadpy.pki.pem import plain_path
 from nomadpy.pki.web import KeyPair, key_pair, new_key, signing_request
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
@@ -35,7 +36,7 @@ class _Network(client.ClientNetwork):
     """Stops at the next request once `canceled` is set, and keeps the last response for its Retry-After header."""
 
     def __init__(self, key: JWK, ca_file: str, canceled: threading.Event) -> None:
-        verify: Any = ca_file or True
+        verify: Any = plain_path(ca_file) or True
         super().__init__(
             key,
             alg=ES256,
