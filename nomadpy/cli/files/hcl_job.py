@@ -23,7 +23,8 @@ VARIABLES = (
 """The flags shared by all commands that read a job file."""
 
 _OPENING = re.compile(
-    r"(?:\s+|\#[^\n]*|//[^\n]*|/\*.*?\*/)*"
+    # Possessive, because backtracking into leading spaces and comments takes exponential time.
+    r"(?:\s+|\#[^\n]*|//[^\n]*|/\*.*?\*/)*+"
     r'(?:job|variables?|locals)[ \t]*(?:"[^"\n]*"[ \t]*|[\w-]+[ \t]*)*\{',
     re.DOTALL,
 )

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nomadpy.cli.files.hcl_job import is_hcl
 from tests.support.cli.faking import answering, recorded, run
 
 TEXT = """
@@ -90,3 +91,10 @@ def test_only_hcl_has_variables(capsys: pytest.CaptureFixture[str], tmp_path: pa
     status, _, err = run(capsys, "job", "validate", "-var=a=1", str(plain))
     assert status == 1
     assert "variables are supported only in HCL job files" in err
+
+
+def test_the_format_is_detected_after_any_amount_of_comments_and_indentation():
+    header = " " * 200 + "\n" + "# ---- # a comment // with markers\n\n" * 200
+    assert is_hcl("-", header + 'job "web" {}')
+    assert not is_hcl("-", header + "ID: web")
+    assert not is_hcl("-", '# Converted from job "web" {}\nID: web')
