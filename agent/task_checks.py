@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -22,16 +23,27 @@ SCHEMAS = {
     "raw_exec": ("nomadpy.agent.drivers.raw_exec_config", "RawExecTaskConfig"),
 }
 """Module and class by driver. A module is loaded only for a job that uses its driver."""
+_REPLACEABLE = ("java", "podman", "qemu")
 _MAX_KEYS = 200
 
 
 def schema_of(driver: str) -> type[msgspec.Struct] | None:
     """The struct of a driver's Config; None for a driver that is not built in."""
-    if driver not in SCHEMAS:
+    if driver not in SCHEMAS or (driver in _REPLACEABLE and driver in _third_party_drivers()):
         return None
     module, name = SCHEMAS[driver]
     schema: type[msgspec.Struct] = getattr(importlib.import_module(module), name)
     return schema
+
+
+@functools.cache
+def _third_party_drivers() -> set[str]:
+    """The names of the drivers that installed packages provide, which have their own options."""
+    from importlib import metadata
+
+    from nomadpy.agent.drivers.third_party import GROUP
+
+    return metadata.entry_points(group=GROUP).names
 
 
 def check_block(block: Block) -> Iterator[str]:
