@@ -73,7 +73,7 @@ def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _value_problems(driver: str, config: Mapping[str, Any]) -> list[str]:
-    """What every node rejects, including the options that Nomad supports and we do not."""
+    """What every node rejects, including the options that only Nomad supports."""
     if driver == "podman":
         from nomadpy.agent.drivers.podman import translation
 

@@ -39,7 +39,7 @@ def mount_points() -> list[str]:
 
 
 def mount_public_overlay(layer: str, source: str, target: str) -> None:
-    """Mount `layer` over `source`, read-only, so that nobody can read more than what is world-readable.
+    """Mount `layer` over `source`, read-only, so that only world-readable files are accessible.
 
     overlayfs checks each access twice: the caller's credentials against the merged file, and the mounter's against the
     underlying one. So it is mounted by a thread that owns nothing and cannot override permissions. This also holds

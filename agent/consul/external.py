@@ -82,7 +82,7 @@ class ExternalConsul:
             group.create_task(self._fingerprint(), name="consul fingerprint")
 
     async def close(self, *, deregister: bool) -> None:
-        """deregister: the agent's tasks have stopped for good, as a dev agent's do."""
+        """deregister: the agent's tasks have stopped permanently, as a dev agent's do."""
         try:
             if deregister:
                 await self.registrar.deregister_all()

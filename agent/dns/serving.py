@@ -58,7 +58,7 @@ class NameServer:
     """Serves DNS on all configured sockets."""
 
     def __init__(self, tasks: asyncio.TaskGroup, *, consul_only: bool = False) -> None:
-        """tasks: for questions that take time; they are cancelled when the process ends. consul_only: refuse other domains."""
+        """tasks: runs slow queries, which are canceled when the process exits. consul_only: refuse other domains."""
         self._consul_only = consul_only
         self._settings = DnsSettings()
         self._inside: dict[str, Resident] = {}

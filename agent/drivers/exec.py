@@ -455,7 +455,7 @@ def _binds(
 def _command(command: str, task: TaskConfig) -> str:
     """Resolve the command inside the container, trying the task's files first and then its PATH.
 
-    A file of the task's is made executable, since it may have been downloaded.
+    A file in the task's directories is marked executable, since it may have been downloaded.
     """
     path = posixpath.normpath(command) if "/" in command else command
     candidates = [path.lstrip("/")] if "/" in path else [f"local/{path}", path]

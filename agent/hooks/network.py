@@ -90,9 +90,9 @@ class NetworkHook(AllocHook):
         membership: Membership | None = None,
         policy: PolicyEnforcer | None = None,
     ) -> None:
-        """residents: told of each network, for the node's proxy.
+        """residents: notified of each network, for the node's proxy.
 
-        resolves_consul: whether the node answers `.consul` names. consul_port: where it does so besides port 53, or 0.
+        resolves_consul: whether the node answers `.consul` names. consul_port: an additional port for them, or 0.
         """
         self._resolves_consul = resolves_consul
         self._consul_port = consul_port
@@ -271,7 +271,7 @@ class NetworkHook(AllocHook):
         return record
 
     async def _divert_dns(self, alloc: Allocation, record: Record, state: HookState) -> Record:
-        """Send DNS queries to the listener inside the network, which tells whose `.consul` names they ask for."""
+        """Send DNS queries to the listener inside the network, which identifies the caller's namespace for `.consul` names."""
         if not self._resolves_consul and not record.diverts_dns:
             return record
         places: list[tuple[str, int]] = []

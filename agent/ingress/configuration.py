@@ -4,8 +4,8 @@ Text from jobs never appears in the configuration: host names and paths go into 
 Every file is named by its digest, so a new configuration cannot change what the running one uses. Paths are relative to the
 directory of sockets, which is also the workers' chroot.
 
-The requests of `proxy { host_names }` services go on to the built-in proxy, which knows their callers and their mesh. It also holds
-the requests of a route that has no instance, and wakes a job that is scaled to zero.
+Requests for `proxy { host_names }` services are forwarded to the built-in proxy, which identifies their callers and handles mutual TLS. It also
+queues requests for a route that has no instance, and wakes a job that is scaled to zero.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class _Writer:
         self._redirect = f"http-request redirect code 308 location https://{authority}%[pathq]"
 
     def frontends(self) -> Iterator[str]:
-        """The TLS port needs a first stage that looks at the connection only if some service has `host_names`."""
+        """The TLS port needs a first stage that inspects the connection only if some service has `host_names`."""
         site = self._site
         certificates = self._file(
             f"{self._file([bundle.pem])} {name}"

@@ -34,7 +34,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Membership:
-    """`member` is None while the node does not take part, and `problem` says why if it should.
+    """`member` is None while the node is not in the cluster network, and `problem` is the reason if it failed to join.
 
     With both set, running allocations are connected but new ones use the local bridge. `decided` is clear
     until the first attempt to join has ended, if the cluster has a network.

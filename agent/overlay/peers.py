@@ -1,4 +1,4 @@
-"""The node's copy of the subnet table, kept on disk so that the network comes back after a reboot without servers."""
+"""The node's copy of the subnet table, kept on disk so that the network is restored after a reboot without servers."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ _MAX_PROXY_LINE = 108
 Find = Callable[[str, str], Service | None]
 """Finds the service for a hostname at a node address."""
 Permits = Callable[[Service, Resident | None], bool]
-"""Whether a caller may find a service by its host name. If not, it is told that the name is unknown."""
+"""Whether a caller may find a service by its host name. If not, the name is reported as unknown."""
 
 
 _Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]

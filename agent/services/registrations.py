@@ -212,6 +212,6 @@ def with_status(row: ReportedService, statuses: list[str]) -> ReportedService:
 
 
 def with_checks(row: ReportedService, checks: list[CheckState]) -> ReportedService:
-    """Return the registration with its checks as Consul's view shows them. Details that say nothing are left out."""
+    """Return the registration with its checks as Consul's view shows them. Uninformative details are omitted."""
     details = msgspec.structs.replace(row.details or _NO_DETAILS, checks=checks)
     return msgspec.structs.replace(row, details=None if details == _NO_DETAILS else details)

@@ -32,7 +32,7 @@ def choose(retained: Iterable[Retained], *, expired_ns: int, max_bytes: int) -> 
     """Return the archives retained before `expired_ns`, and enough others to fit the rest into `max_bytes`.
 
     retained: oldest first. Space is taken from the namespace that uses the most, and within it from the job that uses
-    the most. So nobody loses logs to a neighbor while using less than an equal share.
+    the most. No tenant therefore loses logs to a neighbor while using less than an equal share.
     """
     chosen = []
     queues: dict[str, dict[str, deque[Retained]]] = {}

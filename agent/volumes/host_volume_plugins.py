@@ -67,7 +67,7 @@ class VolumePlugin(Protocol):
         ...
 
     async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:
-        """Create the volume, or verify that it exists. anew: False when restoring after an agent restart.
+        """Create the volume, or verify that it exists. is_new: False when restoring after an agent restart.
 
         Raises VolumePluginError, InvalidRequestError for parameters it cannot use."""
         ...

@@ -26,7 +26,7 @@ def error_response(error: NomadError) -> Reply:
 
 
 def refusal_reason(error: NomadError) -> str:
-    """Why the caller was refused (acl/missing_permission.py); "" for other errors."""
+    """Why permission was denied (acl/missing_permission.py); "" for other errors."""
     reason = error.details.get("reason")
     return reason if error.status == 403 and isinstance(reason, str) else ""
 

@@ -436,7 +436,7 @@ EVENT_NEEDS: dict[str, Capability] = {
     "Service": "namespace:read-job",
     "Variable": "variables:list",
 }
-"""What the events of a topic ask for, where their object is. All other topics are for management."""
+"""The capability that each topic requires in its object's namespace. Other topics require a management token."""
 
 
 def of_topics(

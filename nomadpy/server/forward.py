@@ -223,7 +223,7 @@ class Router:
                     if self._core.raft.is_leader:
                         return await handler(context, request)
                     if from_server:
-                        # The caller took this server for the leader, so it must look again.
+                        # The caller assumed that this server is the leader, so it must look up the leader again.
                         self._core.require_leader()
                     return await self.call_leader(method, request, timeout_s=answer_s)
                 except (NotLeaderError, NoLeaderError, UnreachableError) as error:

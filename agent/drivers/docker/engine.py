@@ -367,7 +367,7 @@ class DockerEngine:
         return max(API_VERSION, oldest or API_VERSION)
 
     def _unreachable(self, error: Exception) -> EngineUnreachableError:
-        # The daemon that comes back may be another version.
+        # The daemon may restart with a different version.
         self._prefix = ""
         reason = str(error) or ("timed out" if isinstance(error, TimeoutError) else repr(error))
         return EngineUnreachableError(f"{self.product} at {self.endpoint}: {reason}")

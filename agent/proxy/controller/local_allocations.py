@@ -132,7 +132,7 @@ class Residents:
         *,
         has_names: bool = False,
     ) -> None:
-        """The proxy has these. names_at, names_inside: see Status. has_names: whether it was told to serve DNS."""
+        """Record what the proxy now serves. names_at, names_inside: see Status. has_names: whether its DNS server is enabled."""
         self._containers_served = has_names
         self._names_inside = frozenset(names_inside)
         self._names_at = frozenset(names_at)

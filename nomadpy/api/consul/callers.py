@@ -83,7 +83,7 @@ def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
 
 
 def anonymous_catalog_denial(namespace: str) -> PermissionDeniedError:
-    """Name the narrowest rule. The servers ask for `read-job`, which would publish every job specification."""
+    """Name the narrowest rule. The servers require `read-job`, which would expose every job specification."""
     return PermissionDeniedError(
         f"Permission denied: anonymous callers cannot read the catalog of namespace {namespace[:MAX_PLACE]!a}; "
         'send an ACL token or a workload identity, or add service "*" { policy = "read" } to the "anonymous" ACL policy'

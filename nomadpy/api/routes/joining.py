@@ -12,7 +12,7 @@ from nomadpy.rpc.methods import joining
 
 
 async def read_authority(api: Api, request: Request) -> Reply:
-    """GET /v1/cluster/authority, for everybody: a machine that joins compares it with its token."""
+    """GET /v1/cluster/authority, without authentication: a joining host verifies the CA against its token."""
     return await read(api, request, joining.AUTHORITY)
 
 

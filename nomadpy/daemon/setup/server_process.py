@@ -63,9 +63,9 @@ class ServerProcess:
         web: Web = no_web,
         gate: PeerGate | None = None,
     ) -> None:
-        """listen: host:port to bind. keyring: None keeps key-encryption keys in the state. metrics: None keeps figures that nobody reads. web: calls to identity providers.
+        """listen: host:port to bind. keyring: None keeps key-encryption keys in the state. metrics: None uses a private registry. web: the HTTP client for identity providers.
 
-        gate: with the revocations that were saved before a restart. Raises CorruptionError when what is on disk is damaged."""
+        gate: holds the revocations that were saved before a restart. Raises CorruptionError if the data on disk is corrupt."""
         metrics = metrics or Registry(clock)
         clock = self._clock = LoopClock(clock)
         self.gate = gate or PeerGate()

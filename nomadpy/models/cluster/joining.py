@@ -18,7 +18,7 @@ JoinRole = Literal["server", "client"]
 INTRO_TOKEN_FILE = "intro_token.jwt"  # noqa: S105 - a file name
 """In a client's state directory, where Nomad also looks for it."""
 REJECTED = "rejected: "
-"""Begins the health message of a client that the servers refuse to register."""
+"""The prefix of the health message of a client whose registration the servers reject."""
 
 
 class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -101,7 +101,7 @@ def unmounted(row: Attachment, claim: Claim) -> Attachment:
 
 
 def claim_obstacle(snapshot: Snapshot, row: Attachment, claim: Claim) -> Step | None:
-    """Return the wait for whoever holds the volume in a way that excludes this claim."""
+    """Return the step that waits for a conflicting claim on the volume, or None if there is no conflict."""
     for held in row.granted:
         staged_read_only = claim.writes and held.access_mode.endswith("reader-only")
         if staged_read_only or conflict(claim, held, same_node=True):

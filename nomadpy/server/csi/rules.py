@@ -83,7 +83,7 @@ def check_update(snapshot: Snapshot, before: StoredVolume, wanted: CSIVolume) ->
 
 
 def plugin_errors(snapshot: Snapshot, job: Job) -> list[str]:
-    """Return an error for each plugin ID that belongs to another namespace, whose secrets it would otherwise ask for."""
+    """Return an error for each plugin ID that belongs to another namespace, whose secrets the job could otherwise request."""
     errors = []
     for plugin_id in dict.fromkeys(block.id for _, block in plugin_blocks(job)):
         owners = {one.namespace for one in plugin_refs(snapshot) if one.id == plugin_id}

@@ -239,7 +239,7 @@ class NodeAgents:
             for alloc in snapshot.allocs_by_node(request.node_id):
                 wanted[alloc.id] = alloc.alloc_modify_index
                 index = max(index, alloc.alloc_modify_index)
-            # A restore may have lowered the versions, and blocked queries must be told.
+            # A restore may have lowered the versions, and blocking queries must be notified.
             restored = snapshot.table_index(RESTORED)
             # Removing an allocation does not raise the index of the remaining ones, so return the latest
             # index. Otherwise return at least the requested index, because the client treats a lower one as a

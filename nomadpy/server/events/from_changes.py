@@ -74,7 +74,7 @@ TYPES = {
     "CatalogDeregister": "ServiceDeregistration",
     "CatalogCheckUpdate": "ServiceRegistration",
     "Replicate": _BY_ROW,
-    # Not Nomad's: it is silent about these.
+    # Extensions: Nomad emits no events for these.
     "FrameworkKill": "AllocationUpdateDesiredStatus",
     "FrameworkDelete": "AllocationUpdateDesiredStatus",
     "JobStability": "JobStabilityUpdated",
@@ -85,7 +85,7 @@ TYPES = {
     "AutopilotConfigSet": "AutopilotConfigurationUpdated",
     "Restore": "SnapshotRestored",
 }
-"""The type of all events that a command causes. A command that is not here causes none."""
+"""The type of all events that a command causes. Other commands emit no events."""
 
 _TYPES_OF_TOPICS = {
     # An evaluation completes in its plan's entry. In Nomad it completes in the next one, which has this type.

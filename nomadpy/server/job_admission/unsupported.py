@@ -23,7 +23,7 @@ def refused(job: Job) -> list[str]:
 
 
 def without_effect(job: Job, *, federated: bool = False) -> list[str]:
-    """Sentences for the reply of a registration; empty when all of the job is acted on."""
+    """Return the warnings for a registration response, one for each setting that has no effect."""
     notes: list[str] = []
     if job.multiregion is not None and not federated:
         notes.append(

@@ -66,7 +66,7 @@ class LogFormats:
         )
 
     def status(self) -> UpgradeStatus:
-        """Return how far the upgrade has come."""
+        """Return the upgrade's progress."""
         settings = self._core.settings
         current = self._core.log_format()
         supported = {settings.name: settings.log_formats[1]}

@@ -63,7 +63,7 @@ class _Token(msgspec.Struct, frozen=True):
 
 
 def parse(text: str, any_item_of: str = "") -> Filter:
-    """Return the predicate. Raises InvalidRequestError (400) that says line, column and what was expected.
+    """Return the predicate. Raises InvalidRequestError (400) with the line, the column and what was expected.
 
     `any_item_of` names a list whose items' fields can be selected directly, as in Consul's `Checks.Status == "passing"`.
     """

@@ -140,7 +140,7 @@ class Queries:
 
         def read_since_restore(snapshot: Snapshot) -> Found:
             found, restored = read(snapshot), snapshot.table_index(RESTORED)
-            # A restore brings rows back with their old indexes, and queries blocked on them must be told.
+            # A restore brings rows back with their old indexes, and queries blocked on them must be notified.
             if found.index >= restored:
                 return found
             return msgspec.structs.replace(found, index=restored)

@@ -72,7 +72,7 @@ def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOpe
 
 
 def next_backup_ns(volume: HostVolume) -> int | None:
-    """Return when a scheduled backup is due. Backups that were missed are made up for by a single one."""
+    """Return when a scheduled backup is due. Several missed backups result in a single catch-up run."""
     if volume.backup is None or volume.deleting or volume.restore_incomplete:
         return None
     since_ns = volume.last_scheduled_time or volume.create_time

@@ -151,7 +151,7 @@ def check_volumes(cluster: SimCluster, snapshot: Snapshot, *, restored: bool) ->
             one.id for one in snapshot.host_volumes_by_node(client.node.id) if one.state == READY
         }
         if reported != there:
-            raise ViolationError(f"{client.name} has volumes {there}, and tells {reported}")
+            raise ViolationError(f"{client.name} has volumes {there}, but reports {reported}")
         if not restored and (ready - there or there - known):
             raise ViolationError(
                 f"{client.name} has volumes {there}; servers know {known}, ready {ready}"

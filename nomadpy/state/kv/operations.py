@@ -57,7 +57,7 @@ def apply_all(
     if next(itertools.islice(itertools.chain.from_iterable(trees), MAX_DELETED_KEYS, None), None):
         raise TooLargeError(
             f"the transaction deletes more than {MAX_DELETED_KEYS} keys; delete each large tree in "
-            "a request of its own"
+            "a separate request"
         )
     return _collect(operations, lambda operation: apply(tx, namespace, operation))
 

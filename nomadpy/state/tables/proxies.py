@@ -79,7 +79,7 @@ def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> 
                 same = (holder[0].namespace, holder[1].name) == (owner.namespace, service.name)
                 if owner is job and not same:
                     found.append(
-                        f"{named(job, service)} asks for the proxy's {' '.join(claim)}, which {named(*holder)} has: choose another one"
+                        f"{named(job, service)} claims the proxy's {' '.join(claim)}, which is already used by {named(*holder)}; choose another one"
                     )
     return found
 

@@ -66,7 +66,7 @@ def is_exposed(state: Reads) -> bool:
 
 
 def trusted_cas(state: Reads) -> tuple[bytes, ...]:
-    """The cluster's CAs, the signing one first. Empty if certificates are made by hand."""
+    """The cluster's CAs, the signing one first. Empty if certificates are issued manually."""
     signer, trust = state.node_authority(), trust_state(state)
     if signer is None:
         return ()
@@ -194,7 +194,9 @@ def start_rotation(
         _put(tx, replace(trust, skip_offline=trust.skip_offline or skip_offline))
         return
     if signer is None:
-        raise NotFoundError("this cluster has no CA of its own")
+        raise NotFoundError(
+            "this cluster does not manage a CA, because its certificates are issued manually"
+        )
     if signer.ca_certificate_pem != replaces:
         raise ConflictError("the CA changed while the rotation was being prepared; try again")
     _delete_join_tokens(tx)

@@ -47,10 +47,12 @@ async def test_two_services_cannot_have_one_port_or_name_and_both_are_named() ->
         with pytest.raises(ValidationError) as caught:
             await world.register(proxied("shop", 8080))
         assert (
-            'service "shop" of job "shop" asks for the proxy\'s tcp port 8080, which service "web" of job "web" has'
+            'service "shop" of job "shop" claims the proxy\'s tcp port 8080, which is already used by service "web" of job "web"'
             in caught.value.message
         )
-        with pytest.raises(ValidationError, match=r"host name www\.example\.org, which service"):
+        with pytest.raises(
+            ValidationError, match=r"host name www\.example\.org, which is already used by service"
+        ):
             await world.register(proxied("shop", 8081, HostNames=["WWW.example.org"]))
         with pytest.raises(ValidationError, match="has another proxy block than"):
             await world.register(proxied("web-2", 8081, "web"))
@@ -71,7 +73,7 @@ async def test_the_port_of_a_stopped_job_is_free() -> None:
         await world.register(proxied("web", 8080))
         await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web"))
         await world.register(proxied("shop", 8080))
-        with pytest.raises(ValidationError, match="which service"):
+        with pytest.raises(ValidationError, match="already used by service"):
             await world.register(proxied("web", 8080))
 
 

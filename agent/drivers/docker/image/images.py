@@ -63,7 +63,7 @@ class Images:
     def __init__(
         self, engine: DockerEngine, policy: DockerPolicy, clock: Clock, folder: str = ""
     ) -> None:
-        """folder: where to persist the list of pulled images; "" for nowhere. Raises ValueError for an invalid duration."""
+        """folder: where to persist the list of pulled images; "" disables that. Raises ValueError for an invalid duration."""
         self._engine = engine
         self._policy = policy
         self._clock = clock

@@ -47,9 +47,9 @@ class Pulls:
         quiet: bool = False,
         own_access: bool = False,
     ) -> None:
-        """Return when the image was pulled. header: the credentials as the daemon wants them, "" for none.
+        """Return when the image was pulled. header: the credentials in the daemon's format, "" for none.
 
-        quiet: the image is here already, so there is nothing to tell until something is downloaded.
+        quiet: the image is cached, so no progress is reported unless a layer is downloaded.
         own_access: a concurrent pull counts only if it used the same credentials. Raises DriverError.
         """
         pull = None
