@@ -15,6 +15,9 @@ import msgspec
 THREAD_BYTES = 16 * 1024
 """Smaller bodies are converted on the event loop, which is cheaper than changing threads."""
 GZIP_LEVEL = 1
+TINY_BYTES = 1024
+"""Smaller bodies get a small compressor, because setting up the default 256 KiB costs more than compressing them."""
+_GZIP_FORMAT = 16
 INDENTED_AT_ONCE = 256 * 1024
 """msgspec holds the interpreter while it indents, so a long list is indented in pieces of about this size."""
 
@@ -40,7 +43,10 @@ async def in_form(body: bytes, *, pretty: bool, gzip: bool) -> bytes:
 def _converted(body: bytes, pretty: bool, gzip: bool) -> bytes:
     pieces: Iterable[bytes] = _indented(body) if pretty else [body]
     if gzip:
-        packer = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, 31)
+        window_bits, memory_level = (10, 2) if len(body) <= TINY_BYTES else (15, 8)
+        packer = zlib.compressobj(
+            GZIP_LEVEL, zlib.DEFLATED, _GZIP_FORMAT + window_bits, memory_level
+        )
         pieces = [*map(packer.compress, pieces), packer.flush()]
     return b"".join(pieces)
 

@@ -102,11 +102,16 @@ StreamHandler = Callable[[Api, web.Request], Awaitable[web.StreamResponse]]
 
 
 class Route(NamedTuple):
-    """An entry in a module's ROUTES. `methods` is space-separated or *, and `path` uses the syntax of routing.Router."""
+    """An entry in a module's ROUTES. `methods` is space-separated or *, and `path` uses the syntax of routing.Router.
+
+    With `fast_writes`, small PUT and POST requests bypass aiohttp. The handler must then read the body through
+    request.body_bytes, and cannot rely on getting an aiohttp request.
+    """
 
     methods: str
     path: str
     handler: Handler
+    fast_writes: bool = False
 
 
 class StreamRoute(NamedTuple):

@@ -20,6 +20,7 @@ from nomadpy.api.listener.request_parser import (
     split_write,
 )
 from nomadpy.api.messages import Reply, Request, to_aiohttp
+from nomadpy.api.request import IDEMPOTENCY
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
 from nomadpy.runtime import logs
@@ -43,8 +44,6 @@ class Entry:
     """Selects the handler for a path and method, and turns its exceptions into responses."""
 
     metric_prefix = "nomad.nomad.http"
-    has_fast_writes = False
-    """Whether small PUT requests bypass aiohttp too. Handlers then get the body from request.body_bytes alone."""
 
     def __init__(self, api: Api, routes: Iterable[AnyRoute]) -> None:
         self.api = api
@@ -70,15 +69,18 @@ class Entry:
         return HeadRequest(url, headers, names), handler
 
     def plain_write(self, data: bytes, remote: str) -> tuple[WholeRequest, Handler] | None:
-        """Like `plain_read`, for one small PUT from the IP address `remote`."""
-        parts = split_write(data) if self.has_fast_writes and self.api.audit is None else None
+        """Like `plain_read`, for one small PUT or POST from the IP address `remote`."""
+        parts = split_write(data) if self.api.audit is None else None
         if parts is None:
             return None
-        target, headers = self._target(parts[0]), read_headers(parts[1])
-        if target is None or headers is None:
+        line, fields, body = parts
+        target, headers = self._target(line), read_headers(fields)
+        if target is None or headers is None or "Origin" in headers:
+            return None
+        if len(body) > self.api.config.max_body_bytes:
             return None
         url, names, handler = target
-        return WholeRequest(url, headers, names, parts[2], remote), handler
+        return WholeRequest(_method(line), url, headers, names, body=body, remote=remote), handler
 
     async def answer(self, request: Request, handler: Callable[[Api, Any], Awaitable[Any]]) -> Any:
         """What the handler answers, or the error that it raised. Raises ConnectionError when the client has gone."""
@@ -154,8 +156,18 @@ class Entry:
         if url is None:
             return None
         found = self._router.find(url.raw_path) or _NOTHING
-        route = _route(found, line[:3].decode())
-        return (url, found.names, route.handler) if isinstance(route, Route) else None
+        method = _method(line)
+        route = _route(found, method)
+        if not isinstance(route, Route):
+            return None
+        # The digest of an idempotent write's body is kept in aiohttp's request.
+        if method != "GET" and (not route.fast_writes or IDEMPOTENCY in url.query):
+            return None
+        return url, found.names, route.handler
+
+
+def _method(line: bytes) -> str:
+    return line[: line.index(b" ")].decode()
 
 
 def _client_has_gone(error: BaseException) -> bool:

@@ -46,8 +46,8 @@ _NS = {
     "m": 60_000_000_000,
     "h": 3_600_000_000_000,
 }
-_IDEMPOTENCY = "idempotency_token"
-_OF_EVERY_WRITE = frozenset({_IDEMPOTENCY, "namespace", "region", "pretty"})
+IDEMPOTENCY = "idempotency_token"
+_OF_EVERY_WRITE = frozenset({IDEMPOTENCY, "namespace", "region", "pretty"})
 _BODY_DIGEST = web.RequestKey("body_digest", str)
 _MAX_UINT64 = (1 << 64) - 1
 _MAX_INT32 = (1 << 31) - 1
@@ -100,7 +100,7 @@ def _request_id(request: Request, namespace: str) -> str:
 
     Another write with the same token is no repetition: it would be taken for done, and never happen.
     """
-    token = request.query.get(_IDEMPOTENCY)
+    token = request.query.get(IDEMPOTENCY)
     if not token:
         return ""
     body = request.get(_BODY_DIGEST, "") if isinstance(request, web.BaseRequest) else ""
@@ -231,7 +231,7 @@ async def body_bytes(api: Api, request: Request) -> bytes:
     except (web.RequestPayloadError, ConnectionError) as cause:
         raise InvalidRequestError(f"the request body could not be read: {cause}") from cause
     body = await asyncio.to_thread(b"".join, chunks) if size > MEBIBYTE else b"".join(chunks)
-    if _IDEMPOTENCY in request.query and isinstance(request, web.BaseRequest):
+    if IDEMPOTENCY in request.query and isinstance(request, web.BaseRequest):
         request[_BODY_DIGEST] = hashlib.sha256(body).hexdigest()
     return body
 

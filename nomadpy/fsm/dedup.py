@@ -7,6 +7,7 @@ are dropped early. Writes that servers start themselves have no ID and are not r
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -50,7 +51,8 @@ class Requests:
     """The table of requests, oldest first."""
 
     def __init__(self) -> None:
-        self._by_id: dict[str, Request] = {}
+        # Finding the first item of a plain dict takes longer with every item that was deleted before it.
+        self._by_id: OrderedDict[str, Request] = OrderedDict()
         # The latest time of any entry: a leader whose clock is behind does not make requests older or younger.
         self._latest_ns = 0
 
@@ -95,7 +97,7 @@ class Requests:
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Take over what `encode` wrote. Raises msgspec.DecodeError."""
-        self._by_id = {}
+        self._by_id = OrderedDict()
         self._latest_ns = 0
         for piece in pieces:
             latest_ns, requests = msgspec.msgpack.decode(piece, type=tuple[int, list[Request]])

@@ -13,11 +13,11 @@ import heapq
 import itertools
 import os
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 
 from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec, PreparesRestore, RaftConfig, StateMachine
 from nomadpy.raft.core import RaftCore
+from nomadpy.raft.disk_thread import DiskThread
 from nomadpy.raft.messages import Message
 from nomadpy.raft.recovery import recovered
 from nomadpy.raft.replica import LocalFailureError
@@ -69,9 +69,9 @@ class RoundLoop:
         self._clock = clock
         self._fatal = fatal
         self._started_at = clock.monotonic()
-        self._given_run_blocking = run_blocking
-        self._disk: ThreadPoolExecutor | None = None
-        self._snapshot_disk: ThreadPoolExecutor | None = None
+        self._threads = DiskThread("raft-disk"), DiskThread("raft-snapshot")
+        self._on_disk: RunBlocking = run_blocking or self._threads[0].run
+        self._on_snapshot_disk: RunBlocking = run_blocking or self._threads[1].run
         self.snapshots = SnapshotStore(
             files, os.path.join(config.data_dir, "snapshots"), fsync=config.fsync
         )
@@ -171,9 +171,6 @@ class RoundLoop:
     async def run(self) -> None:
         """Work until cancelled. Raises what broke a round, after `fatal` has returned (it does in tests only)."""
         self._running = True
-        if self._given_run_blocking is None:
-            self._disk = ThreadPoolExecutor(1, "raft-disk")
-            self._snapshot_disk = ThreadPoolExecutor(1, "raft-snapshot")
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.transport.run(), name="raft-transport")
@@ -183,9 +180,8 @@ class RoundLoop:
             self._running = False
             if self._timer is not None:
                 self._timer.cancel()
-            for executor in (self._disk, self._snapshot_disk):
-                if executor is not None:
-                    executor.shutdown(wait=True)
+            for thread in self._threads:
+                thread.stop()
             self.journal.close()
 
     async def _run_rounds(self) -> None:
@@ -194,10 +190,12 @@ class RoundLoop:
             while True:
                 await self._wake.wait()
                 self._wake.clear()
+                syncs = self.journal.syncs
                 await self._round()
                 self._rounds += 1
-                self._set_timer()
-                if self._wake.is_set():
+                if not self._wake.is_set():
+                    self._set_timer()
+                elif self.journal.syncs == syncs:
                     # A long log to apply, and nothing to sync in between: let the others run.
                     await asyncio.sleep(0)
         except OSError as cause:
@@ -246,7 +244,7 @@ class RoundLoop:
         receiver = self.core.receiver
         if installed is not None or self.journal.dirty or (receiver is not None and receiver.dirty):
             started_s = self._clock.monotonic()
-            await self._blocking(lambda: self._persist(installed))
+            await self._on_disk(lambda: self._persist(installed))
             self.on_persisted(self._clock.monotonic() - started_s)
             if receiver is not None and receiver.complete:
                 self._wake.set()
@@ -278,7 +276,7 @@ class RoundLoop:
         def decode() -> None:
             receiver.restore = machine.prepare_restore(chunks)
 
-        await self._blocking(decode)
+        await self._on_disk(decode)
 
     def _install_received(self) -> SnapshotHeader | None:
         receiver = self.core.receiver
@@ -339,13 +337,6 @@ class RoundLoop:
             if not future.done():
                 future.set_result(None)
 
-    async def _blocking(self, work: Callable[[], None], *, snapshot: bool = False) -> None:
-        if self._given_run_blocking is not None:
-            await self._given_run_blocking(work)
-            return
-        executor = self._snapshot_disk if snapshot else self._disk
-        await asyncio.get_running_loop().run_in_executor(executor, work)
-
     # ---- snapshots
 
     def _start_snapshot(self) -> None:
@@ -359,7 +350,7 @@ class RoundLoop:
 
         async def work() -> None:
             try:
-                await self._blocking(lambda: self.snapshots.write(header, produce), snapshot=True)
+                await self._on_snapshot_disk(lambda: self.snapshots.write(header, produce))
             except Exception as cause:
                 # The log still holds everything; try again after a pause.
                 if isinstance(cause, OSError):

@@ -21,10 +21,6 @@ class Clock(Protocol):
 class SystemClock:
     """The host's clocks."""
 
-    def now_ns(self) -> int:
-        """Wall clock, nanoseconds since 1970 UTC."""
-        return time.time_ns()
-
-    def monotonic(self) -> float:
-        """Seconds from an arbitrary start; never falls."""
-        return time.monotonic()
+    # One write reads the clocks about twenty times, so there are no wrapper functions.
+    now_ns = staticmethod(time.time_ns)
+    monotonic = staticmethod(time.monotonic)

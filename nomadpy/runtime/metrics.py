@@ -100,6 +100,8 @@ class Registry:
     def __init__(self, clock: Clock | None = None, labels: dict[str, str] | None = None) -> None:
         """labels: added to every series, e.g. {"host": "vm"}."""
         self._clock = clock or SystemClock()
+        self.monotonic: Callable[[], float] = self._clock.monotonic
+        """Returns seconds on the clock that timers are measured with."""
         self._base = labels or {}
         self._refreshers: list[Callable[[], Awaitable[None]]] = []
         self._collectors: list[Callable[[Registry], None]] = []
@@ -191,10 +193,6 @@ class Registry:
     def observe_since(self, name: str, started_s: float) -> None:
         """Something began at `started_s` of `monotonic()` and is over now."""
         self.observe(name, (self._clock.monotonic() - started_s) * 1000)
-
-    def monotonic(self) -> float:
-        """Seconds of the clock that timers are measured with."""
-        return self._clock.monotonic()
 
     @contextmanager
     def timed(self, name: str, **labels: str) -> Iterator[None]:

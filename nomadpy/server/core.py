@@ -102,6 +102,7 @@ class Core:
         self.clock = clock
         self.entropy = entropy
         self.metrics = metrics or Registry(clock)
+        self._commits = self.metrics.meter(("nomad.raft.apply",), "nomad.raft.commitTime")
         # Set by log_format.py, which knows the other servers.
         self.common_format: Callable[[], int] = lambda: settings.log_formats[1]
         self.kept_authority: RootKey | None = None
@@ -138,10 +139,12 @@ class Core:
             now_ns=self.clock.now_ns(),
             command=command,
         )
-        self.metrics.count("nomad.raft.apply")
-        with self.metrics.timed("nomad.raft.commitTime"):
+        started_s = self._commits.begin()
+        try:
             data = await self._encoded(entry)
             index, result = await self.raft.propose(data, timeout_s=timeout_s)
+        finally:
+            self._commits.end(started_s)
         if isinstance(result, NomadError):
             raise result
         if isinstance(result, Applied):

@@ -128,7 +128,6 @@ from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
 from nomadpy.server.volume_operations.runner import VolumeOperations
 from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.server.web_certificates.manager import CertificateManager
-from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.store import StateStore
 
 log = logs.get(__name__)
@@ -315,7 +314,7 @@ class Server:
         self._following.set()
         self._replaced = asyncio.Event()
         raft.on_leadership(self._leadership)
-        store.subscribe(self._on_change)
+        store.subscribe(lambda _restored: self._replaced.set(), tables=())
         store.subscribe(lambda changes: self.events.note(changes, store.snapshot()))
 
     def _add_autoscaling(self, settings: AutoscalerSettings, web: Web, clock: Clock) -> None:
@@ -374,10 +373,6 @@ class Server:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
             for wait in waits:
                 wait.cancel()
-
-    def _on_change(self, changes: ChangeSet) -> None:
-        if changes.restored:
-            self._replaced.set()
 
     async def leave(self) -> None:
         """Leave the Raft configuration, so that this server can stay down and later rejoin with the

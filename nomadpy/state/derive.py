@@ -35,12 +35,14 @@ _BINS = {
     "unknown": "unknown",
 }
 """Client status to the count of the summary it is in."""
+_PLAIN_DATA = frozenset(spec.name for spec in (schema.VARIABLES, schema.KV, schema.KV_TOMBSTONES))
+"""Tables that are written often, and from which nothing is derived."""
 
 
 def settle(tx: Transaction) -> None:
     """Write everything derived; called once, when all else of the transaction is written."""
     changes = tx.changes()
-    if not changes:
+    if _PLAIN_DATA.issuperset([change.table for change in changes]):
         return
     allocs = [c for c in changes if c.table == "allocs"]
     catalog_upkeep.follow(tx, changes, services.follow(tx, changes))

@@ -641,7 +641,9 @@ class Reads:
 
     def active_root_key(self) -> RootKey | None:
         """The root key that signs; None before the first was made."""
-        return next((key for key in self.root_keys() if key.state == "active"), None)
+        rows = self.rows(schema.ROOT_KEYS)
+        active = rows.members("active", True)
+        return rows.get(active[0]) if active else None
 
     def node_authority(self) -> RootKey | None:
         """What signs the certificates of nodes, wrapped as root keys are; None where operators do."""

@@ -393,7 +393,12 @@ SCHEDULER_CONFIG: TableSpec[str, SchedulerConfiguration] = TableSpec(
 AUTOPILOT: TableSpec[str, AutopilotConfiguration] = TableSpec(
     "autopilot", key_type=str, row_type=AutopilotConfiguration
 )
-ROOT_KEYS: TableSpec[str, RootKey] = TableSpec("root_keys", key_type=str, row_type=RootKey)
+ROOT_KEYS: TableSpec[str, RootKey] = TableSpec(
+    "root_keys",
+    key_type=str,
+    row_type=RootKey,
+    indexes={"active": lambda key: key.state == "active" or None},
+)
 VARIABLES: TableSpec[VariableKey, StoredVariable] = TableSpec(
     "variables",
     key_type=VariableKey,

@@ -56,7 +56,6 @@ class _ConsulEntry(Entry):
     """Dispatches like the main API, with Consul's error forms. Each route checks its own requests."""
 
     metric_prefix = "nomad.consul.http"
-    has_fast_writes = True
 
     def __init__(self, api: ConsulApi, routes: Iterable[Route]) -> None:
         super().__init__(api, routes)
@@ -102,7 +101,7 @@ def _checked(api: ConsulApi, route: ConsulRoute) -> Route:
                 raise anonymous_catalog_denial(identity.namespace) from error
             raise
 
-    return Route(route.methods, route.path, handle)
+    return Route(route.methods, route.path, handle, fast_writes=True)
 
 
 def _check_parameters(request: Request, supported: frozenset[str]) -> None:

@@ -1,6 +1,6 @@
-"""An HTTP connection, with its limits and a fast path for simple reads.
+"""An HTTP connection, with its limits and a fast path for simple requests.
 
-If a chunk contains exactly one simple GET (or PUT, for the Consul API) and the connection is idle, the request is handled directly. Anything else goes to
+If a chunk contains exactly one simple GET, or one small write to a route with `fast_writes`, and the connection is idle, the request is handled directly. Anything else goes to
 aiohttp's protocol, which is created on first use and hands the connection back after a complete request. The idle timeout for
 both paths is enforced here.
 """

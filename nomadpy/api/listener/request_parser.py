@@ -1,4 +1,4 @@
-"""Parse simple GET and PUT requests for the fast path. Pure.
+"""Parse simple GET, PUT and POST requests for the fast path. Pure.
 
 Only complete requests with no connection-level headers are accepted. Anything else returns None and is left to
 aiohttp. Both parsers must agree on what is accepted here, and a test compares them.
@@ -20,7 +20,7 @@ START = b"GET /v1/"
 END = b"\r\n\r\n"
 
 _LINE = re.compile(
-    rb"(?:GET|PUT) (/v1/[A-Za-z0-9/._~%!$&'()*+,;=:@-]*)(?:\?([A-Za-z0-9/._~%!$&'()*+,;=:@?-]*))? HTTP/1\.1"
+    rb"(?:GET|PUT|POST) (/v1/[A-Za-z0-9/._~%!$&'()*+,;=:@-]*)(?:\?([A-Za-z0-9/._~%!$&'()*+,;=:@?-]*))? HTTP/1\.1"
 )
 _FIELD = re.compile(rb"([A-Za-z0-9-]+):[ \t]*([!-~](?:[\t -~]*[!-~])?)?[ \t]*")
 _LENGTH = re.compile(rb"\r\nContent-Length: ([0-9]{1,5})(?=\r\n)")
@@ -69,28 +69,31 @@ class HeadRequest:
 
 
 class WholeRequest(HeadRequest):
-    """A PUT request that arrived with its whole body. `remote` is the client's IP address."""
+    """A PUT or POST request that arrived with its whole body. `remote` is the client's IP address."""
 
-    __slots__ = ("body", "remote")
-
-    method = "PUT"
+    __slots__ = ("body", "body_exists", "content_length", "method", "remote")
 
     def __init__(
         self,
+        method: str,
         rel_url: URL,
         headers: Headers,
         match_info: Mapping[str, str],
+        *,
         body: bytes,
         remote: str,
     ) -> None:
         super().__init__(rel_url, headers, match_info)
+        self.method = method
         self.body = body
+        self.body_exists = bool(body)
+        self.content_length = len(body)
         self.remote = remote
 
 
 def split_write(data: bytes) -> tuple[bytes, bytes, bytes] | None:
-    """Like `split`, for exactly one small PUT. Also returns the body, and omits the first Content-Length header."""
-    if not data.startswith(b"PUT /v1/") or len(data) > MAX_WRITE_BYTES:
+    """Like `split`, for exactly one small PUT or POST. Also returns the body, and omits the first Content-Length header."""
+    if not data.startswith((b"PUT /v1/", b"POST /v1/")) or len(data) > MAX_WRITE_BYTES:
         return None
     size = data.find(END, 0, MAX_HEAD_BYTES) + len(END)
     length = _LENGTH.search(data, 0, size)

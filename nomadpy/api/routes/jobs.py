@@ -364,11 +364,11 @@ _job: Handler = job
 
 ROUTES = [
     Route("GET", "/v1/jobs", list_jobs),
-    Route("PUT POST", "/v1/jobs", register),
+    Route("PUT POST", "/v1/jobs", register, fast_writes=True),
     Route("GET POST", "/v1/jobs/statuses", list_statuses),
     Route("PUT POST", "/v1/jobs/parse", parse),
     Route("GET", "/v1/jobs/graph", graph),
     Route("PUT POST", "/v1/validate/job", validate),
     StreamRoute("GET", "/v1/job/{id}/action", action),
-    Route("*", "/v1/job/{rest:.+}", _job),
+    Route("*", "/v1/job/{rest:.+}", _job, fast_writes=True),
 ]

@@ -107,7 +107,7 @@ def _cas(text: str) -> int | None:
 ROUTES = [
     Route("GET", "/v1/vars", list_variables),
     Route("GET", "/v1/var/{path:.*}", read_variable),
-    Route("PUT POST", "/v1/var/{path:.*}", write_variable),
+    Route("PUT POST", "/v1/var/{path:.*}", write_variable, fast_writes=True),
     Route("DELETE", "/v1/var/{path:.*}", delete_variable),
     Route("*", "/v1/var/{path:.*}", other_method),
 ]

@@ -35,13 +35,12 @@ def keep_authority(process: ServerProcess, folder: Path) -> None:
         log.warning("cannot read the local copy of the CA", error=str(error))
 
     def follow(changes: ChangeSet) -> None:
-        if changes.restored or any(one.table == NODE_AUTHORITY.name for one in changes.changes):
-            kept = process.server.core.kept_authority
-            # Replaying the log after a restart passes through CAs that were rotated out.
-            if kept is None or changes.index > kept.modify_index:
-                _write(file, process.store.snapshot().node_authority())
+        kept = process.server.core.kept_authority
+        # Replaying the log after a restart passes through CAs that were rotated out.
+        if kept is None or changes.index > kept.modify_index:
+            _write(file, process.store.snapshot().node_authority())
 
-    process.store.subscribe(follow)
+    process.store.subscribe(follow, [NODE_AUTHORITY.name])
 
 
 def _write(file: Path, authority: RootKey | None) -> None:

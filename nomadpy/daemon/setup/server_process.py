@@ -36,6 +36,7 @@ from nomadpy.server.scheduling.worker import RunBlocking as RunScheduler
 from nomadpy.server.server import Server
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.store import StateStore
+from nomadpy.state.schema import CLUSTER
 
 
 class ServerProcess:
@@ -110,7 +111,7 @@ class ServerProcess:
         self.server.members.found = self.raft.transport.found_at
         self.state_machine.on_checkpoint = self.server.state_check.checkpoint
         self._follow_format()
-        self.store.subscribe(lambda _changes: self._follow_format())
+        self.store.subscribe(lambda _changes: self._follow_format(), [CLUSTER.name])
         self.listener = Listener(
             network,
             self.dispatcher,

@@ -52,6 +52,7 @@ class CheckTimers(Duty):
     """One timer per TTL check: its TTL while it is not critical, and then its service's deregistration."""
 
     name = "check-timers"
+    tables = _TABLES
 
     def __init__(self, core: Core) -> None:
         self._core = core

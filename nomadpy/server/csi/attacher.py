@@ -46,6 +46,7 @@ class Attacher(Duty):
     """Runs one task for each attachment that has work to do, so that a slow plugin delays no other volume."""
 
     name = "csi-attacher"
+    tables = (CSI_ATTACHMENTS.name, CSI_VOLUMES.name, "allocs", "nodes")
 
     def __init__(self, services: Services) -> None:
         self._core = services.core

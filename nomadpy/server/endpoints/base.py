@@ -82,18 +82,19 @@ def written(value: Any, index: int = 0) -> Answer:
 
 
 async def appears(
-    core: Core, table: str, look: Callable[[Snapshot], object], *, timeout_s: float
-) -> None:
-    """Wait until `look` finds a row that a new cluster's first leader writes. Raises TimeoutError."""
+    core: Core, table: str, look: Callable[[Snapshot], T | None], *, timeout_s: float
+) -> T:
+    """Wait for a row that a new cluster's first leader writes, and return what `look` finds. Raises TimeoutError."""
     changed = asyncio.Event()
     async with asyncio.timeout(timeout_s):
-        while not look(core.snapshot()):
+        while not (found := look(core.snapshot())):
             changed.clear()
             handle = core.store.watch([("table", table)], lambda _: changed.set())
             try:
                 await changed.wait()
             finally:
                 handle.cancel()
+    return found
 
 
 def done() -> Answer:

@@ -7,7 +7,6 @@ leadership after the request arrives, then resets the TTL.
 
 from __future__ import annotations
 
-import asyncio
 import re
 from typing import Any
 
@@ -31,11 +30,12 @@ from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnsupportedError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.base import Services, appears
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import ROOT_KEYS
 from nomadpy.state.tables.variables import RetiredKeyError
 
 MAX_BYTES = 64 * 1024
@@ -126,12 +126,10 @@ class Variables:
 
     async def _propose(self, request: calls.VariableApply) -> commands.Applied:
         request_id = request.options.request_id
-        if request.op in ("set", "lock-acquire"):
-            await self._first_key()
         for attempt in range(TRIES):
             try:
                 return await self._core.propose(
-                    self._command(request),
+                    await self._command(request),
                     # Rejections are deduplicated by ID too, so each attempt needs its own.
                     request_id=f"{request_id}/{attempt}" if attempt and request_id else request_id,
                 )
@@ -141,7 +139,7 @@ class Variables:
                     raise
         raise AssertionError("unreachable")
 
-    def _command(self, request: calls.VariableApply) -> commands.Command:
+    async def _command(self, request: calls.VariableApply) -> commands.Command:
         namespace, path = request.options.namespace, request.path
         if request.op == "delete":
             return commands.VariableDelete(namespace=namespace, path=path, cas=request.cas)
@@ -149,7 +147,8 @@ class Variables:
             return commands.VariableUnlock(
                 namespace=namespace, path=path, lock_id=request.lock_id, reason="released"
             )
-        sealed = self._sealed(namespace, path, request.items or {})
+        key = self._core.snapshot().active_root_key() or await self._first_key()
+        sealed = self._sealed(key, namespace, path, request.items or {})
         if request.op == "set":
             return commands.VariableSet(
                 namespace=namespace,
@@ -237,28 +236,16 @@ class Variables:
 
     # -- encryption -------------------------------------------------------------------------------------
 
-    async def _first_key(self) -> None:
-        """Wait for a new cluster's root key, which takes the first leader about a second to
-        generate.
-        """
-        core = self._core
+    async def _first_key(self) -> RootKey:
+        """Wait for a new cluster's root key, which takes the first leader about a second to generate."""
         try:
-            async with asyncio.timeout(FIRST_KEY_S):
-                changed = asyncio.Event()
-                while core.snapshot().active_root_key() is None:
-                    changed.clear()
-                    handle = core.store.watch([("table", "root_keys")], lambda _: changed.set())
-                    try:
-                        await changed.wait()
-                    finally:
-                        handle.cancel()
+            return await appears(
+                self._core, ROOT_KEYS.name, Snapshot.active_root_key, timeout_s=FIRST_KEY_S
+            )
         except TimeoutError as cause:
             raise UnsupportedError(NO_KEY, status=500) from cause
 
-    def _sealed(self, namespace: str, path: str, items: Items) -> Sealed:
-        key = self._core.snapshot().active_root_key()
-        if key is None:
-            raise UnsupportedError(NO_KEY, status=500)
+    def _sealed(self, key: RootKey, namespace: str, path: str, items: Items) -> Sealed:
         opened = self._keyring.open(key)
         if not opened.data_key:
             raise UnsupportedError("the root key has no data key yet; try again", status=500)

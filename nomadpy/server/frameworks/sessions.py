@@ -39,6 +39,7 @@ class Sessions(Duty):
     """This leader's open streams: `frameworks` by key, and `executors` by allocation ID."""
 
     name = "framework-sessions"
+    tables = (FRAMEWORKS.name, FRAMEWORK_TASKS.name, NODES.name)
 
     def __init__(self, core: Core) -> None:
         self._core = core

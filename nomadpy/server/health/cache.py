@@ -24,6 +24,8 @@ _JOB_PARTS = frozenset(
     spec.name for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES)
 )
 _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH))
+HEALTH_INPUTS = _JOB_PARTS | _KEYED_BY_JOB | {schema.WEB_CERTIFICATES.name}
+"""The tables that `affected_jobs` looks at."""
 
 
 def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
@@ -61,7 +63,7 @@ class HealthCache:
         self._known: dict[JobKey, Assessment] = {}
         self._version = 0
         self._expires_ns = 0
-        core.store.subscribe(self._changed)
+        core.store.subscribe(self._changed, HEALTH_INPUTS)
 
     def version(self) -> int:
         """Return a number that changes whenever a result of `of` may have changed."""

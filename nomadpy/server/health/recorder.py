@@ -20,7 +20,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.core import Core
 from nomadpy.server.health.assess import assess, record_of, size_of
-from nomadpy.server.health.cache import LARGE, HealthCache, affected_jobs
+from nomadpy.server.health.cache import HEALTH_INPUTS, LARGE, HealthCache, affected_jobs
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling.worker import RunBlocking
@@ -82,6 +82,7 @@ class HealthRecorder(Duty):
     """Assesses the jobs that changed, and proposes the differences in batches."""
 
     name = "job-health"
+    tables = (*HEALTH_INPUTS, schema.CLUSTER.name)
 
     def __init__(self, core: Core, cache: HealthCache, run_blocking: RunBlocking) -> None:
         self._core = core

@@ -33,6 +33,7 @@ class ImageKeeper(Duty):
     """Idle while the cluster has no images."""
 
     name = "image-keeper"
+    tables = (IMAGES.name,)
 
     def __init__(self, core: Core, caller: Caller) -> None:
         self._core = core
@@ -43,10 +44,9 @@ class ImageKeeper(Duty):
         self._verified: dict[Copy, float] = {}
         self._failed: dict[Copy, float] = {}
 
-    def changed(self, changes: ChangeSet) -> None:
+    def changed(self, _: ChangeSet) -> None:
         """See Duty."""
-        if changes.restored or self._core.snapshot().table_index(IMAGES.name) >= changes.index:
-            self._wake.set()
+        self._wake.set()
 
     async def run(self) -> None:
         """See Duty."""

@@ -78,6 +78,7 @@ class SessionTimers(Duty):
     """The leader's timers for session TTLs, lock delays, and the servers that have sessions."""
 
     name = "session-timers"
+    tables = (schema.SESSIONS.name, schema.LOCK_DELAYS.name)
 
     def __init__(self, core: Core) -> None:
         self._core = core

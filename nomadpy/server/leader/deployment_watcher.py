@@ -60,6 +60,7 @@ class DeploymentWatcher(Duty):
     """Watches every active deployment."""
 
     name = "deployment-watcher"
+    tables = ("deployments", "allocs")
 
     def __init__(self, core: Core, traffic: Traffic | None = None) -> None:
         self._core = core

@@ -35,6 +35,7 @@ from nomadpy.server.leader.variable_locks import VariableLocks
 from nomadpy.server.peers.members import Outgoing
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.listeners import Listeners
 
 
 class LeaderDuties:
@@ -70,7 +71,9 @@ class LeaderDuties:
         self.session_timers = SessionTimers(core)
         self.traffic = Traffic()
         self.autoscaler: Autoscaler | None = None
-        self._duties: list[Duty] = [
+        self._duties: list[Duty] = []
+        self._listeners = Listeners()
+        for duty in (
             NewCluster(core, self.keys),
             self.applier,
             silent_nodes,
@@ -88,7 +91,8 @@ class LeaderDuties:
             self.sessions,
             # After the applier, whose node table it reads.
             self.allocator,
-        ]
+        ):
+            self.add(duty)
         self.active = False
         core.store.subscribe(self._on_change)
 
@@ -101,6 +105,8 @@ class LeaderDuties:
     def add(self, duty: Duty) -> None:
         """Add a duty, before the server runs."""
         self._duties.append(duty)
+        if type(duty).changed is not Duty.changed:
+            self._listeners.add(duty.changed, duty.tables)
 
     async def run(self) -> None:
         """Restore every duty from the state, then run them until canceled."""
@@ -128,5 +134,4 @@ class LeaderDuties:
 
     def _on_change(self, changes: ChangeSet) -> None:
         if self.active:
-            for duty in self._duties:
-                duty.changed(changes)
+            self._listeners.notify(changes)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Collection
 
 from nomadpy.server.leader.duty_activity import Rounds
 from nomadpy.state.engine.changes import ChangeSet
@@ -13,11 +14,13 @@ class Duty:
     """Work that only the leader does.
 
     When a term begins, `restore` is called and `run` is started. `changed` is then called for
-    every applied entry. When the term ends, `run` is canceled and `stop` is called.
+    applied entries. When the term ends, `run` is canceled and `stop` is called.
     """
 
     name: str
     """The name of the duty's task."""
+    tables: Collection[str] | None = None
+    """The tables that `changed` follows, so that other entries skip it. None follows every entry."""
 
     @functools.cached_property
     def rounds(self) -> Rounds:

@@ -240,6 +240,7 @@ class Garbage(Duty):
     """Runs periodic garbage collection and cleans up after purged jobs."""
 
     name = "garbage"
+    tables = ("jobs",)
 
     def __init__(
         self,

@@ -55,6 +55,7 @@ class KeyRotation(Duty):
     """Maintains the root keys while this server is the leader."""
 
     name = "key-rotation"
+    tables = ("root_keys",)
 
     def __init__(self, core: Core, keyring: Keyring, make_root_key: MakeKey) -> None:
         self._core = core
@@ -72,10 +73,9 @@ class KeyRotation(Duty):
         )
         return self._keyring.wrap(key, self._core.entropy)
 
-    def changed(self, changes: ChangeSet) -> None:
+    def changed(self, _: ChangeSet) -> None:
         """Check immediately when a root key is added, changed or deleted."""
-        if any(change.table == "root_keys" for change in changes.changes):
-            self.look_again()
+        self.look_again()
 
     def look_again(self) -> None:
         """Check the keys immediately."""

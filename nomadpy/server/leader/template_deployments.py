@@ -80,6 +80,7 @@ class TemplateDeployments(Duty):
     """Tracks jobs with template change reports that still need to be processed."""
 
     name = "template-deployments"
+    tables = ("allocs", "deployments")
 
     def __init__(self, core: Core) -> None:
         self._core = core

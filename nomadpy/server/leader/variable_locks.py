@@ -45,6 +45,7 @@ class VariableLocks(Duty):
     """The leader's lock timers, one per lock. `run` proposes expirations as they come due."""
 
     name = "variable-locks"
+    tables = ("variables",)
 
     def __init__(self, core: Core) -> None:
         self._core = core

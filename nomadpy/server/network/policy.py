@@ -30,7 +30,7 @@ class NetworkPolicies:
         self._core = services.core
         self._queries = services.queries
         self._journal = Journal(self._core.snapshot().index)
-        self._core.store.subscribe(self._journal.record)
+        self._core.store.subscribe(self._journal.record, [ALLOC_ENDPOINTS.name])
         services.router.register(network_policy.BIND, self.bind)
         services.router.register(network_policy.ENDPOINTS, self.endpoints)
         services.router.register(network_policy.CHECK, self.check)

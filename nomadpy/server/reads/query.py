@@ -126,7 +126,8 @@ class Queries:
     def _changed(self, changes: ChangeSet) -> None:
         if changes.restored:
             self.rows.clear()
-        self.rows.forget(change.key for change in changes.changes if change.after is None)
+        if deleted := [change.key for change in changes.changes if change.after is None]:
+            self.rows.forget(deleted)
 
     async def answer(
         self,

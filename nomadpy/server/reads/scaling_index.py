@@ -50,7 +50,7 @@ class ScalingIndex:
         self._store = store
         self._table: Table[_Key, OwnedPolicy] | None = None
         self._missing: list[JobKey] = []
-        store.subscribe(self._changed)
+        store.subscribe(self._changed, [JOBS.name])
 
     def by_prefix(self, prefix: str) -> Span[OwnedPolicy]:
         """The policies whose ID begins with `prefix`, by ID. Later writes do not change the result."""

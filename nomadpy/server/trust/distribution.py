@@ -32,6 +32,7 @@ from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.schema import TRUST
 from nomadpy.state.tables.trust import SINCE_FORMAT, bundle_of, merged, trust_state
 
 log = logs.get(__name__)
@@ -59,7 +60,7 @@ class TrustDistribution:
         services.router.register(methods.SYNC, self.sync)
         services.router.register(methods.RECORD, self.record)
         services.router.surround(nodes.ATTACH, self._attach)
-        services.core.store.subscribe(self._follow)
+        services.core.store.subscribe(self._follow, [TRUST.name])
         gate.subscribe(self._wake_callers)
         self._follow(None)
 

@@ -46,6 +46,7 @@ class CaRotation(Duty):
     """The handlers, and the duty that drives the rotation."""
 
     name = "ca-rotation"
+    tables = (schema.TRUST.name,)
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -111,10 +112,9 @@ class CaRotation(Duty):
         keys: list[Key] = [("table", name) for name in tables]
         return await self._queries.answer(request.options, keys, read)
 
-    def changed(self, changes: ChangeSet) -> None:
+    def changed(self, _: ChangeSet) -> None:
         """Wake up when a rotation starts."""
-        if any(change.table == schema.TRUST.name for change in changes.changes):
-            self._wake.set()
+        self._wake.set()
 
     async def run(self) -> None:
         """Advance rotations, and delete the records of expired certificates."""

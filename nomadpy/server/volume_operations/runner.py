@@ -48,6 +48,7 @@ class VolumeOperations(Duty):
     """Runs one task for each volume that has a schedule or an operation in progress."""
 
     name = "volume-operations"
+    tables = (HOST_VOLUMES.name,)
 
     def __init__(self, core: Core, router: Router) -> None:
         self._core = core

@@ -60,6 +60,7 @@ class CertificateManager(Duty):
     """All progress is in the replicated state, so a new leader continues with the same account and backoff."""
 
     name = "ingress-certificates"
+    tables = _INPUTS
 
     def __init__(
         self,
@@ -76,12 +77,9 @@ class CertificateManager(Duty):
         self._ready_ns: dict[tuple[str, str], int] = {}
         self._changed = asyncio.Event()
 
-    def changed(self, changes: ChangeSet) -> None:
+    def changed(self, _: ChangeSet) -> None:
         """See Duty."""
-        if not self._changed.is_set() and (
-            changes.restored or any(change.table in _INPUTS for change in changes.changes)
-        ):
-            self._changed.set()
+        self._changed.set()
 
     def stop(self) -> None:
         """See Duty."""

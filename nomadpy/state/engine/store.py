@@ -9,12 +9,12 @@ moves to `index`, subscribers get one ChangeSet, watches fire. An exception disc
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
 from typing import Any
 
-from nomadpy.runtime import logs
 from nomadpy.state import derive
 from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.listeners import Listener, Listeners
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableWriter
 from nomadpy.state.engine.transaction import Transaction
@@ -22,17 +22,13 @@ from nomadpy.state.engine.watch import Watches
 from nomadpy.state.persistence.checksum import checksum
 from nomadpy.state.schema import FIRST_INDEXES, TABLES, first_tables
 
-log = logs.get(__name__)
-
-Listener = Callable[[ChangeSet], None]
-
 
 class StateStore:
     """One server's state. A single thread writes to it, and snapshots can be read from any thread."""
 
     def __init__(self) -> None:
         self._current = Snapshot(0, first_tables(), dict(FIRST_INDEXES))
-        self._listeners: list[Listener] = []
+        self._listeners = Listeners()
         self.watch = Watches({name: spec.indexes for name, spec in TABLES.items()})
 
     @property
@@ -60,14 +56,17 @@ class StateStore:
             ChangeSet(index, []),
         )
 
-    def subscribe(self, listener: Listener) -> None:
-        """Call `listener` with the changes of each entry from now on, in order, before watches fire."""
-        self._listeners.append(listener)
+    def subscribe(self, listener: Listener, tables: Iterable[str] | None = None) -> None:
+        """Call `listener` with the changes of each entry from now on, in order, before watches fire.
+
+        With `tables`, it is called only for restores and for entries that change one of them.
+        """
+        self._listeners.add(listener, tables)
 
     def replace(self, snapshot: Snapshot, command: str = "") -> None:
         """Replace everything by a restored state; calls subscribers, fires every watch. command: as for a transaction."""
         self._current = snapshot
-        self._notify_listeners(ChangeSet(snapshot.index, [], restored=True, command=command))
+        self._listeners.notify(ChangeSet(snapshot.index, [], restored=True, command=command))
         self.watch.fire_all(snapshot.index)
 
     def checksum(self) -> str:
@@ -84,7 +83,7 @@ class StateStore:
         changes = tx.changes()
         tables = dict(self._current.tables)
         table_indexes = dict(self._current.table_indexes)
-        for name in {change.table: None for change in changes}:
+        for name in {change.table for change in changes}:
             tables[name] = writers[name].commit()
             table_indexes[name] = max(table_indexes[name], tx.index)
         self._publish(
@@ -94,15 +93,5 @@ class StateStore:
 
     def _publish(self, snapshot: Snapshot, changes: ChangeSet) -> None:
         self._current = snapshot
-        self._notify_listeners(changes)
+        self._listeners.notify(changes)
         self.watch.fire(snapshot.index, changes.changes)
-
-    def _notify_listeners(self, changes: ChangeSet) -> None:
-        for listener in list(self._listeners):
-            try:
-                listener(changes)
-            except MemoryError:
-                # A listener that missed a change would act on an old state from now on: the server must restart.
-                raise
-            except Exception:
-                log.exception("change listener failed", index=changes.index)

@@ -84,6 +84,8 @@ def follow(tx: Transaction, changes: Iterable[Change]) -> None:
         # The catalog's own upkeep has added to the changes.
         for node in dict.fromkeys(_node_of(tx, change).lower() for change in tx.changes()):
             suspects += select(tx.rows(schema.SESSIONS), "catalog_node", node)
+    if not suspects:
+        return
     status_of = functools.cache(functools.partial(check_status, tx))
     for session in suspects:
         if _problem(tx, session, status_of):

@@ -94,6 +94,7 @@ class Autoscaler(Duty):
     """Evaluates all scaling policies."""
 
     name = "autoscaler"
+    tables = ("jobs",)
 
     def __init__(
         self,

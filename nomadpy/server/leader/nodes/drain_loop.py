@@ -30,6 +30,7 @@ class Drainer(Duty):
     """Watches every draining node."""
 
     name = "drainer"
+    tables = ("allocs", "services", "csi_attachments", "nodes")
 
     def __init__(self, core: Core) -> None:
         self._core = core

@@ -37,6 +37,7 @@ class SilentNodes(Duty):
     """Keeps a timer for each node; heartbeats reset it through `heartbeats`."""
 
     name = "heartbeats"
+    tables = ("nodes",)
 
     def __init__(self, core: Core) -> None:
         self._core = core
