@@ -19,11 +19,14 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 # Uses as many percent of a core as the file says, however busy the machine is.
 COMPUTE = """
 import sys, time
+budget, before = time.process_time(), time.monotonic()
 while True:
-    begin, end = time.monotonic(), time.process_time() + float(open(sys.argv[1]).read() or 0) / 1000
-    while time.process_time() < end:
+    time.sleep(0.1)
+    now = time.monotonic()
+    budget += float(open(sys.argv[1]).read()) / 100 * (now - before)
+    before = now
+    while time.process_time() < budget:
         pass
-    time.sleep(max(0, 0.1 - (time.monotonic() - begin)))
 """
 LOAD = 17.5
 TARGET = 5
@@ -65,7 +68,9 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
     def status() -> Json:
         """What runs; the load is spread over it, as a balancer would do."""
         found: Json = cluster.any_api.get("/v1/job/compute/scale")["TaskGroups"]["group"]
-        share.write_text(str(LOAD / max(1, found["Running"])))
+        staged = share.with_suffix(".new")
+        staged.write_text(str(LOAD / max(1, found["Running"])))
+        staged.replace(share)
         return found
 
     until(lambda: status()["Running"] == 4, seconds=60, what="four allocations")

@@ -7,6 +7,7 @@ from typing import Protocol
 
 import msgspec
 
+from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeRead
 from nomadpy.models.nodes.stats import AllocResourceUsage
@@ -22,6 +23,8 @@ MAX_ASKED = 100
 """The maximum number of allocations to query per group. Larger groups are sampled evenly."""
 AT_ONCE = 16
 ANSWER_S = 5.0
+WARMUP_NS = 5_000_000_000
+"""How long a new task's CPU usage is ignored. It reflects startup, and not yet the task's share of the load."""
 _MIB = 1 << 20
 
 
@@ -45,7 +48,7 @@ class AllocationUse:
         asked = group.running[::step]
         slots = asyncio.Semaphore(AT_ONCE)
 
-        async def ask(alloc: Allocation) -> float | str:
+        async def ask(alloc: Allocation) -> float | str | None:
             async with slots:
                 return await self._value(alloc, query.metric)
 
@@ -53,21 +56,30 @@ class AllocationUse:
             answers = [tasks.create_task(ask(a), name=f"measure-{a.id}") for a in asked]
         results = [answer.result() for answer in answers]
         values = [value for value in results if isinstance(value, float)]
-        if len(values) * 2 < len(asked):
-            first = next(value for value in results if isinstance(value, str))
+        errors = [value for value in results if isinstance(value, str)]
+        if len(errors) * 2 > len(asked):
             raise DefiniteError(
-                f"{len(asked) - len(values)} of {len(asked)} allocations did not report their "
-                f"usage: {first}"
+                f"{len(errors)} of {len(asked)} allocations did not report their usage: {errors[0]}"
             )
         answered = round(len(group.running) * len(values) / (len(asked) or 1))
         return over_allocations(query, values, answered)
 
-    async def _value(self, alloc: Allocation, metric: str) -> float | str:
-        """What one allocation uses, or why that is not known."""
+    async def _value(self, alloc: Allocation, metric: str) -> float | str | None:
+        """Return one allocation's usage, an error message, or None while it warms up."""
         try:
-            return value_of(await usage_of(self._nodes, alloc), alloc, metric)
+            usage = await usage_of(self._nodes, alloc)
         except (NomadError, msgspec.MsgspecError) as error:
             return str(error) or type(error).__name__
+        if metric.startswith("cpu") and _is_warming_up(alloc, usage.timestamp):
+            return None
+        return value_of(usage, alloc, metric)
+
+
+def _is_warming_up(alloc: Allocation, sampled_ns: int) -> bool:
+    """Whether every task has only just started. Both times come from the node's clock."""
+    started = [gotime.to_ns(state.started_at) for state in (alloc.task_states or {}).values()]
+    first_ns = min(filter(None, started), default=0)
+    return bool(first_ns) and 0 <= sampled_ns - first_ns < WARMUP_NS
 
 
 async def usage_of(nodes: NodeCaller, alloc: Allocation) -> AllocResourceUsage:

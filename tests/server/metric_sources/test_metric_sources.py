@@ -8,8 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models import gotime
+from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.calls import JobDispatch
+from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
@@ -25,7 +27,7 @@ from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import KINDS, over_allocations, per_allocation, read_query
 from nomadpy.scheduler.scaling.strategies import Measurement, PassThrough
 from nomadpy.server.login.providers import WebReply
-from nomadpy.server.metric_sources.allocation_usage import value_of
+from nomadpy.server.metric_sources.allocation_usage import AllocationUse, value_of
 from nomadpy.server.metric_sources.external import (
     DocumentNumber,
     PrometheusQuery,
@@ -202,3 +204,36 @@ async def test_workers_follow_the_dispatched_jobs_that_wait() -> None:
             scaled(check("sum_pending/etl", "pass-through", "dispatch", max_scale_up=2))
         )
         await world.until(lambda: count(world) == 3, "three workers", seconds=15)
+
+
+@pytest.mark.parametrize(
+    ("query", "ages_s", "expected"),
+    [
+        ("avg_cpu", (60, 60, 1, 1, 1), Measurement(points=(10.0,), of=2)),
+        ("avg_cpu", (60, 6), Measurement(points=(10.0,), of=2)),
+        ("avg_cpu", (1,), Measurement(points=())),
+        ("avg_memory", (60, 1), Measurement(points=(1000.0,), of=2)),
+    ],
+)
+async def test_the_cpu_that_new_allocations_use_to_start_is_not_measured(query, ages_s, expected):
+    now_ns = 1_800_000_000 * 10**9
+
+    class Nodes:
+        async def call_node(self, _node_id, _method, request, **_):
+            percent = 95.0 if ages_s[int(request.alloc_id)] == 1 else 10.0
+            usage = ResourceUsage(
+                cpu_stats=CpuStats(percent=percent), memory_stats=MemoryStats(rss=1000)
+            )
+            found = AllocResourceUsage(resource_usage=usage, timestamp=now_ns)
+            return Answer(body=msgspec.json.encode(found))
+
+    allocs = tuple(
+        Allocation(
+            id=str(number),
+            task_states={"web": TaskState(started_at=gotime.from_ns(now_ns - age_s * 10**9))},
+        )
+        for number, age_s in enumerate(ages_s)
+    )
+    group = Group(Job(), TaskGroup(), StateStore().snapshot(), allocs)
+    check = Check(name="load", query=query, strategy=PassThrough())
+    assert await AllocationUse(Nodes())(group, check, read_query("nomad-apm", query)) == expected
