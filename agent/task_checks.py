@@ -27,6 +27,7 @@ _REPLACEABLE = ("java", "podman", "qemu")
 _MAX_KEYS = 200
 
 
+@functools.lru_cache(maxsize=64)
 def schema_of(driver: str) -> type[msgspec.Struct] | None:
     """The struct of a driver's Config; None for a driver that is not built in."""
     if driver not in SCHEMAS or (driver in _REPLACEABLE and driver in _third_party_drivers()):

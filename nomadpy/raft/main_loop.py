@@ -19,6 +19,7 @@ from nomadpy.raft.config import PeerSpec, PreparesRestore, RaftConfig, StateMach
 from nomadpy.raft.core import RaftCore
 from nomadpy.raft.disk_thread import DiskThread
 from nomadpy.raft.messages import Message
+from nomadpy.raft.proposal_deadlines import ProposalDeadlines
 from nomadpy.raft.recovery import recovered
 from nomadpy.raft.replica import LocalFailureError
 from nomadpy.raft.storage.file_operations import Files
@@ -118,6 +119,7 @@ class RoundLoop:
         self._applied_waiters: list[tuple[int, int, asyncio.Future[None]]] = []
         self._order = itertools.count()
         self._in_flight = 0
+        self._deadlines = ProposalDeadlines()
         self._rounds = 0
         self.on_persisted: Callable[[float], None] = lambda _seconds: None
         """Called with the time that each write of the log to disk took."""

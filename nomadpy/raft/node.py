@@ -1,6 +1,6 @@
 """The public interface of a Raft server: status, proposals, reads and membership changes.
 
-The round loop in rounds.py does the work.
+The round loop in main_loop.py does the work.
 """
 
 from __future__ import annotations
@@ -350,8 +350,7 @@ class RaftNode(RoundLoop):
     ) -> tuple[int, object]:
         if not self.core.is_leader():
             raise self._not_leader()
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[tuple[int, object]] = loop.create_future()
+        future: asyncio.Future[tuple[int, object]] = asyncio.get_running_loop().create_future()
 
         def complete(index: int, result: object, outcome: str) -> None:
             if future.done():
@@ -372,11 +371,11 @@ class RaftNode(RoundLoop):
         submit(complete)
         self._wake.set()
         self._in_flight += 1
-        deadline = loop.call_later(timeout_s, _time_out, future)
+        waiting = self._deadlines.add(future, timeout_s)
         try:
             return await future
         finally:
-            deadline.cancel()
+            del waiting[future]
             self._in_flight -= 1
 
     async def serve(self, stream: ByteStream) -> None:
@@ -401,10 +400,3 @@ class _FutureWaiter(Waiter):
 def _finish(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
-
-
-def _time_out(future: asyncio.Future[tuple[int, object]]) -> None:
-    if not future.done():
-        future.set_exception(
-            ProposalTimeoutError("raft: no majority confirmed the command in time")
-        )

@@ -35,6 +35,7 @@ _BINS = {
     "unknown": "unknown",
 }
 """Client status to the count of the summary it is in."""
+_NO_COUNTS = TaskGroupSummary()
 _PLAIN_DATA = frozenset(spec.name for spec in (schema.VARIABLES, schema.KV, schema.KV_TOMBSTONES))
 """Tables that are written often, and from which nothing is derived."""
 
@@ -129,11 +130,10 @@ class _Counts:
     __slots__ = ("complete", "failed", "lost", "queued", "running", "starting", "unknown")
 
     def __init__(self, counts: TaskGroupSummary | None = None) -> None:
-        for name in self.__slots__:
-            setattr(self, name, 0 if counts is None else getattr(counts, name))
-
-    queued: int
-    starting: int
+        counts = counts or _NO_COUNTS
+        self.queued, self.starting, self.running = counts.queued, counts.starting, counts.running
+        self.complete, self.failed = counts.complete, counts.failed
+        self.lost, self.unknown = counts.lost, counts.unknown
 
     def add(self, client_status: str, number: int) -> None:
         """Move one count; what falls below zero was never counted here."""
@@ -142,7 +142,15 @@ class _Counts:
             setattr(self, name, max(0, getattr(self, name) + number))
 
     def frozen(self) -> TaskGroupSummary:
-        return TaskGroupSummary(**{name: getattr(self, name) for name in self.__slots__})
+        return TaskGroupSummary(
+            queued=self.queued,
+            starting=self.starting,
+            running=self.running,
+            complete=self.complete,
+            failed=self.failed,
+            lost=self.lost,
+            unknown=self.unknown,
+        )
 
 
 def _count_summaries(tx: Transaction, changes: list[Change], allocs: list[Change]) -> None:

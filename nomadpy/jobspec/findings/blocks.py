@@ -50,25 +50,30 @@ class Block(NamedTuple):
         """A field's value, "" if it is not set."""
         return str(self.fields.get(name) or "")
 
-    def lines(self) -> Iterator[tuple[int, str]]:
+    def lines(self) -> list[tuple[int, str]]:
         """The strings of this block without those of its children, each with its line in a template or 0.
 
         Comment lines of templates are skipped.
         """
         children = CHILDREN.get(self.kind, {})
+        found: list[tuple[int, str]] = []
         for name, value in self.fields.items():
+            if not value or name in children:
+                continue
             if name == "EmbeddedTmpl":
                 numbered = enumerate(self.text(name).split("\n"), 1)
-                yield from (one for one in numbered if not one[1].lstrip().startswith(("#", "//")))
+                found += [one for one in numbered if not one[1].lstrip().startswith(("#", "//"))]
+            elif isinstance(value, str):
+                found.append((0, value))
             elif name in ("Constraints", "Affinities"):
                 # These operators are meant for nodes without the attribute.
                 rules = [
                     r for r in maps(value) if r.get("Operand") not in ("is_not_set", "!=", "not")
                 ]
-                yield from ((0, text) for text in _strings(rules))
-            elif name not in children:
-                keys = list(value or ()) if name == "Env" else []
-                yield from ((0, text) for text in _strings([keys, value]))
+                found += _strings(rules)
+            elif isinstance(value, dict | list):
+                found += _strings([list(value), value] if name == "Env" else value)
+        return found
 
 
 def quoted(text: str) -> str:
@@ -78,7 +83,7 @@ def quoted(text: str) -> str:
 
 def maps(value: Any) -> list[Fields]:
     """The blocks in a list field, which may be null or hold nulls."""
-    return [one for one in value or () if isinstance(one, Mapping)]
+    return [one for one in value or () if isinstance(one, dict)]
 
 
 def blocks_of(job: Fields) -> list[Block]:
@@ -90,7 +95,9 @@ def _walk(block: Block) -> Iterator[Block]:
     yield block
     for name, (kind, label_field) in CHILDREN.get(block.kind, {}).items():
         value = block.fields.get(name)
-        if isinstance(value, Mapping):
+        if not value:
+            continue
+        if isinstance(value, dict):
             value = [{**(one or {}), label_field: key} for key, one in value.items()]
         for fields in maps(value):
             label = str(fields.get(label_field) or "")
@@ -105,14 +112,17 @@ def _walk(block: Block) -> Iterator[Block]:
             )
 
 
-def _strings(value: Any) -> Iterator[str]:
+def _strings(value: Any) -> list[tuple[int, str]]:
+    """Return the nonempty strings in nested lists and maps, each with line number 0."""
+    found: list[tuple[int, str]] = []
     pending = [value]
     while pending:
         item = pending.pop()
         if isinstance(item, str):
             if item:
-                yield item
-        elif isinstance(item, Mapping):
-            pending += reversed(list(item.values()))
+                found.append((0, item))
+        elif isinstance(item, dict):
+            pending += reversed(item.values())
         elif isinstance(item, list):
             pending += reversed(item)
+    return found

@@ -28,7 +28,7 @@ _MISSING_API = re.compile(
     r"CONSUL_GRPC_ADDR|(?<=[\w}\]]):850[1-3]\b|(?<![\w-])consul (?:acl|config|connect|intention|snapshot)\b"
 )
 _ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
-_HINTS = ("consul", "envoy", ":8", "/v1/", "fabio")
+_HINT = re.compile("consul|envoy|:8|/v1/|fabio")
 _WITHOUT_EFFECT = {
     "UID": "uid",
     "OutboundPort": "outbound_port",
@@ -43,8 +43,7 @@ _ENABLE_API = "set consul { builtin = true } on the clients, or external = true 
 
 def in_text(text: str, cluster: Cluster) -> Iterator[str]:
     """What one string of a job needs. Only the matching name is repeated, because the rest may be a secret."""
-    lowered = text.lower()
-    if not any(hint in lowered for hint in _HINTS):
+    if not _HINT.search(text.lower()):
         return
     if envoy := _ENVOY.search(text):
         yield f"{quoted(envoy[0])} is never set, because Consul's Envoy sidecar is not used; remove it"

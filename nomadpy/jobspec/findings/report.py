@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 
 from nomadpy.jobspec.findings import consul, nodes, variables
-from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of
+from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of, maps
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
 from nomadpy.jobspec.findings.vault import VaultFindings
 
@@ -39,7 +39,8 @@ def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> 
 
 def has_templates(job: Fields) -> bool:
     """Whether `findings` will parse templates, which is too slow for an event loop."""
-    return any(block.kind == "template" for block in blocks_of(job))
+    groups = maps(job.get("TaskGroups"))
+    return any(task.get("Templates") for group in groups for task in maps(group.get("Tasks")))
 
 
 def _of_block(block: Block, cluster: Cluster, more: Sequence[BlockCheck]) -> Iterator[str]:

@@ -64,7 +64,8 @@ def is_large(job: _Block) -> bool:
 
 
 def _blocks(holder: _Block, name: str) -> list[_Block]:
-    return [one for one in holder.get(name) or () if isinstance(one, Mapping)]
+    found = holder.get(name)
+    return [one for one in found if isinstance(one, dict)] if found else []
 
 
 def _patterns(blocks: Iterable[_Block]) -> Iterator[str]:

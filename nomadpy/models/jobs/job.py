@@ -346,11 +346,14 @@ def proxied_services_of(job: Job) -> list[Service]:
     front of them by `connect`. None of a job that is stopped."""
     if job.stop:
         return []
+    services: list[Service] = []
+    for group in job.task_groups or ():
+        services += group.services or ()
+        for task in group.tasks or ():
+            services += task.services or ()
     return [
         service
-        for group in job.task_groups or ()
-        for services in (group.services, *(task.services for task in group.tasks or ()))
-        for service in services or ()
+        for service in services
         if service.proxy is not None
         or service.sidecar is not None
         or service.ingress is not None

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.acl.permissions import NOTHING, Rights
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import OWN, needs_finalization
 from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import (
@@ -167,7 +167,7 @@ def region_errors(block: Multiregion, job_type: str, settings: ServerSettings) -
 
 def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     """Return an error for each feature that must wait until the upgrade is finalized."""
-    if snapshot.cluster_metadata() is None:
+    if snapshot.cluster_metadata() is None or snapshot.log_format() >= OWN[1]:
         return []
     wanted = {
         "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,

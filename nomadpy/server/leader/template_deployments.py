@@ -100,6 +100,7 @@ class TemplateDeployments(Duty):
                 continue
             reported = (
                 change.table == "allocs"
+                and after.task_states
                 and outdated_since(after) is not None
                 and (change.before is None or change.before.task_states != after.task_states)
             )

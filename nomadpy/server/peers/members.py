@@ -14,7 +14,7 @@ server that starts later finds the others initialized and waits for the leader t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol
 
 import msgspec
@@ -150,13 +150,17 @@ class Members:
 
     def all(self) -> list[Member]:
         """Every member, this server included, by name."""
+        me = Member(self.me(), self._clock.monotonic())
+        return sorted([me, *self._others()], key=lambda m: (m.hello.name, m.hello.id))
+
+    def _others(self) -> Iterable[Member]:
+        """Return the other members, with their current status."""
         now = self._clock.monotonic()
         for member in self._members.values():
             if member.status != GOODBYE:
                 silent = now - member.seen > FAILED_AFTER_S
                 member.status = "failed" if silent else "alive"
-        me = Member(self.me(), now)
-        return sorted([me, *self._members.values()], key=lambda m: (m.hello.name, m.hello.id))
+        return self._members.values()
 
     def by_id(self, server_id: str) -> Member | None:
         """One member, or None."""
@@ -164,10 +168,12 @@ class Members:
 
     def addresses(self) -> list[ServerAddress]:
         """Live servers for agents to talk to, the leader first."""
-        leader = self._core.raft.leader
-        live = [m.hello for m in self.all() if m.status == "alive"]
-        live.sort(key=lambda h: (leader is None or h.id != leader.id, h.name, h.id))
-        return [ServerAddress(name=h.name, rpc=h.rpc, id=h.id) for h in live]
+        leader, own = self._core.raft.leader, self._settings
+        others = [member.hello for member in self._others() if member.status == "alive"]
+        live = [ServerAddress(name=one.name, rpc=one.rpc, id=one.id) for one in others]
+        live.append(ServerAddress(name=own.name, rpc=own.rpc_address, id=own.id))
+        live.sort(key=lambda one: (leader is None or one.id != leader.id, one.name, one.id))
+        return live
 
     def answering(self) -> dict[str, str]:
         """The IDs of the other live servers by the addresses at which they answered when dialed."""

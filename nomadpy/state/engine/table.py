@@ -421,8 +421,10 @@ class TableWriter(Generic[K, V]):
         self._rows = rows.mutate()
         indexes = dict(self._indexes)
         for name, changed in self._members.items():
-            for index_key in list(self._open[name]):
-                self._close(name, index_key)
+            if opened := self._open[name]:
+                for index_key, mutating in opened.items():
+                    changed[index_key] = mutating.finish()
+                opened.clear()
             if not changed:
                 continue
             mutation = self._indexes[name].mutate()
@@ -492,8 +494,8 @@ class TableWriter(Generic[K, V]):
         return total
 
     def _set(self, index: str, index_key: IndexKey) -> _Members:
-        if index_key in self._open[index]:
-            self._close(index, index_key)
+        if (opened := self._open[index].pop(index_key, None)) is not None:
+            self._members[index][index_key] = opened.finish()
         changed = self._members[index].get(index_key)
         if changed is not None:
             return changed
@@ -511,9 +513,6 @@ class TableWriter(Generic[K, V]):
         if members is None:
             members = self._open[index][index_key] = self._set(index, index_key).mutate()
         return members
-
-    def _close(self, index: str, index_key: IndexKey) -> None:
-        self._members[index][index_key] = self._open[index].pop(index_key).finish()
 
     def _mark(self, key: K, *, present: bool) -> None:
         if not _toggle(self._came_and_went, key, present=present):
