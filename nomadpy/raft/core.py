@@ -332,7 +332,7 @@ class RaftCore(Replica):
             waiter.refuse()
 
     def _finish_reads(self) -> None:
-        if not self.is_leader():
+        if not (self.reads.is_waiting and self.is_leader()):
             return
         rounds = sorted((self.progress[p.id].round for p in self.members()), reverse=True)
         needed = self._quorum() - 1

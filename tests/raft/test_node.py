@@ -320,7 +320,7 @@ async def test_a_received_snapshot_is_decoded_beside_the_event_loop() -> None:
 
             return restore
 
-        joiner.node._given_run_blocking = run_blocking
+        joiner.node._on_disk = run_blocking
         machine.prepare_restore = prepare_restore
         await leader.node.add_server(joiner.peer)
         await until(lambda: machine.values == leader.machine.values)

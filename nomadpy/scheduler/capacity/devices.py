@@ -274,6 +274,8 @@ def devices_full(
     groups: tuple[DeviceGroup, ...], taken: Mapping[DeviceKey, int], milli: int
 ) -> float:
     """Return the share of a node's devices that is taken once `milli` more are, 0 to 1."""
+    if not (taken or milli):
+        return 0.0
     have = sum(len(group.keys) for group in groups) * WHOLE
     return min(1.0, (sum(taken.values()) + milli) / have) if have else 0.0
 

@@ -24,6 +24,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import AllocatedResources
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.plan import Plan
+from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL
 from nomadpy.scheduler.capacity.cores import count as count_cores
 from nomadpy.scheduler.capacity.devices import WHOLE, DeviceKey
 from nomadpy.scheduler.capacity.devices import count as count_devices
@@ -83,7 +84,8 @@ class NodeRow:
         self.memory_mb += by * amount.memory_mb
         self.disk_mb += by * amount.disk_mb
         self.count += by
-        self.hold(amount, by)
+        if amount.cores or amount.devices:
+            self.hold(amount, by)
         if amount.devices:
             self.beside = _with(self.beside, amount, by)
 
@@ -342,8 +344,8 @@ class NodeTable:
 
     def _count(self, before: Allocation | None, after: Allocation | None) -> None:
         """Move the sums from one state of an allocation to the next."""
-        old = None if before is None or client_terminal(before) else before
-        new = None if after is None or client_terminal(after) else after
+        old = None if before is None or before.client_status in CLIENT_TERMINAL else before
+        new = None if after is None or after.client_status in CLIENT_TERMINAL else after
         if (
             old is not None
             and new is not None
@@ -361,7 +363,7 @@ class NodeTable:
         row = self._rows.get(alloc.node_id)
         if row is None:
             return
-        amount, live = self._usage(alloc), not server_terminal(alloc)
+        amount, live = self._usage(alloc), alloc.desired_status not in DESIRED_TERMINAL
         if live:
             row.add(amount, by)
         elif amount.cores or amount.devices:
