@@ -175,7 +175,7 @@ class HostDirectories:
 
     def root(self, alloc_id: str) -> str:
         """See TaskDirectories."""
-        return str(self._base / _single(alloc_id))
+        return os.path.join(self._base, _single(alloc_id))
 
     def paths(self, alloc_id: str, task: str) -> TaskPaths:
         """See TaskDirectories."""

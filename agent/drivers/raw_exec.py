@@ -82,7 +82,8 @@ class RawExecDriver(SupervisedDriver):
         if found := self.validate(task.config):
             raise DriverError(f"failed to parse config: {'; '.join(found)}")
         request = await asyncio.to_thread(self._request, task)
-        await asyncio.to_thread(link_volumes, task)
+        if task.volumes:
+            await asyncio.to_thread(link_volumes, task)
         return await self._launch(task, request)
 
     def exec(

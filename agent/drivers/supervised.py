@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import fnmatch
+import functools
 import os
 import pwd
+import re
 import signal as signals
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Protocol
@@ -370,12 +372,11 @@ class SupervisedDriver:
             if entry.pw_uid != os.getuid():
                 withheld += PERSONAL_ENVVARS
             env |= {"HOME": entry.pw_dir, "USER": entry.pw_name, "LOGNAME": entry.pw_name}
-        return {k: v for k, v in env.items() if not _matches(k, withheld)}
+        return _without(env, withheld)
 
     def _env(self, task: TaskConfig, denied: list[str]) -> dict[str, str]:
         env = {**self.inherited(task.user), **task.env}
-        unwanted = (*self._host_policy.denied_envvars, *denied)
-        return {k: v for k, v in env.items() if not _matches(k, unwanted)}
+        return _without(env, (*self._host_policy.denied_envvars, *denied))
 
 
 def notes_of(task: TaskConfig) -> shutdown.TaskNotes:
@@ -441,5 +442,14 @@ def logs_of(task: TaskConfig) -> dict[str, Any] | None:
     }
 
 
-def _matches(name: str, patterns: tuple[str, ...]) -> bool:
-    return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
+def _without(env: dict[str, str], patterns: tuple[str, ...]) -> dict[str, str]:
+    """Return the variables whose names match none of the glob patterns."""
+    if not patterns:
+        return env
+    matches = _any_of(patterns).match
+    return {name: value for name, value in env.items() if not matches(name)}
+
+
+@functools.lru_cache(maxsize=32)
+def _any_of(patterns: tuple[str, ...]) -> re.Pattern[str]:
+    return re.compile("|".join(map(fnmatch.translate, patterns)))

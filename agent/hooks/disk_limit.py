@@ -25,6 +25,8 @@ from nomadpy.runtime.clock import Clock
 
 LOOK_EVERY_S = 5.0
 COUNT_EVERY_S = 60.0
+REUSE_S = 1.0
+"""How long allocations share one reading of how full the disk is."""
 EVICT_EVERY_S = 120.0
 """The minimum time between evictions, so that garbage collection can free the previous allocation's files."""
 FULL_PERCENT = 99.0
@@ -33,10 +35,35 @@ _COUNTING_SHARE = 0.05
 _MIB = 1024 * 1024
 
 
+class _SharedReading:
+    """The bytes in use on the disk. Each reading needs a thread, so allocations do not take their own."""
+
+    def __init__(self, directories: TaskDirectories, clock: Clock) -> None:
+        self._directories = directories
+        self._clock = clock
+        self._reading = asyncio.Lock()
+        self._bytes = 0
+        self._read_s = float("-inf")
+
+    async def used_bytes(self) -> int:
+        async with self._reading:
+            if self._clock.monotonic() - self._read_s >= REUSE_S:
+                self._bytes = await self._directories.disk_used_bytes()
+                self._read_s = self._clock.monotonic()
+        return self._bytes
+
+
 class DiskUse:
     """One allocation's disk usage. Walking its files is expensive, but checking how full the disk is costs almost nothing."""
 
-    def __init__(self, directories: TaskDirectories, clock: Clock, alloc_id: str) -> None:
+    def __init__(
+        self,
+        directories: TaskDirectories,
+        clock: Clock,
+        alloc_id: str,
+        disk: _SharedReading | None = None,
+    ) -> None:
+        self._disk = disk or _SharedReading(directories, clock)
         self._directories = directories
         self._clock = clock
         self._alloc_id = alloc_id
@@ -51,7 +78,7 @@ class DiskUse:
         Files are counted when the disk has grown by the allocation's remaining quota, and every minute, since other
         allocations may have freed space. Counting takes at most 5% of the time.
         """
-        now_s, filled = self._clock.monotonic(), await self._directories.disk_used_bytes()
+        now_s, filled = self._clock.monotonic(), await self._disk.used_bytes()
         age_s = now_s - self._counted_s
         due = age_s > COUNT_EVERY_S or self._used + max(0, filled - self._filled) > limit
         if due and age_s > self._took_s / _COUNTING_SHARE:
@@ -81,6 +108,7 @@ class DiskLimitHook(AllocHook):
         """
         self._directories = directories
         self._clock = clock
+        self._disk = _SharedReading(directories, clock)
         self._enforced = enforced
         self._evict_percent = evict_percent
         self._host_stats = host_stats
@@ -90,7 +118,7 @@ class DiskLimitHook(AllocHook):
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         alloc_id = subject.alloc.id
-        use = DiskUse(self._directories, self._clock, alloc_id)
+        use = DiskUse(self._directories, self._clock, alloc_id, self._disk)
         reported_mb = 0
         try:
             while True:

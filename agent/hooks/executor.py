@@ -54,12 +54,12 @@ class HookWalk(Generic[Subject]):
 
         undo: what was done is undone then; False while workloads use it.
         """
-        parts: list[Prepared] = []
-        self.prepared = Prepared()
+        nothing = self.prepared = Prepared()
         try:
             for hook, state in self._hooks:
-                parts.append(await self._prepare_one(hook, state))
-                self.prepared = combined(parts)
+                part = await self._prepare_one(hook, state)
+                if part != nothing:
+                    self.prepared = combined((self.prepared, part))
         except NomadError:
             if undo:
                 await self.stop()

@@ -271,12 +271,12 @@ class ServerCredentials:
         """Seconds until two thirds of the present certificate's life are over; 0 or less without a usable one."""
         try:
             pem = await self._directories.read(alloc.id, task.name, CERTIFICATE)
-            key_pem = await self._directories.read(alloc.id, task.name, KEY)
+            key_pem = pem and await self._directories.read(alloc.id, task.name, KEY)
         except OSError as cause:
             # A sector that cannot be read: a new certificate is written elsewhere.
             log.warning("failed to read task certificate", alloc_id=alloc.id, error=str(cause))
             return 0.0
-        if pem is None or key_pem is None:
+        if not pem or not key_pem:
             return 0.0
         try:
             certificate = x509.load_pem_x509_certificates(pem)[0]

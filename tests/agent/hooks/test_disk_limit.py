@@ -26,8 +26,11 @@ class Disk(MemoryDirectories):
         self.filled = 1000 * MIB
         self.used = 0
         self.counted = 0
+        self.readings = 0
 
     async def disk_used_bytes(self) -> int:
+        self.readings += 1
+        await asyncio.sleep(0)
         return self.filled
 
     async def used_bytes(self, alloc_id: str) -> int:
@@ -119,3 +122,14 @@ async def test_only_a_full_disk_evicts_and_the_worst_offender_goes_first(percent
                 group.create_task(hook.run(subject, HookState(b"", nothing)))
     assert [len(subject.said) for subject in subjects] == [1, 1]
     assert [subject.failed.startswith("Evicted") for subject in subjects] == evicted
+
+
+async def test_allocations_share_each_reading_of_the_disk() -> None:
+    disk = Disk()
+    hook = DiskLimitHook(disk, LoopClock())
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(12):
+            await asyncio.gather(
+                *(hook.run(Subject(500), HookState(b"", nothing)) for _ in range(20))
+            )
+    assert disk.readings == 3
