@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import ssl
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import aiohttp
 
 from nomadpy.config.model import Config
-from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.nodes.node import Node
 from nomadpy.pki.address_proof import address_proof
 from nomadpy.pki.roles import common_name
@@ -21,6 +21,9 @@ from nomadpy.pki.tls import load_material, rpc_client_context
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ConfigError
+
+if TYPE_CHECKING:
+    from nomadpy.daemon.setup.server_process import ServerProcess
 
 log = logs.get(__name__)
 

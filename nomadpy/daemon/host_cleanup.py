@@ -34,7 +34,7 @@ from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.state.orphaned_tasks import stop_orphan
 from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
-from nomadpy.daemon.settings import network_settings
+from nomadpy.daemon.setup.client_settings import network_settings
 from nomadpy.daemon.setup.devices import driver_plugins
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime.clock import SystemClock

@@ -1,4 +1,7 @@
-"""Implement api/local.py using the server and client in this process."""
+"""Implement api/local.py using the server and client in this process.
+
+The server's code is imported where it is used, because a client does not load it.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,13 @@ import hmac
 import os
 import platform
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from nomadpy.agent.agent import Agent
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.agent_self import shown_config
 from nomadpy.daemon.diagnostics.debug_endpoints import profile
 from nomadpy.daemon.settings import rpc_address, with_port
-from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.calls import ServerAddress
 from nomadpy.models.cluster.agent import SchedulerWorkerConfig, SchedulerWorkers
 from nomadpy.models.cluster.operator import AgentHealth, AgentHealthResponse, AgentMember
@@ -27,11 +28,12 @@ from nomadpy.runtime.errors import (
     UnreachableError,
 )
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.endpoints.operator import agent_member
-from nomadpy.server.peers.members import Member
-from nomadpy.server.scheduling.worker import CORE_TYPE, shown_types
-from nomadpy.server.server import Server
 from nomadpy.server.settings import SCHEDULER_TYPES
+
+if TYPE_CHECKING:
+    from nomadpy.agent.agent import Agent
+    from nomadpy.daemon.setup.server_process import ServerProcess
+    from nomadpy.server.server import Server
 
 LOG_STORE = "nomadpy-segments"
 _GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -163,6 +165,9 @@ class LocalNode:
         """This server as a member; an empty one without a server."""
         if self._server is None:
             return AgentMember()
+        from nomadpy.server.endpoints.operator import agent_member
+        from nomadpy.server.peers.members import Member
+
         return agent_member(Member(self._server.server.members.me(), 0.0))
 
     async def health(self) -> AgentHealthResponse:
@@ -246,6 +251,8 @@ class LocalNode:
     def scheduler_config(self) -> SchedulerWorkerConfig:
         """What this server schedules."""
         server = self._serving()
+        from nomadpy.server.scheduling.worker import shown_types
+
         settings = server.core.settings
         return SchedulerWorkerConfig(
             server_id=settings.member_name,
@@ -255,6 +262,8 @@ class LocalNode:
 
     def set_scheduler_config(self, asked: SchedulerWorkerConfig) -> SchedulerWorkerConfig:
         """Enable or disable the worker and set its job types. Unknown types are ignored."""
+        from nomadpy.server.scheduling.worker import CORE_TYPE
+
         named = asked.enabled_schedulers or []
         if asked.num_schedulers < 0 or CORE_TYPE not in named:
             raise InvalidRequestError("Invalid request")

@@ -18,7 +18,7 @@ from nomadpy.daemon import systemd
 from nomadpy.daemon.address_watch import wait_for_change
 from nomadpy.daemon.announcer import Announcer
 from nomadpy.daemon.diagnostics.log_file import open_log_file
-from nomadpy.daemon.process import Node, describe, discard_temporary, serve
+from nomadpy.daemon.process import Node, describe, discard_temporary, import_roles, serve
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import DefiniteError
@@ -52,6 +52,7 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)
         _warn_of_missing_safeguards(config)
+        import_roles(server=config.server.enabled, client=config.client.enabled)
         use_growing_buffers()
         repair_timeouts()
         while True:

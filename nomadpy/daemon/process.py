@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
+import importlib
 import shutil
 import signal
 import socket
@@ -27,6 +28,7 @@ from nomadpy.config.interfaces import host_network
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
 from nomadpy.config.validation import check_tls
+from nomadpy.daemon import settings
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.certificates.expiry_report import report_expiry
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
@@ -45,9 +47,7 @@ from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
 from nomadpy.daemon.local_node import LocalNode
-from nomadpy.daemon.setup import server_setup
 from nomadpy.daemon.setup.audit import audit_log
-from nomadpy.daemon.setup.client_setup import ClientParts
 from nomadpy.daemon.setup.observability import span_exporter
 from nomadpy.daemon.setup.serf_port import open_serf_port
 from nomadpy.daemon.setup.transit_keys import renew_token
@@ -66,17 +66,18 @@ from nomadpy.runtime.data_dir_lock import lock_data_dir
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, NomadError
 from nomadpy.runtime.event_loop.watchdog import Watchdog
-from nomadpy.runtime.gc_tuning import collect_steadily
+from nomadpy.runtime.gc_tuning import collect_steadily, without_collections
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.leader.tracer import Tracer
 
 if TYPE_CHECKING:
+    from nomadpy.daemon.setup.client_setup import ClientParts
     from nomadpy.daemon.setup.consul_api import BuiltinConsul
+    from nomadpy.daemon.setup.server_process import ServerProcess
 
 log = logs.get(__name__)
 
 LEAVE_TIMEOUT_S = 15.0
-SERVER_ID_FILE = server_setup.SERVER_ID_FILE
+SERVER_ID_FILE = settings.SERVER_ID_FILE
 SERVICES: tuple[Service, ...] = ("http", "rpc")
 
 
@@ -110,23 +111,7 @@ class Node:
         self._rpc = host.advertise("rpc")
         self._http = host.advertise("http")
         host.record()
-        self.server = (
-            server_setup.build_server(
-                config,
-                rpc=self._rpc,
-                http=self._http,
-                listen=self._listen["rpc"][0],
-                network=self.network,
-                metrics=self.metrics,
-                clock=self._clock,
-                entropy=self._entropy,
-                gate=self._tls.gate,
-            )
-            if config.server.enabled
-            else None
-        )
-        if self.server is not None and self._spans is not None:
-            self.server.server.duties.add(Tracer(self.server.server.core, self._spans.emit))
+        self.server = self._build_server() if config.server.enabled else None
         # An API call handled by this agent's own client is counted at the API.
         self._agent_calls = Dispatcher(None if config.server.enabled else self.metrics)
         self._task_sockets = TaskSockets()
@@ -191,7 +176,29 @@ class Node:
         except OSError as cause:
             raise ConfigError(f"cannot create data_dir {home}: {cause.strerror}") from cause
 
+    def _build_server(self) -> ServerProcess:
+        from nomadpy.daemon.setup.server_setup import build_server
+
+        process = build_server(
+            self.config,
+            rpc=self._rpc,
+            http=self._http,
+            listen=self._listen["rpc"][0],
+            network=self.network,
+            metrics=self.metrics,
+            clock=self._clock,
+            entropy=self._entropy,
+            gate=self._tls.gate,
+        )
+        if self._spans is not None:
+            from nomadpy.server.leader.tracer import Tracer
+
+            process.server.duties.add(Tracer(process.server.core, self._spans.emit))
+        return process
+
     def _build_client(self) -> ClientParts:
+        from nomadpy.daemon.setup.client_setup import ClientParts
+
         return ClientParts(
             self.config,
             server=self.server,
@@ -457,6 +464,15 @@ class Node:
         report_expiry(material, self.server, self.agent)
         log.info("certificates reloaded")
         return "certificates reloaded; restart the agent to change other settings"
+
+
+def import_roles(*, server: bool, client: bool) -> None:
+    """Load the code of the given roles. Each takes about a fifth of an agent's startup time and memory."""
+    with without_collections():
+        if server:
+            importlib.import_module("nomadpy.daemon.setup.server_setup")
+        if client:
+            importlib.import_module("nomadpy.daemon.setup.client_setup")
 
 
 def _metric_labels(config: Config) -> dict[str, str]:

@@ -1,45 +1,19 @@
-"""Convert the configuration to each component's settings. Pure."""
+"""Convert the configuration to the server's settings. Pure. The client's are in setup/client_settings.py."""
 
 from __future__ import annotations
 
-import os
-from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE
-from nomadpy.agent.agent import AgentConfig
-from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
-from nomadpy.agent.artifact.settings import ArtifactSettings
-from nomadpy.agent.fingerprint.parts import FingerprintConfig
-from nomadpy.agent.garbage_collector import GarbageLimits
-from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
-from nomadpy.agent.node.pressure import PressureLimits
-from nomadpy.agent.template.settings import TemplateSettings
-from nomadpy.agent.template.settings import Wait as TemplateWait
 from nomadpy.config.addresses import join_host_port, split_host_port
 from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
-from nomadpy.config.blocks import ClientTemplate, Ports
-from nomadpy.config.byte_sizes import parse_size
+from nomadpy.config.blocks import Ports
 from nomadpy.config.cluster_defaults import inherited_settings
-from nomadpy.config.integrations.consul import consul_of, external_consul
+from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.integrations.identities import identity_settings
-from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.model import Config
-from nomadpy.daemon.setup.private_paths import csi_directory, private_paths
-from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.models.cluster.operator import PreemptionConfig
-from nomadpy.models.nodes.node import (
-    HostNetworkInfo,
-    HostVolumeInfo,
-    NodeReservedCpuResources,
-    NodeReservedDiskResources,
-    NodeReservedMemoryResources,
-    NodeReservedNetworkResources,
-    NodeReservedResources,
-)
 from nomadpy.raft.config import RaftConfig
-from nomadpy.runtime.errors import ConfigError
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
 from nomadpy.server.settings import (
@@ -50,6 +24,18 @@ from nomadpy.server.settings import (
     SnapshotSettings,
     WebhookSettings,
 )
+
+SERVER_ID_FILE = "server-id"
+_CLIENT_SETTINGS = ("agent_config", "fingerprint_config", "network_settings", "template_settings")
+
+
+def __getattr__(name: str) -> object:
+    """Keep the client's settings importable from here, without making servers load the client's code."""
+    if name not in _CLIENT_SETTINGS:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from nomadpy.daemon.setup import client_settings
+
+    return getattr(client_settings, name)
 
 
 def with_port(address: str, port: int) -> str:
@@ -240,191 +226,3 @@ def raft_config(config: Config, server_id: str, rpc: str) -> RaftConfig:
         fsync=not config.dev_mode,
         **extra,
     )
-
-
-def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
-    """Build the client settings."""
-    client = config.client
-    reserved = client.reserved
-    private = private_paths(config)
-    return AgentConfig(
-        name=config.name,
-        region=config.region,
-        datacenter=config.datacenter,
-        data_dir=client.state_dir,
-        alloc_dir=client.alloc_dir,
-        csi_dir=csi_directory(config),
-        node_class=client.node_class,
-        node_pool=client.node_pool,
-        meta=client.meta,
-        servers=servers,
-        http_addr=http,
-        tls_enabled=config.tls.http,
-        reserved=NodeReservedResources(
-            cpu=NodeReservedCpuResources(cpu_shares=reserved.cpu),
-            memory=NodeReservedMemoryResources(memory_mb=reserved.memory),
-            disk=NodeReservedDiskResources(disk_mb=reserved.disk),
-            networks=NodeReservedNetworkResources(reserved_host_ports=reserved.reserved_ports),
-        ),
-        host_volumes=_static_volumes(config),
-        host_volumes_dir=client.host_volumes_dir,
-        host_volume_plugin_dir=client.host_volume_plugin_dir,
-        volume_backups=client.volume_backups,
-        node_max_allocs=client.node_max_allocs,
-        options=client.options,
-        max_kill_timeout_s=client.max_kill_timeout / 1e9,
-        garbage=GarbageLimits(
-            interval_s=client.gc_interval / 1e9,
-            max_allocs=client.gc_max_allocs,
-            disk_percent=client.gc_disk_usage_threshold,
-        ),
-        pressure=PressureLimits(
-            disk=client.pressure.disk,
-            memory=client.pressure.memory,
-            relief=client.pressure.relief,
-            interval_s=client.pressure.interval / 1e9,
-        )
-        if client.pressure.disk or client.pressure.memory
-        else None,
-        destroy_on_exit=config.dev_mode,
-        remote_exec=not client.disable_remote_exec,
-        intro_token=config.client.intro_token or _stored_intro_token(config),
-        acl_enabled=config.acl.enabled,
-        acl_token_ttl_s=config.acl.token_ttl / 1e9,
-        artifacts=_artifact_settings(config, private),
-        templates=template_settings(config.client.template, private),
-        vault=vault_clusters(config),
-        external_consul=external_consul(config, os.environ),
-    )
-
-
-def _stored_intro_token(config: Config) -> str:
-    try:
-        return (
-            Path(config.client.state_dir, INTRO_TOKEN_FILE)
-            .read_text("utf-8-sig", "replace")
-            .strip()
-        )
-    except FileNotFoundError:
-        return ""
-
-
-def template_settings(
-    configured: ClientTemplate, private: PrivatePaths | None = None
-) -> TemplateSettings:
-    """What templates may do on this node."""
-    bounds = configured.wait_bounds
-    return TemplateSettings(
-        wait=TemplateWait(least_s=configured.wait.min / 1e9, most_s=configured.wait.max / 1e9),
-        bounds=None
-        if bounds is None
-        else TemplateWait(least_s=bounds.min / 1e9, most_s=bounds.max / 1e9),
-        denied=(*configured.function_denylist, *configured.function_blacklist),
-        host_files=configured.disable_file_sandbox,
-        private=private or PrivatePaths(),
-        query_s=configured.block_query_wait / 1e9,
-        retry_s=configured.nomad_retry.backoff / 1e9,
-        retry_most_s=configured.nomad_retry.max_backoff / 1e9,
-        vault_poll_s=configured.vault_default_lease_duration / 1e9 or 300.0,
-    )
-
-
-def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSettings:
-    configured, options = config.client.artifact, config.client.options
-    usual = ArtifactSettings()
-    # As on Nomad, 0 turns a limit off.
-    unlimited = 1 << 62
-    try:
-        settings = ArtifactSettings(
-            most_bytes=parse_size(configured.http_max_size) or unlimited,
-            most_unpacked_bytes=parse_size(configured.decompression_size_limit) or unlimited,
-            most_files=configured.decompression_file_count_limit or unlimited,
-            web_timeout_s=(configured.http_read_timeout or unlimited) / 1e9,
-            git_timeout_s=(configured.git_timeout or unlimited) / 1e9,
-            denied=_listed(options, "artifacts.deny", usual.denied),
-            local_paths=_listed(options, "artifacts.local_paths", ()),
-            cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),
-            private=private,
-            s3_credential_hosts=_listed(options, "artifacts.s3_credential_hosts", ()),
-            isolate_git=_switch(options, "artifacts.isolate_git"),
-        )
-        settings.check()
-    except ValueError as error:
-        raise ConfigError(f"client.artifact and client.options: {error}") from error
-    return settings
-
-
-def _switch(options: Mapping[str, str], name: str) -> bool:
-    """An option that is off by default. Raises ValueError."""
-    value = options.get(name, "false")
-    if value.lower() not in ("true", "false", "1", "0"):
-        raise ValueError(f'{name} must be "true" or "false", not {value!r}')
-    return value.lower() in ("true", "1")
-
-
-def _listed(options: Mapping[str, str], name: str, usual: tuple[str, ...]) -> tuple[str, ...]:
-    """An option with commas between its values."""
-    if name not in options:
-        return usual
-    return tuple(part.strip() for part in options[name].split(",") if part.strip())
-
-
-def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
-    """Build the operator's fingerprint overrides."""
-    client = config.client
-    reserved = client.reserved
-    denied = client.options.get("fingerprint.denylist") or client.options.get(
-        "fingerprint.blacklist"
-    )
-    return FingerprintConfig(
-        query_aws="env_aws" not in (denied or ""),
-        data_dir=client.alloc_dir,
-        network_interface=client.network_interface,
-        network_speed=client.network_speed,
-        cpu_total_compute=client.cpu_total_compute,
-        memory_total_mb=client.memory_total_mb,
-        disk_total_mb=client.disk_total_mb,
-        reservable_cores=client.reservable_cores,
-        reserved_cpu_mhz=reserved.cpu,
-        reserved_memory_mb=reserved.memory,
-        reserved_disk_mb=reserved.disk,
-        reserved_cores=reserved.cores,
-        reserved_ports=reserved.reserved_ports,
-        min_dynamic_port=client.min_dynamic_port,
-        max_dynamic_port=client.max_dynamic_port,
-        host_networks={
-            name: HostNetworkInfo(
-                name=name,
-                cidr=network.cidr,
-                interface=network.interface,
-                reserved_ports=network.reserved_ports,
-            )
-            for name, network in client.host_network.items()
-        },
-        host_volumes=_static_volumes(config),
-        http_addr=http,
-        version=NOMAD_COMPATIBLE,
-    )
-
-
-def network_settings(config: Config) -> NetworkSettings:
-    """Build the allocation network settings."""
-    client = config.client
-    folders = [one for one in client.cni_path.split(":") if one]
-    return NetworkSettings(
-        plugin_dirs=tuple(dict.fromkeys([*folders, PACKAGED])),
-        config_dir=client.cni_config_dir,
-        bridge=client.bridge_network_name,
-        subnet=client.bridge_network_subnet,
-        subnet_ipv6=client.bridge_network_subnet_ipv6,
-        hairpin=client.bridge_network_hairpin_mode,
-        # With named host networks a port belongs to the address that the job chose.
-        any_address=client.bind_wildcard_default_host_network and not client.host_network,
-    )
-
-
-def _static_volumes(config: Config) -> dict[str, HostVolumeInfo]:
-    return {
-        name: HostVolumeInfo(name=name, path=volume.path, read_only=volume.read_only)
-        for name, volume in config.client.host_volume.items()
-    }

@@ -17,9 +17,9 @@ _POLL_S = 0.01
 
 def import_daemon() -> None:
     """Import the daemon so that forks share it. Call this before the first fork and before starting any threads."""
-    import nomadpy.agent.agent
-    import nomadpy.daemon.main  # noqa: F401
+    from nomadpy.daemon.process import import_roles
 
+    import_roles(server=True, client=True)
     gc.collect()
     # Otherwise, each fork's first garbage collection would copy every page.
     gc.freeze()

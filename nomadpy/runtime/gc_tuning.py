@@ -86,6 +86,17 @@ def collect_what_is_new(
 
 
 @contextlib.contextmanager
+def without_collections() -> Iterator[None]:
+    """Pause collections during startup imports, which create only long-lived objects, and freeze those objects."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@contextlib.contextmanager
 def without_cycles() -> Iterator[None]:
     """Freeze the objects that the block creates without scanning them. Use it for large state
     changes, where a scan doubles the cost.

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from nomadpy.models.calls import FaultStart, Inspect
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method
 from nomadpy.server.peers.named_server import address_of
-from nomadpy.server.server import Server
+
+if TYPE_CHECKING:
+    from nomadpy.server.server import Server
 
 Q = TypeVar("Q", Inspect, FaultStart)
 

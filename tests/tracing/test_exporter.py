@@ -121,5 +121,8 @@ def test_a_missing_sdk_is_reported_with_the_command_that_installs_it(monkeypatch
 
 
 def test_an_agent_without_tracing_does_not_import_the_sdk():
-    code = "import sys, nomadpy.daemon.process; sys.exit('opentelemetry' in sys.modules)"
+    code = (
+        "import sys; from nomadpy.daemon.process import import_roles\n"
+        "import_roles(server=True, client=True); sys.exit('opentelemetry' in sys.modules)"
+    )
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import signal
 
 from nomadpy.api_client.errors import CliError
@@ -87,13 +86,10 @@ def agent(call: Call) -> int:
         given["servers"] = [a for word in given["servers"] for a in word.split(",") if a]
     # A reload during startup must not kill the agent. Use a handler, because tasks would inherit SIG_IGN.
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
-    # Startup imports create only long-lived objects, and garbage collection would take a fifth of the startup time.
-    gc.disable()
-    try:
+    from nomadpy.runtime.gc_tuning import without_collections
+
+    with without_collections():
         from nomadpy.daemon import main
-    finally:
-        gc.freeze()
-        gc.enable()
 
     try:
         return int(main(given))

@@ -9,15 +9,18 @@ is wrapped the same way as in the log (pki/keyring.py).
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.runtime import logs
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import NODE_AUTHORITY
+
+if TYPE_CHECKING:
+    from nomadpy.daemon.setup.server_process import ServerProcess
 
 log = logs.get(__name__)
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.agent.agent import Agent
-from nomadpy.daemon.setup.server_process import ServerProcess
+from typing import TYPE_CHECKING
+
 from nomadpy.models.cluster.cluster_status import (
     CA_EXPIRY_ATTRIBUTE,
     CERTIFICATE_EXPIRY_ATTRIBUTE,
@@ -11,6 +11,10 @@ from nomadpy.models.cluster.cluster_status import (
 )
 from nomadpy.models.gotime import from_ns
 from nomadpy.pki.tls import TLSMaterial
+
+if TYPE_CHECKING:
+    from nomadpy.agent.agent import Agent
+    from nomadpy.daemon.setup.server_process import ServerProcess
 
 
 def report_expiry(

@@ -10,6 +10,7 @@ import asyncio
 import os
 import sys
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -27,8 +28,10 @@ from nomadpy.runtime.errors import (
     UnsupportedError,
 )
 from nomadpy.runtime.stack_dump import all_stacks
-from nomadpy.server.server import Server
 from nomadpy.server.server_routing import routed_to_server
+
+if TYPE_CHECKING:
+    from nomadpy.server.server import Server
 
 HOST_TIMEOUT_S = 20.0
 """An unresponsive file system would otherwise block the whole disk scan."""

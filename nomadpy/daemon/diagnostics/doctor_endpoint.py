@@ -22,11 +22,11 @@ from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import inspection
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
-from nomadpy.server.server import Server
 from nomadpy.server.server_routing import routed_to_server
 
 if TYPE_CHECKING:
     from nomadpy.doctor.findings import Finding
+    from nomadpy.server.server import Server
 
 log = logs.get(__name__)
 

@@ -6,6 +6,7 @@ import asyncio
 import base64
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from nomadpy.models.calls import LogExport
 from nomadpy.rpc.caller import Stream
@@ -13,7 +14,9 @@ from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import inspection
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.peers.named_server import address_of
-from nomadpy.server.server import Server
+
+if TYPE_CHECKING:
+    from nomadpy.server.server import Server
 
 FRAME_BYTES = 64 << 10
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from nomadpy.agent.proxy.controller.node_proxy import NodeProxy
+from typing import TYPE_CHECKING
+
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.runtime.metrics import Registry
+
+if TYPE_CHECKING:
+    from nomadpy.agent.proxy.controller.node_proxy import NodeProxy
 
 _NAMES = ServiceStats.__struct_fields__
 

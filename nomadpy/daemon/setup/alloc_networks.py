@@ -17,7 +17,7 @@ from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
-from nomadpy.daemon.settings import network_settings
+from nomadpy.daemon.setup.client_settings import network_settings
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import Clock
 

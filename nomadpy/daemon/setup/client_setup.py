@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -53,19 +54,14 @@ from nomadpy.config.model import Config
 from nomadpy.daemon.gauges.collect import (
     HostFigures,
 )
-from nomadpy.daemon.settings import (
-    agent_config,
-    fingerprint_config,
-    network_settings,
-    rpc_address,
-)
+from nomadpy.daemon.settings import rpc_address
 from nomadpy.daemon.setup.agent_ports import own_ports
 from nomadpy.daemon.setup.alloc_networks import NodeNetworks
+from nomadpy.daemon.setup.client_settings import agent_config, fingerprint_config, network_settings
 from nomadpy.daemon.setup.devices import build_devices, driver_plugins
 from nomadpy.daemon.setup.held_allocations import HeldAllocations
 from nomadpy.daemon.setup.observability import usage_recorder
 from nomadpy.daemon.setup.private_paths import private_paths
-from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.nodes.host_ports import agent_ports_attribute
 from nomadpy.models.nodes.node import Node as NodeFacts
 from nomadpy.rpc.acl_guard import Guard
@@ -78,6 +74,9 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.tracing.exporter import SpanExporter
+
+if TYPE_CHECKING:
+    from nomadpy.daemon.setup.server_process import ServerProcess
 
 
 class ClientParts:

@@ -14,6 +14,7 @@ from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
 from nomadpy.daemon.certificates.ca_copy import keep_authority
 from nomadpy.daemon.settings import (
+    SERVER_ID_FILE,
     raft_config,
     server_settings,
 )
@@ -34,7 +35,6 @@ from nomadpy.runtime.metrics import Registry
 
 log = logs.get(__name__)
 
-SERVER_ID_FILE = "server-id"
 _SERVER_ID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 

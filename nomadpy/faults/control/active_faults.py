@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -18,7 +19,9 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NotFoundError
-from nomadpy.server.server import Server
+
+if TYPE_CHECKING:
+    from nomadpy.server.server import Server
 
 log = logs.get(__name__)
 

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Mapping
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -31,8 +31,10 @@ from nomadpy.rpc.tls_network import split_address
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
-from nomadpy.server.server import Server
 from nomadpy.server.server_routing import routed_to_server
+
+if TYPE_CHECKING:
+    from nomadpy.server.server import Server
 
 log = logs.get(__name__)
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError
-from nomadpy.server.core import Core
-from nomadpy.server.peers.members import Members
+
+if TYPE_CHECKING:
+    from nomadpy.server.core import Core
+    from nomadpy.server.peers.members import Members
 
 LEADER = "leader"
 
