@@ -114,6 +114,14 @@ async def test_a_tasks_listener_supplies_its_identity_and_namespace():
         assert (await api.ask("PUT", "/v1/agent/maintenance?enable=true"))[0] == 403
 
 
+async def test_listing_keys_without_the_trailing_slash_is_redirected():
+    """https://github.com/vdloo/consul-kv/pull/19; the response is that of Consul 1.7.3."""
+    async with serving() as api:
+        status, headers, _ = await api.ask("GET", "/v1/kv?keys")
+        assert (status, headers["Location"]) == (301, "/v1/kv/?keys")
+        assert (await api.ask("DELETE", "/v1/kv?recurse"))[0] == 405
+
+
 async def test_query_options_reach_the_servers_and_the_index_is_never_zero():
     async with serving() as api:
         query = "index=7&wait=1500ms&stale&ns=shop&dc=dc1&node-meta=a:1&node-meta=b:2"

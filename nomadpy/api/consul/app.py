@@ -140,4 +140,13 @@ def _fallbacks(routes: Iterable[ConsulRoute]) -> list[Route]:
     async def unsupported(_: Api, request: Request) -> Reply:
         return unsupported_route(request)
 
-    return [*map(wrong_method, methods), Route("*", "/{path:.*}", unsupported)]
+    async def add_slash(_: Api, request: Request) -> Reply:
+        # Clients read 404 as "no keys". Only reads are redirected, so that no typo deletes every key.
+        location = f"/v1/kv/?{request.rel_url.raw_query_string}".removesuffix("?")
+        return text_response(301, "", {"Location": location})
+
+    return [
+        *map(wrong_method, methods),
+        Route("GET", "/v1/kv", add_slash),
+        Route("*", "/{path:.*}", unsupported),
+    ]
