@@ -70,7 +70,12 @@ def to_unescaped_json_pretty(value: Any) -> str:
 
 
 def to_yaml(value: Any) -> str:
-    return yaml_text.dump(plain(value))
+    return yaml_text.dump(plain(value, as_key=_yaml_key))
+
+
+def _yaml_key(key: Any) -> Any:
+    """Unlike JSON and TOML, YAML has keys that are not strings."""
+    return key if key is None or isinstance(key, bool | int | float) else str(key)
 
 
 def to_toml(value: Any) -> str:
@@ -80,14 +85,14 @@ def to_toml(value: Any) -> str:
     return "\n".join(_toml_table(found, (), "")).strip("\n")
 
 
-def plain(value: Any, depth: int = 0) -> Any:
+def plain(value: Any, depth: int = 0, as_key: Callable[[Any], Any] = str) -> Any:
     """The value in Python's own types, with whole floats as integers, as Go writes them."""
     if depth > MAX_DEPTH:
         raise TemplateError(f"a value is nested more than {MAX_DEPTH} levels deep")
     if isinstance(value, Mapping):
-        return {str(key): plain(item, depth + 1) for key, item in value.items()}
+        return {as_key(key): plain(item, depth + 1, as_key) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [plain(item, depth + 1) for item in value]
+        return [plain(item, depth + 1, as_key) for item in value]
     if isinstance(value, JsonNumber):
         return json.loads(value)
     if isinstance(value, str):

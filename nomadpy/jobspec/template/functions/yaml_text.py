@@ -90,7 +90,7 @@ def dump(value: Any) -> str:
 
 def _node(value: Any) -> yaml.Node:
     if isinstance(value, dict):
-        pairs = [(_node(key), _node(value[key])) for key in sorted(value, key=_natural)]
+        pairs = [(_node(key), _node(value[key])) for key in sorted(value, key=_key_order)]
         return yaml.MappingNode("tag:yaml.org,2002:map", pairs, flow_style=False)
     if isinstance(value, list):
         return yaml.SequenceNode("tag:yaml.org,2002:seq", list(map(_node, value)), flow_style=False)
@@ -101,6 +101,13 @@ def _node(value: Any) -> yaml.Node:
         )
     text = "null" if value is None else repr(value).lower()
     return yaml.ScalarNode(_STRING, {"inf": ".inf", "-inf": "-.inf", "nan": ".nan"}.get(text, text))
+
+
+def _key_order(key: Any) -> tuple[int, Any]:
+    """Booleans and numbers by value, then null, then strings."""
+    if isinstance(key, str):
+        return 2, _natural(key)
+    return (1, 0) if key is None else (0, key)
 
 
 def _natural(key: str) -> list[tuple[int, int, str]]:
