@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command_list import overview
 from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.core.unsupported import reason
+from nomadpy.cli.core.unsupported import REASONS, reason
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
 
 
@@ -79,7 +79,8 @@ def _dispatch(line: list[str]) -> int:
             f"The {line[0]} flag must come after the command: nomadpy {' '.join(words)} {line[0]}"
         )
     if why := reason(words):
-        raise CliError(f"`nomadpy {' '.join(words[:2])}` is not supported. {why}")
+        length = 3 if " ".join(words[:3]) in REASONS else 2
+        raise CliError(f"`nomadpy {' '.join(words[:length])}` is not supported. {why}")
     group = " ".join(_longest_group(words))
     text = overview(group)
     if len(words) == len(group.split()):

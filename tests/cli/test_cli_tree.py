@@ -81,3 +81,9 @@ def test_whatever_prints_data_prints_json_too() -> None:
         and not {"json", "out", "t"} & {flag.name for flag in command_of(name).all_flags}
     }
     assert without == {"status"}  # it hands on to one of the others
+
+
+def test_an_unsupported_subcommand_is_named_in_full(capsys):
+    status, _, err = run(capsys, "operator", "raft", "logs")
+    assert status == 1
+    assert "`nomadpy operator raft logs` is not supported" in err
