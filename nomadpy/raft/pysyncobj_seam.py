@@ -7,6 +7,7 @@ compaction and membership.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import inspect
 import sys
@@ -102,6 +103,10 @@ class NodeRef(pysyncobj.node.Node):  # type: ignore[misc]
 
     def __hash__(self) -> int:
         return self._hash
+
+
+_ref = functools.lru_cache(maxsize=256)(NodeRef)
+"""Every message needs a handle, and PySyncObj's are slow to create."""
 
 
 class _JournalSeam(pysyncobj.journal.Journal):  # type: ignore[misc]
@@ -244,7 +249,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
     def handle_append(self, leader: PeerSpec, term: int) -> None:
         """Handle the part of a leader's message that PySyncObj owns: the term, the current leader and the election deadline."""
         message = {"type": "append_entries", "term": term, "commit_index": self.commit_index()}
-        self._SyncObj__onMessageReceived(NodeRef(leader), message)
+        self._SyncObj__onMessageReceived(_ref(leader), message)
 
     def handle_vote_request(
         self, candidate: PeerSpec, term: int, last_index: int, last_term: int
@@ -256,15 +261,15 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
             "last_log_index": last_index,
             "last_log_term": last_term,
         }
-        self._SyncObj__onMessageReceived(NodeRef(candidate), message)
+        self._SyncObj__onMessageReceived(_ref(candidate), message)
 
     def handle_vote(self, voter: PeerSpec, term: int) -> None:
         """Count a vote; with a majority this server leads when the call returns."""
-        self._SyncObj__onMessageReceived(NodeRef(voter), {"type": "response_vote", "term": term})
+        self._SyncObj__onMessageReceived(_ref(voter), {"type": "response_vote", "term": term})
 
     def handle_timeout_now(self, leader: PeerSpec, term: int) -> None:
         """Campaign in the next tick if `leader` is the leader."""
-        self._SyncObj__onMessageReceived(NodeRef(leader), {"type": "timeout_now", "term": term})
+        self._SyncObj__onMessageReceived(_ref(leader), {"type": "timeout_now", "term": term})
 
     # ---- what it knows
 
@@ -338,7 +343,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
 
     def set_members(self, others: list[PeerSpec]) -> None:
         """The other servers whose votes and acknowledgements count."""
-        nodes = [NodeRef(peer) for peer in others]
+        nodes = [_ref(peer) for peer in others]
         before = self.otherNodes
         self._SyncObj__updateClusterConfiguration(nodes)
         for node in nodes:
@@ -348,7 +353,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
 
     def note_answer(self, peer: PeerSpec) -> None:
         """A follower answered (check-quorum counts those who did lately)."""
-        self._SyncObj__lastResponseTime[NodeRef(peer)] = self.clock.monotonic()
+        self._SyncObj__lastResponseTime[_ref(peer)] = self.clock.monotonic()
 
     def silences_s(self) -> list[float]:
         """Seconds since each follower answered this leader."""
@@ -357,7 +362,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
 
     def note_match(self, peer: PeerSpec, index: int) -> None:
         """A follower holds the log up to `index` (the commit rule counts these)."""
-        self._SyncObj__raftMatchIndex[NodeRef(peer)] = index
+        self._SyncObj__raftMatchIndex[_ref(peer)] = index
 
     # ---- PySyncObj's methods, replaced (a method looked up as self.__x finds these names first)
 

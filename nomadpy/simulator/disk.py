@@ -164,12 +164,9 @@ class MemoryFiles:
         if not self.lying:
             content.sync()
 
-    def note(self, path: str, data: bytes) -> None:
-        """Write over the beginning of a file in place; durable by chance."""
-        self._check("note", path)
-        if path not in self._names:
-            self._set_name(path, _Content())
-        self._content(path).data[: len(data)] = data
+    def open_note(self, path: str) -> MemoryNoteFile:
+        """Open a file for overwriting. The first write creates it."""
+        return MemoryNoteFile(self, path)
 
     def sync_directory(self, directory: str) -> None:
         """Make names durable (all of them: changes keep their order over the whole disk, as in a journal)."""
@@ -190,6 +187,13 @@ class MemoryFiles:
                 content.data += data[: len(data) // 2]
             raise
         content.data += data
+
+    def overwrite(self, path: str, data: bytes) -> None:
+        """Overwrite the beginning of a file in place; durable by chance."""
+        self._check("note", path)
+        if path not in self._names:
+            self._set_name(path, _Content())
+        self._content(path).data[: len(data)] = data
 
     def sync_content(self, path: str, content: _Content) -> None:
         """Make an open file's contents durable."""
@@ -219,6 +223,21 @@ class MemoryFiles:
             if wanted == operation and where(path):
                 self._faults.remove(fault)
                 raise OSError(error, os.strerror(error), path)
+
+
+class MemoryNoteFile:
+    """A file that is open for overwriting."""
+
+    def __init__(self, files: MemoryFiles, path: str) -> None:
+        self._files = files
+        self._path = path
+
+    def write(self, data: bytes) -> None:
+        """Overwrite the beginning of the file."""
+        self._files.overwrite(self._path, data)
+
+    def close(self) -> None:
+        """There is no handle to release."""
 
 
 class MemoryAppendFile:

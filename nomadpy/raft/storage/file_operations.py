@@ -30,6 +30,18 @@ class AppendFile(Protocol):
         ...
 
 
+class NoteFile(Protocol):
+    """A small file that is overwritten in place. Its contents become durable at some time, or never."""
+
+    def write(self, data: bytes) -> None:
+        """Overwrite the beginning of the file."""
+        ...
+
+    def close(self) -> None:
+        """Release the handle."""
+        ...
+
+
 class Files(Protocol):
     """A file system."""
 
@@ -69,8 +81,8 @@ class Files(Protocol):
         """Overwrite bytes with the same bytes, durably, for when it is not known whether they reached the disk."""
         ...
 
-    def note(self, path: str, data: bytes) -> None:
-        """Write over the beginning of a file in place, made when missing; durable at some time, or never."""
+    def open_note(self, path: str) -> NoteFile:
+        """Open a file for overwriting, and create it if it is missing."""
         ...
 
     def sync_directory(self, directory: str) -> None:
@@ -164,13 +176,9 @@ class RealFiles:
         finally:
             os.close(descriptor)
 
-    def note(self, path: str, data: bytes) -> None:
-        """Write over the beginning of a file in place; durable at some time, or never."""
-        descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600)
-        try:
-            os.pwrite(descriptor, data, 0)
-        finally:
-            os.close(descriptor)
+    def open_note(self, path: str) -> NoteFile:
+        """Open a file for overwriting, and create it if it is missing."""
+        return _RealNoteFile(path)
 
     def sync_directory(self, directory: str) -> None:
         """Make the names in the directory durable."""
@@ -206,3 +214,14 @@ class _RealAppendFile:
         if not self._closed:
             self._closed = True
             os.close(self._descriptor)
+
+
+class _RealNoteFile:
+    def __init__(self, path: str) -> None:
+        self._descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600)
+
+    def write(self, data: bytes) -> None:
+        os.pwrite(self._descriptor, data, 0)
+
+    def close(self) -> None:
+        os.close(self._descriptor)

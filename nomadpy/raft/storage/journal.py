@@ -32,7 +32,7 @@ import struct
 import google_crc32c
 import msgspec
 
-from nomadpy.raft.storage.file_operations import AppendFile, Files, write_atomically
+from nomadpy.raft.storage.file_operations import AppendFile, Files, NoteFile, write_atomically
 from nomadpy.runtime.errors import CorruptionError
 
 LogEntry = tuple[bytes, int, int]
@@ -87,6 +87,7 @@ class Journal:
         self._segments: list[tuple[int, str]] = []
         self._dropped: list[str] = []
         self._file: AppendFile | None = None
+        self._note: NoteFile | None = None
         files.make_directory(directory)
         self._last_batch: tuple[str, int, bytes] | None = None
         found = self._load_hard_state()
@@ -209,7 +210,7 @@ class Journal:
             file.write(_BATCH.pack(_MAGIC, len(payload), _crc(payload)) + payload)
             if self._fsync:
                 file.sync()
-                self._files.note(self._synced_path, self._how_far())
+                self._note_synced()
             self._pending = []
         for path in self._dropped:
             self._files.remove(path)
@@ -217,10 +218,18 @@ class Journal:
         self.syncs += 1
 
     def close(self) -> None:
-        """Close the file. Entries that were not synced were never acknowledged."""
+        """Close the files. Entries that were not synced were never acknowledged."""
         if self._file is not None:
             self._file.close()
             self._file = None
+        if self._note is not None:
+            self._note.close()
+            self._note = None
+
+    def _note_synced(self) -> None:
+        if self._note is None:
+            self._note = self._files.open_note(self._synced_path)
+        self._note.write(self._how_far())
 
     def _make_certain(self, *, hard_state: bool) -> None:
         """A process that died between write and sync, or of a failed sync, leaves in the page cache what may not be
@@ -231,7 +240,7 @@ class Journal:
         if hard_state:
             self._write_hard_state()
         if self._file is not None:
-            self._files.note(self._synced_path, self._how_far())
+            self._note_synced()
             self._files.write_again(self._synced_path, 0, self._how_far())
         self._files.sync_directory(self._directory)
 
