@@ -18,7 +18,7 @@ COMPRESS_ABOVE = 4096
 """Bytes. A plan of a thousand placements shrinks from 900 KiB to 65 in 2 ms; disk and network then carry less."""
 
 MAX_DECODED = 256 << 20
-_ZLIB = 0x78
+_ZLIB = b"\x78"
 """The first byte of zlib's format; an entry that is not compressed begins with a msgpack map, which never is that."""
 
 
@@ -100,7 +100,7 @@ def decode_entry(data: bytes) -> Entry:
 
 def is_compressed(data: bytes) -> bool:
     """Whether the entry was longer than COMPRESS_ABOVE."""
-    return data[:1] == bytes((_ZLIB,))
+    return data.startswith(_ZLIB)
 
 
 def _inflated(data: bytes) -> bytes:

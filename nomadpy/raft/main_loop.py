@@ -223,7 +223,8 @@ class RoundLoop:
 
     async def _round(self) -> None:
         core = self.core
-        await self._decode_received()
+        if core.receiver is not None:
+            await self._decode_received()
         inbox, self._inbox = self._inbox, []
         actions, self._actions = self._actions, []
         for act in actions:
@@ -238,7 +239,7 @@ class RoundLoop:
         await self.persist_and_promise(installed)
         self._report_roles()
         self._start_snapshot()
-        if core.more_to_do or (not core.members() and core.commit_index() < core.durable_index):
+        if core.more_to_do or (core.commit_index() < core.durable_index and not core.members()):
             self._wake.set()
 
     async def persist_and_promise(self, installed: SnapshotHeader | None) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections.abc import Callable, Iterator
 from typing import get_args
@@ -85,7 +84,10 @@ class MeasuredStateMachine:
             and len(data) >= LARGE_ENTRY_BYTES
             and len(self._inner.store.snapshot().rows(ALLOCS)) >= MANY_ALLOCS
         )
-        with without_cycles() if large else contextlib.nullcontext():
+        if large:
+            with without_cycles():
+                result = self._inner.apply(index, data)
+        else:
             result = self._inner.apply(index, data)
         took_ms = (metrics.monotonic() - started_s) * 1000
         metrics.observe("nomad.raft.fsm.apply", took_ms)
