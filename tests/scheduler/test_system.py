@@ -7,6 +7,7 @@ import pytest
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.nodes.node import DriverInfo
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 from tests.support.scheduler.scheduling_world import (
     SECOND,
@@ -100,6 +101,15 @@ def test_a_node_that_the_job_no_longer_fits_loses_it() -> None:
     world.register(everywhere(datacenters=["dc1"]))
     world.run(job)
     assert where(world, job) == ["c"]
+
+
+def test_an_unhealthy_driver_does_not_stop_a_running_allocation() -> None:
+    world = cluster()
+    job = everywhere()
+    world.deploy(job)
+    world.change_node("a", drivers={job.task_groups[0].tasks[0].driver: DriverInfo()})
+    world.run(job, "node-update")
+    assert where(world, job) == ["a", "b", "c"]
 
 
 def test_a_drain_moves_it_off_only_when_asked() -> None:

@@ -139,7 +139,9 @@ def _judge(
         _stop(work, alloc, TAINTED, counted=False)
     elif node.status == "disconnected":
         _add(work.ignored, group)
-    elif not in_pool(job, node) or not feasible(node, group):
+    elif not in_pool(job, node) or not (
+        feasible(node, group) or (same_version(alloc.job, job) and _driver_is_down(node, wanted))
+    ):
         _stop(work, alloc, NOT_NEEDED)
     elif alloc.job is None or same_version(alloc.job, job):
         _add(work.ignored, group)
@@ -160,6 +162,14 @@ def stop_surplus(work: NodeWork, admit: Callable[[Allocation], bool]) -> None:
             work.in_place.append(alloc)
         else:
             _stop(work, alloc, NOT_NEEDED)
+
+
+def _driver_is_down(node: Node, group: TaskGroup) -> bool:
+    """Tasks outlive a driver outage, such as a slow health check while the agent restarts."""
+    drivers = node.drivers or {}
+    return any(
+        task.driver in drivers and not drivers[task.driver].healthy for task in group.tasks or ()
+    )
 
 
 def _is_migrating(alloc: Allocation) -> bool:
