@@ -73,7 +73,8 @@ def _parse_listing(file: Path) -> tuple[list[str], str]:
     """Return the keys and the token of the next page, and delete the file."""
     try:
         root = ElementTree.parse(file).getroot()  # noqa: S314 - expat limits entity expansion
-    except ElementTree.ParseError as cause:
+    except (ElementTree.ParseError, LookupError, ValueError) as cause:
+        # The last two are for encodings that expat does not support.
         raise ArtifactError(f"the bucket listing is not valid XML: {cause}") from cause
     finally:
         file.unlink()

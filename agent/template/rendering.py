@@ -77,10 +77,15 @@ def _template(request: RenderRequest, lookups: Lookups, call: failures.FailedCal
         default_budget=budget,
     )
     left, right = source.left or "{{", source.right or "}}"
-    return Template(
-        in_parentheses(source.text, left, right),
-        delimiters=(left, right),
-        functions=known,
-        missing_key="error" if source.strict else "zero",
-        sandbox=policy,
-    )
+    try:
+        return Template(
+            in_parentheses(source.text, left, right),
+            delimiters=(left, right),
+            functions=known,
+            missing_key="error" if source.strict else "zero",
+            sandbox=policy,
+        )
+    except ValueError as cause:
+        if type(cause) is ValueError:
+            raise TemplateError(limits.HUGE_NUMBER) from cause
+        raise

@@ -19,6 +19,7 @@ from nomadpy.hcl.scanner import (
     scan,
 )
 from nomadpy.hcl.template_parser import HCL1_LETTERS, JSON_LETTERS, LETTERS, template
+from nomadpy.hcl.values import NUMBERS
 
 _LEVELS: tuple[frozenset[str], ...] = (
     frozenset(("||",)),
@@ -149,7 +150,7 @@ class ExpressionParser:
         if kind in (QUOTE, HEREDOC):
             return template(self, token)
         if kind == NUMBER:
-            return ast.Literal(token.start, token.end, Decimal(self.word(token)))
+            return ast.Literal(token.start, token.end, NUMBERS.create_decimal(self.word(token)))
         if kind == "[":
             return self._items(token)
         if kind == "{":

@@ -5,9 +5,11 @@ Tasks are strict, so that a setting is never dropped silently. Other messages ig
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
+
+_Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 
 class Id(msgspec.Struct):
@@ -103,8 +105,8 @@ class _Scalar(_Strict):
 
 
 class _Range(_Strict):
-    begin: int
-    end: int
+    begin: _Int64
+    end: _Int64
 
 
 class _Ranges(_Strict):
@@ -170,7 +172,7 @@ class _Labels(_Strict):
 
 
 class _Duration(_Strict):
-    nanoseconds: int
+    nanoseconds: _Int64
 
 
 class _KillPolicy(_Strict):

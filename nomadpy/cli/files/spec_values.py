@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from typing import Any
 
@@ -66,4 +67,5 @@ def size_in_bytes(text: str) -> int | None:
     if match is None:
         return None
     number, unit, binary = match.groups()
-    return int(float(number) * (1024 if binary else 1000) ** _POWER[unit.lower()])
+    size = float(number) * (1024 if binary else 1000) ** _POWER[unit.lower()]
+    return int(size) if math.isfinite(size) else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.errors import CliError
@@ -11,7 +12,7 @@ from nomadpy.cli.files.spec_values import Spec, as_blocks, as_bytes, as_map, as_
 from nomadpy.cli.files.text_input import Number, read_json, with_numbers
 
 if TYPE_CHECKING:
-    from nomadpy.hcl.config_parser import Document
+    from nomadpy.hcl.config_parser import Document, Entry
     from nomadpy.hcl.expressions import Node
 
 
@@ -133,38 +134,45 @@ def _constraint(block: Any, name: str) -> Spec:
 
 
 def _hcl(text: str, name: str) -> Spec:
-    from nomadpy.hcl.config_parser import Part, read
+    from nomadpy.hcl.config_parser import read
     from nomadpy.hcl.diagnostics import HclError
 
     try:
         document = read(text, name=name)
     except HclError as error:
         raise CliError(error.message) from error
+    return _fields(document, document.body.entries, name, maps=("parameters",))
+
+
+def _fields(
+    document: Document, entries: Iterable[Entry], name: str, maps: tuple[str, ...] = ()
+) -> Spec:
+    """Blocks are collected in lists, except for `maps`."""
+    from nomadpy.hcl.config_parser import Part
+
     found: Spec = {}
-    for entry in document.body.entries:
-        value = _value(document, entry.value)
-        if isinstance(entry.value, Part) and entry.value.is_block and entry.name != "parameters":
-            found.setdefault(entry.name, []).append(value)
+    blocks: dict[str, list[Any]] = {}
+    for entry in entries:
+        key, value = entry.name, _value(document, entry.value, name)
+        is_listed = isinstance(entry.value, Part) and entry.value.is_block and key not in maps
+        if key in found and is_listed != (key in blocks):
+            raise CliError(f"{name}: {key!r} is both an attribute and a block; remove one")
+        if is_listed:
+            found[key] = blocks.setdefault(key, [])
+            found[key].append(value)
         else:
-            found[entry.name] = value
+            found[key] = value
     return found
 
 
-def _value(document: Document, node: Node) -> Any:
+def _value(document: Document, node: Node, name: str) -> Any:
     from nomadpy.hcl.config_parser import Part
     from nomadpy.hcl.expressions import Items, Literal
 
     if isinstance(node, Part):
-        fields: Spec = {}
-        for entry in node.entries:
-            value = _value(document, entry.value)
-            if isinstance(entry.value, Part) and entry.value.is_block:
-                fields.setdefault(entry.name, []).append(value)
-            else:
-                fields[entry.name] = value
-        return fields
+        return _fields(document, node.entries, name)
     if isinstance(node, Items):
-        return [_value(document, item) for item in node.items]
+        return [_value(document, item, name) for item in node.items]
     if not isinstance(node, Literal):
         return None
     is_number = isinstance(node.value, int | float) and not isinstance(node.value, bool)

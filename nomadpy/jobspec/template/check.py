@@ -94,6 +94,8 @@ def check_template(
         return _syntax_error(error.line, str(error).split(": ", 1)[-1])
     except (RecursionError, UnicodeError):
         return _syntax_error(1, "the template is nested too deeply, or is not valid UTF-8")
+    except ValueError:
+        return _syntax_error(1, limits.HUGE_NUMBER)
     calls = sorted(_calls(tree), key=lambda call: call[0].start)
     encoded, patterns = source.encode(), tuple(denied)
     problems: dict[str, Problem] = {}

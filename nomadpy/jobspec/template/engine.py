@@ -4,6 +4,7 @@ It has one author, and some of these names are internal to it. pyproject.toml th
 hashes in uv.lock. Review a new release before you change either.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -18,7 +19,7 @@ from gotpl import (
     TemplateSyntaxError,
     render,
 )
-from gotpl.parse import nodes
+from gotpl.parse import lexer, nodes
 from gotpl.parse.parser import parse_template
 from gotpl.parse.semantic import BUILTIN_FUNCTIONS
 from gotpl.runtime.gofmt import sprintf
@@ -44,6 +45,12 @@ __all__ = [
     "sprig_functions",
     "sprintf",
 ]
+
+# The lexer's pattern for octal numbers nests two repetitions, so 40 digits take hours to match. This one is equivalent.
+for _name in ("_NUMBER_PATTERN", "_COMPLEX_PATTERN"):
+    _pattern = getattr(lexer, _name).pattern
+    _linear = _pattern.replace(lexer._LEGACY_OCTAL_INTEGER, "0(?:_?[0-7])+")
+    setattr(lexer, _name, re.compile(_linear))
 
 
 def sprig_functions(**sources: Any) -> Mapping[str, Any]:

@@ -17,3 +17,5 @@ MAX_FILE = 1 << 20
 """Bytes of a file that templates read, be it their source or an input."""
 MAX_INPUTS = 1000
 """Different inputs of one task's templates."""
+HUGE_NUMBER = "the template has a number with too many digits"
+"""The template library lets Python's ValueError for these escape."""

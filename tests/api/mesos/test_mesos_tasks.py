@@ -56,3 +56,8 @@ def test_malformed_tasks_are_rejected_and_never_crash():
         except InvalidRequestError:
             rejected += 1
     assert 300 < rejected < 500
+
+
+def test_an_integer_beyond_64_bits_is_rejected():
+    with pytest.raises(InvalidRequestError, match="nanoseconds"):
+        converted({"value": "x"}, kill_policy={"grace_period": {"nanoseconds": 2**64}})

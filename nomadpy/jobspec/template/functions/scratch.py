@@ -9,8 +9,9 @@ from nomadpy.jobspec.template.inputs import TemplateError
 
 METHODS = ("Key", "Get", "Set", "SetX", "MapSet", "MapSetX", "MapValues")
 
-_TEXT = r'"(?:\\.|[^"\\])*"|`[^`]*`'
-_USE = re.compile(rf"{_TEXT}|/\*.*?\*/|(?<![\w.$])scratch(?=\.)", re.DOTALL)
+# An unterminated string or comment extends to the end, so that it is not scanned again from each later start.
+_TEXT = r'"(?:\\.|[^"\\])*(?:"|\\?\Z)|`[^`]*`|/\*.*?(?:\*/|\Z)'
+_USE = re.compile(rf"{_TEXT}|(?<![\w.$])scratch(?=\.)", re.DOTALL)
 
 
 class Scratch:
@@ -55,9 +56,7 @@ def in_parentheses(source: str, left: str, right: str) -> str:
     """Write `scratch.Set` as `(scratch).Set`, which means the same in Go and which the template language here needs."""
     if "scratch." not in source:
         return source
-    action = re.compile(
-        rf"{re.escape(left)}(?:/\*.*?\*/|{_TEXT}|(?!{re.escape(right)})[^\"`])*", re.DOTALL
-    )
+    action = re.compile(rf"{re.escape(left)}(?:{_TEXT}|(?!{re.escape(right)})[^\"`])*", re.DOTALL)
 
     def replaced(found: re.Match[str]) -> str:
         return "(scratch)" if found[0] == "scratch" else found[0]

@@ -29,6 +29,8 @@ _AMBIGUOUS = re.compile(
 )
 _STRING = "tag:yaml.org,2002:str"
 _PLAIN = "!plain"
+_MAX_DEPTH = 200
+"""Deep nesting takes the C loader quadratic time, and overflows its stack."""
 
 
 def scalar(text: str) -> Any:
@@ -62,7 +64,12 @@ def load(text: str) -> Any:
     """The first document. Raises TemplateError, also for an alias: a few of them can expand to gigabytes."""
     try:
         # The C loader has no hook for aliases, so they are looked for in a pass of their own.
+        depth = 0
         for event in yaml.parse(text, Loader=_Loader):
+            depth += isinstance(event, yaml.CollectionStartEvent)
+            depth -= isinstance(event, yaml.CollectionEndEvent)
+            if depth > _MAX_DEPTH:
+                raise TemplateError(f"parseYAML: nested more than {_MAX_DEPTH} levels deep")
             if isinstance(event, yaml.AliasEvent):
                 raise TemplateError(
                     "parseYAML: aliases are not supported; repeat the value instead"

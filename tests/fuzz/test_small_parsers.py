@@ -1,0 +1,140 @@
+"""Seeded fuzzing of parsers that have no fuzz test of their own, and the inputs that once broke them."""
+
+import contextlib
+import random
+import re
+
+import pytest
+
+from nomadpy.agent.artifact import s3_prefix
+from nomadpy.agent.proxy import exposed
+from nomadpy.agent.template.messages import RenderRequest, Source
+from nomadpy.agent.template.rendering import render
+from nomadpy.api_client.errors import CliError
+from nomadpy.backups import s3
+from nomadpy.cli.files.job_lines import JobLines
+from nomadpy.cli.files.spec_values import size_in_bytes
+from nomadpy.cli.files.volume_spec import read_spec
+from nomadpy.jobspec.config_expressions import evaluated
+from nomadpy.jobspec.template.check import check_template
+from nomadpy.jobspec.template.functions import yaml_text
+from nomadpy.jobspec.template.functions.scratch import in_parentheses
+from nomadpy.jobspec.template.inputs import TemplateError
+from nomadpy.models.images import parse_reference
+from nomadpy.models.nodes.host_ports import port_range
+from nomadpy.pki.certificate_ids import parse_serial
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.server.job_logs.filters import moment_ns
+from nomadpy.server.usage.parameters import history_window
+
+NOW_S = 1_800_000_000
+HUGE = "9" * 4400
+TOKENS = [HUGE, "\0", "\n", "", *'1e99999 -1 0 ² nan null [ ( { } " ${ {{ = : %'.split()]
+JOB = 'job "a" {\n group "g" {\n task "t" {\n driver = "x"\n}\n}\n}'
+MESSAGE = '* group "g": task "t": unknown driver "x"'
+LISTING = '<?xml version="1.0" encoding="UTF-8"?><L><Contents><Key>a</Key></Contents></L>'
+
+# Each parser, a valid input, and its documented errors.
+PARSERS = {
+    "config expression": (
+        lambda text: evaluated([text], {"A": "2"}),
+        'max(A, 3) > 2 ? upper(1) : substr("abc", 1, -1)',
+        (),
+    ),
+    "exposed path": (
+        lambda text: exposed.route(text.encode(), {"/health": 1}),
+        "GET /health?a=1 HTTP/1.1\r\nHost: a\r\n\r\n",
+        (),
+    ),
+    "image reference": (parse_reference, f"nomadpy.internal/web@sha256:{'a' * 64}", ()),
+    "job lines": (lambda text: JobLines("a", text, "hcl2").annotate(MESSAGE), JOB, ()),
+    "job message": (JobLines("a", JOB, "hcl2").annotate, MESSAGE, ()),
+    "log time": (
+        lambda text: moment_ns("since", text, NOW_S * 10**9),
+        "2026-01-31T22:00:00+01:00",
+        InvalidRequestError,
+    ),
+    "port range": (port_range, "8000-8999", ()),
+    "S3 backup name": (s3._parse, "a/nomadpy-global-20260131T220000.123Z-7-0a1b2c3d.snap.age", ()),
+    "serial number": (parse_serial, "1f:2A", InvalidRequestError),
+    "size": (size_in_bytes, "1.5 GiB", ()),
+    "template": (check_template, '{{ with secret "a/b" }}{{ index .Data 1 }}{{ end }}', ()),
+    "usage window": (
+        lambda text: history_window(
+            dict(zip(("since", "step"), text.split(), strict=False)), NOW_S
+        ),
+        "2d 1h",
+        InvalidRequestError,
+    ),
+    "YAML": (yaml_text.load, "a: [1, 0x1f, 1e3, ~]\nb:\n  - c: d", TemplateError),
+}
+
+
+def mutations(sample):
+    rng, words = random.Random(1), re.findall(r"\w+|\W", sample)
+    for _ in range(150):
+        changed = list(words)
+        for _ in range(rng.randint(1, 2)):
+            changed[rng.randrange(len(words))] = rng.choice(TOKENS + words)
+        yield "".join(changed)
+
+
+@pytest.mark.parametrize("name", PARSERS)
+def test_a_parser_raises_only_its_documented_error(name):
+    parse, sample, errors = PARSERS[name]
+    assert parse(sample) is not None
+    for text in mutations(sample):
+        with contextlib.suppress(errors):
+            parse(text)
+
+
+def test_a_bucket_listing_is_parsed_or_rejected(tmp_path):
+    file = tmp_path / "listing"
+    encodings = (LISTING.replace("UTF-8", name) for name in ("UTF-7", "unknown"))
+    for text in (*encodings, *mutations(LISTING)):
+        file.write_text(text)
+        with contextlib.suppress(s3_prefix.ArtifactError):
+            s3_prefix._parse_listing(file)
+
+
+def test_a_huge_exponent_is_not_expanded_into_digits():
+    expressions = ["A + 1e999999", "strlen(1e-999999)", 'substr("a", 1e999999999, 1)']
+    found = evaluated([*expressions, "max(1e999999)"], {"A": "1"})
+    assert found == {expressions[0]: "Inf", expressions[1]: "1", "max(1e999999)": "Inf"}
+
+
+def test_a_huge_number_in_a_template_is_an_error():
+    text = f"{{{{ {HUGE} }}}}"
+    assert "too many digits" in check_template(text).problems[0].message
+    assert "too many digits" in render(RenderRequest(source=Source(text=text))).error
+
+
+def test_deeply_nested_yaml_is_rejected():
+    with pytest.raises(TemplateError, match="more than 200 levels"):
+        yaml_text.load("[" * 300 + "]" * 300)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'capability = "x"\ncapability {\n}',
+        'capability {\n}\ncapability = "x"',
+        "backup {\nkeep = 1\nkeep {\n}\n}",
+    ],
+)
+def test_a_volume_field_cannot_be_both_an_attribute_and_a_block(text):
+    with pytest.raises(CliError, match="both an attribute and a block"):
+        read_spec(f'name = "a"\n{text}', name="volume.hcl")
+
+
+def test_a_long_octal_number_in_a_template_does_not_hang_the_lexer():
+    zeros = "0" * 100
+    assert render(RenderRequest(source=Source(text=f"{{{{ {zeros}1_7 }}}}"))).output == b"15"
+    assert "bad number syntax" in check_template(f"{{{{ {zeros}8 }}}}").problems[0].message
+
+
+@pytest.mark.parametrize("unit", ["/* ", '{{\\"'])
+def test_unterminated_comments_and_strings_in_a_template_are_scanned_once(unit):
+    """Scanning from each start would take tens of minutes."""
+    text = "scratch. {{ " + unit * 250_000
+    assert in_parentheses(text, "{{", "}}") == text
