@@ -1,8 +1,9 @@
 """nomadpy: a distributed orchestrator that is compatible with Nomad's API."""
 
 import sys
-from typing import TYPE_CHECKING
 
+# mypy knows the name; importing typing itself would cost half a megabyte in every task supervisor.
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 

@@ -39,4 +39,4 @@ def test_it_imports_without_site_packages():
     )
     loaded = subprocess.check_output([sys.executable, "-I", "-S", "-c", script], text=True).split()
     assert "ctypes" in loaded
-    assert {"asyncio", "logging", "platform"}.isdisjoint(loaded)
+    assert {"asyncio", "logging", "platform", "typing"}.isdisjoint(loaded)
