@@ -100,10 +100,10 @@ class _Reader:
 
     def block(self, kind: type[msgspec.Struct], part: Part, path: str, out: Layer) -> None:
         """Read the settings of a block into `out`."""
-        fields, text = _fields(kind), self._document.text
+        fields = _fields(kind)
         for entry in part.entries:
             known = fields.get(entry.name.lower())
-            origin = f"{text.name}:{text.place(entry.start)[0]}"
+            origin = self._origin(entry)
             if known is None and kind is Plugin:
                 # Nomad ignores driver settings outside of `config`; unused.py warns about them.
                 self._parsed.origins[f"{path}.{entry.name}"] = origin
@@ -120,6 +120,10 @@ class _Reader:
             inner = f"{path}.{wire}" if path else wire
             self._parsed.origins[inner] = origin
             self._setting(hint_type, wire, entry, inner, out)
+
+    def _origin(self, entry: Entry) -> str:
+        text = self._document.text
+        return f"{text.name}:{text.place(entry.start)[0]}"
 
     def _setting(self, hint: Any, name: str, entry: Entry, path: str, out: Layer) -> None:
         kind = _without_none(hint)
@@ -151,17 +155,28 @@ class _Reader:
         elif value_kind is Any:
             for part in parts:
                 _deep(out, self._free(part))
-        elif name in ("consul", "vault") and not entry.labels and not _holds_labels(parts):
-            # These may stand without a label, which then is "default". Nomad names Vault clusters with a setting.
-            for block in map(self._free, parts):
-                label = str(block.get("name") or "") if name == "vault" else ""
-                _deep(out.setdefault(label or "default", {}), block)
+        elif name in ("consul", "vault"):
+            for label, part in self._clusters(name, entry, value_kind):
+                _deep(out.setdefault(label, {}), self._free(part))
+                origins = self._parsed.origins
+                origins[f"{path}.{label}"] = self._origin(entry)
+                for inner in part.entries:
+                    origins[f"{path}.{label}.{inner.name.lower()}"] = self._origin(inner)
         else:
             for label, part in self._labeled(entry, value_kind):
                 if isinstance(value_kind, type) and issubclass(value_kind, msgspec.Struct):
                     self.block(value_kind, part, f"{path}.{label}", out.setdefault(label, {}))
                 else:
                     _deep(out.setdefault(label, {}), self._free(part))
+
+    def _clusters(self, name: str, entry: Entry, kind: Any) -> list[tuple[str, Part]]:
+        """Return `consul` or `vault` blocks by cluster: their label, Vault's `name` setting, or "default"."""
+        parts = self._document.blocks(entry)
+        if entry.labels or _holds_labels(parts):
+            return self._labeled(entry, kind)
+        if name == "consul":
+            return [("default", part) for part in parts]
+        return [(str(self._free(part).get("name") or "default"), part) for part in parts]
 
     def _labeled(self, entry: Entry, kind: Any) -> list[tuple[str, Part]]:
         """Blocks by label. HCL 1 also takes the label as a key inside: `host_volume { "a" = { ... } }`."""

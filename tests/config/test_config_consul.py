@@ -65,3 +65,37 @@ def test_json_files_may_wrap_blocks_in_lists():
     assert consul_of(config).ssl is True
     identity = identity_settings(config).consul_task
     assert (identity.aud, identity.ttl) == (["consul.io"], 3600 * 10**9)
+
+
+def test_consul_and_vault_warnings_cite_the_line_of_their_setting():
+    lines = [
+        "consul {",
+        '  Address = "10.0.0.1:8500"',
+        '  timeout = "soon"',
+        "}",
+        'consul "eu" {}',
+        "vault {",
+        "  enabled = true",
+        '  token = "x"',
+        '  adress = "x"',
+        "}",
+        "vault {",
+        '  name = "eu"',
+        '  address = "https://vault.example.com"',
+        "}",
+        "consul { resolve_dns = true }",
+    ]
+    warnings = unused_settings(load_text("\n".join(lines) + "\n" + BASE))
+    assert sorted(" ".join(warning.split()[:3]) for warning in warnings) == [
+        "config.hcl:13: vault.eu.address has",
+        "config.hcl:2: consul.address has",
+        "config.hcl:3: consul.timeout must",
+        'config.hcl:5: consul "eu"',
+        "config.hcl:8: vault.token has",
+        "config.hcl:9: vault has",
+    ]
+
+
+def test_a_consul_error_cites_the_line_of_its_setting():
+    with pytest.raises(ConfigError, match=r"config\.hcl:4: consul\.dns_port must be between"):
+        load_text(BASE + "consul {\ndns_port = 70000\n}\nconsul { builtin = true }")

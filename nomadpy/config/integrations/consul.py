@@ -7,12 +7,13 @@ stay without effect, and mistakes in them stay warnings, until `external` or `bu
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from functools import partial
 
 import msgspec
 
 from nomadpy.config.addresses import is_ip
-from nomadpy.config.integrations.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block, setting_origin
 from nomadpy.config.model import Config
 from nomadpy.models.base import Duration
 
@@ -150,37 +151,7 @@ def consul_errors(config: Config) -> list[str]:
     block, problems = _decoded(config)
     if not (block.builtin or block.external):
         return []
-    if block.builtin and block.external:
-        problems.append(
-            "consul.builtin and consul.external cannot both be true; set only external on nodes that run a Consul agent"
-        )
-    problems += [
-        f"consul.{name} must be between 1 and 65535"
-        for name in ("http_port", "dns_port")
-        if not 0 < getattr(block, name) < 65536
-    ]
-    problems += [
-        f"consul.{name} must not be negative" for name in _API_LIMITS if getattr(block, name) < 0
-    ]
-    problems += [
-        f"consul.anonymous_access contains {kind!r}; choose from {', '.join(ACCESS_KINDS)}"
-        for kind in block.anonymous_access or ()
-        if kind not in ACCESS_KINDS
-    ]
-    problems += [
-        f"consul.bind_addresses contains {address!r}, which is not an IP address"
-        for address in block.bind_addresses
-        if not is_ip(address)
-    ]
-    if block.external and bool(block.cert_file) != bool(block.key_file):
-        problems.append("consul.cert_file and consul.key_file must be set together")
-    if block.external and block.address and not _ADDRESS.fullmatch(block.address):
-        problems.append("consul.address must be HOST:PORT, https://HOST:PORT or unix:///PATH")
-    if block.timeout <= 0:
-        problems.append("consul.timeout must be greater than zero")
-    if block.name != "default":
-        problems.append('only one Consul cluster is supported, and consul.name must be "default"')
-    return [config.origin("consul") + problem for problem in problems]
+    return problems + [_origin(config, name) + problem for name, problem in _conflicts(block)]
 
 
 def consul_warnings(config: Config) -> list[str]:
@@ -189,22 +160,63 @@ def consul_warnings(config: Config) -> list[str]:
     names = [name.lower() for name in config.consul.get("default", {})]
     lines = [] if block.builtin or block.external else problems
     lines += [
-        f'consul "{label}" has no effect: only one Consul cluster is supported'
+        f'{setting_origin(config, "consul", label)}consul "{label}" has no effect: only one Consul cluster is supported'
         for label in config.consul
         if label != "default"
     ]
     if block.external:
         lines += [
-            f"consul.{name} has no effect: {_WITHOUT_EFFECT[name]}"
+            f"{_origin(config, name)}consul.{name} has no effect: {_WITHOUT_EFFECT[name]}"
             for name in names
             if name in _WITHOUT_EFFECT
         ]
     elif ignored := [name for name in names if name not in {*_BUILT_IN, *_IDENTITIES, "external"}]:
+        name = "address" if "address" in ignored else ignored[0]
         lines.append(
-            f"consul.{'address' if 'address' in ignored else ignored[0]} has no effect: set consul.external = true to "
+            f"{_origin(config, name)}consul.{name} has no effect: set consul.external = true to "
             "register services in your Consul and read templates from it"
         )
-    return [config.origin("consul") + line for line in lines]
+    return lines
+
+
+def _conflicts(block: Consul) -> Iterator[tuple[str, str]]:
+    """Yield the name of each setting that is out of range or contradicts another, and the message."""
+    if block.builtin and block.external:
+        yield (
+            "builtin",
+            "consul.builtin and consul.external cannot both be true; set only external on nodes that run a Consul agent",
+        )
+    for name in ("http_port", "dns_port"):
+        if not 0 < getattr(block, name) < 65536:
+            yield name, f"consul.{name} must be between 1 and 65535"
+    for name in _API_LIMITS:
+        if getattr(block, name) < 0:
+            yield name, f"consul.{name} must not be negative"
+    for kind in block.anonymous_access or ():
+        if kind not in ACCESS_KINDS:
+            yield (
+                "anonymous_access",
+                f"consul.anonymous_access contains {kind!r}; choose from {', '.join(ACCESS_KINDS)}",
+            )
+    for address in block.bind_addresses:
+        if not is_ip(address):
+            yield (
+                "bind_addresses",
+                f"consul.bind_addresses contains {address!r}, which is not an IP address",
+            )
+    if block.external and bool(block.cert_file) != bool(block.key_file):
+        name = "cert_file" if block.cert_file else "key_file"
+        yield name, "consul.cert_file and consul.key_file must be set together"
+    if block.external and block.address and not _ADDRESS.fullmatch(block.address):
+        yield "address", "consul.address must be HOST:PORT, https://HOST:PORT or unix:///PATH"
+    if block.timeout <= 0:
+        yield "timeout", "consul.timeout must be greater than zero"
+    if block.name != "default":
+        yield "name", 'only one Consul cluster is supported, and consul.name must be "default"'
+
+
+def _origin(config: Config, name: str) -> str:
+    return setting_origin(config, "consul", "default", name)
 
 
 def _decoded(config: Config) -> tuple[Consul, list[str]]:
@@ -214,4 +226,4 @@ def _decoded(config: Config) -> tuple[Consul, list[str]]:
         for name, value in raw.items()
         if name.lower() not in {*_WITHOUT_EFFECT, *_IDENTITIES}
     }
-    return decode_block(Consul, used, "consul")
+    return decode_block(Consul, used, "consul", partial(_origin, config))

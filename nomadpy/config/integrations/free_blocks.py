@@ -7,19 +7,30 @@ decides whether it is an error or a warning.
 from __future__ import annotations
 
 import typing
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 import msgspec
 
+from nomadpy.config.model import Config
 from nomadpy.config.read import read_plain
 from nomadpy.hcl.suggest import did_you_mean
 
 Block = TypeVar("Block", bound=msgspec.Struct)
 
 
-def decode_block(kind: type[Block], raw: Any, path: str) -> tuple[Block, list[str]]:
-    """Return the block with its valid settings, and a message for each invalid one. Messages never contain values."""
+def setting_origin(config: Config, block: str, label: str, name: str = "") -> str:
+    """Return where a setting of a `consul` or `vault` block was set, or else where the block is. See Config.origin."""
+    return config.origin(f"{block}.{label}.{name.lower()}") or config.origin(f"{block}.{label}")
+
+
+def decode_block(
+    kind: type[Block], raw: Any, path: str, origin: Callable[[str], str] = lambda _: ""
+) -> tuple[Block, list[str]]:
+    """Return the block with its valid settings, and a message for each invalid one. Messages never contain values.
+
+    origin: returns the prefix for messages about a setting.
+    """
     if isinstance(raw, list) and raw:  # JSON files may wrap a block in a list.
         raw = raw[-1]
     if not isinstance(raw, Mapping):
@@ -30,17 +41,18 @@ def decode_block(kind: type[Block], raw: Any, path: str) -> tuple[Block, list[st
     for key, value in raw.items():
         name = key.lower()
         if name not in hints:
-            problems.append(f"{path} has no setting {key!r}. {did_you_mean(key, hints)}".rstrip())
+            hint = did_you_mean(key, hints)
+            problems.append(f"{origin(name)}{path} has no setting {key!r}. {hint}".rstrip())
         elif value is None or value == "":
             continue
         elif inner := _block_type(hints[name]):
             values[name], more = decode_block(inner, value, f"{path}.{name}")
-            problems += more
+            problems += [origin(name) + problem for problem in more]
         else:
             try:
                 values[name] = read_plain(hints[name], value)
             except ValueError as problem:
-                problems.append(f"{path}.{name} must be {problem}")
+                problems.append(f"{origin(name)}{path}.{name} must be {problem}")
     return kind(**values), problems
 
 

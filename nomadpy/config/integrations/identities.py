@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy.config.integrations.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block, setting_origin
 from nomadpy.config.model import Config
 from nomadpy.models.base import Duration
 
@@ -55,7 +55,8 @@ def _read(config: Config) -> tuple[IdentitySettings, list[str]]:
         # Without an audience of its own, the token would also be valid for this cluster's API.
         if not problems and not identity.aud:
             problems = [f'{block}.{name} requires aud, such as ["{block}.io"]']
-        warnings.extend(f"{config.origin(block)}{one}; ignoring the block" for one in problems)
+        origin = setting_origin(config, block, cluster, name)
+        warnings.extend(f"{origin}{one}; ignoring the block" for one in problems)
         return None if problems else identity
 
     vault = {

@@ -6,13 +6,14 @@ Released versions ignored these blocks, so nothing in them is an error: an inval
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy.config.integrations.free_blocks import decode_block
+from nomadpy.config.integrations.free_blocks import decode_block, setting_origin
 from nomadpy.config.model import Config
 
 DEFAULT_CLUSTER = "default"
@@ -67,8 +68,11 @@ def vault_warnings(config: Config) -> list[str]:
     for name, raw in config.vault.items():
         cluster, problems = _decoded(config, name, raw)
         lines += problems
-        lines += _conflicts(cluster, _path(name), {key.lower() for key in raw})
-    return [config.origin("vault") + line for line in lines]
+        lines += [
+            f"{setting_origin(config, 'vault', name, setting)}{_path(name)}.{setting} {problem}"
+            for setting, problem in _conflicts(cluster, {key.lower() for key in raw})
+        ]
+    return lines
 
 
 def cluster_from_environment(environment: Mapping[str, str]) -> VaultCluster:
@@ -103,16 +107,17 @@ def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCl
     path = _path(name)
     skipped = {*_WITHOUT_EFFECT, "mount", "default_identity"}  # identities.py reads the last one.
     plain = {key: value for key, value in raw.items() if key.lower() not in skipped}
-    cluster, problems = decode_block(VaultCluster, plain, path)
+    origin = partial(setting_origin, config, "vault", name)
+    cluster, problems = decode_block(VaultCluster, plain, path, origin)
     versions: dict[str, int] = {}
     for label, block in _labeled(raw.get("mount", {})):
         place = f"{path}.mount.{label}"
         mount, more = decode_block(_Mount, block, place)
-        problems += more
+        problems += [origin("mount") + problem for problem in more]
         if mount.version in (1, 2):
             versions[label.strip("/")] = mount.version
         else:
-            problems.append(f"{place}.version must be 1 or 2")
+            problems.append(f"{origin('mount')}{place}.version must be 1 or 2")
     builtin = cluster.builtin
     if builtin is None:
         builtin = config.dev_mode and name == DEFAULT_CLUSTER and cluster.enabled is None
@@ -126,28 +131,35 @@ def _labeled(blocks: Any) -> Iterator[tuple[str, Any]]:
         yield from one.items() if isinstance(one, Mapping) else [("", one)]
 
 
-def _conflicts(cluster: VaultCluster, path: str, names: set[str]) -> Iterator[str]:
+def _conflicts(cluster: VaultCluster, names: set[str]) -> Iterator[tuple[str, str]]:
+    """Yield the name of each setting that cannot work as written, and what is wrong with it."""
     if cluster.kv_versions and not cluster.builtin:
-        yield f"{path}.mount has no effect: it requires builtin = true"
+        yield "mount", "has no effect: it requires builtin = true"
     if cluster.builtin:
         if "address" in names:
-            yield f"{path}.address has no effect: secrets are read from variables; set enabled = true and remove builtin to use your Vault"
+            yield (
+                "address",
+                "has no effect: secrets are read from variables; set enabled = true and remove builtin to use your Vault",
+            )
         return
     if not cluster.enabled:
         if "address" in names and cluster.enabled is None:
-            yield f"{path}.address has no effect: set enabled = true to use your Vault"
+            yield "address", "has no effect: set enabled = true to use your Vault"
         return
     for name, reason in _WITHOUT_EFFECT.items():
         if name in names:
-            yield f"{path}.{name} has no effect: {reason}"
+            yield name, f"has no effect: {reason}"
     waits = "tasks that use Vault will wait"
     if not is_valid_address(cluster.address):
-        yield f"{path}.address must be a URL such as https://vault.example.com:8200; {waits}"
+        yield "address", f"must be a URL such as https://vault.example.com:8200; {waits}"
     if bool(cluster.cert_file) != bool(cluster.key_file):
-        yield f"{path}.cert_file and {path}.key_file must be set together"
+        given, missing = (
+            ("cert_file", "key_file") if cluster.cert_file else ("key_file", "cert_file")
+        )
+        yield given, f"must be set together with {missing}"
     for name in ("ca_file", "ca_path", "cert_file", "key_file"):
         if (file := getattr(cluster, name)) and not _exists(file):
-            yield f"{path}.{name} {file!r} does not exist; {waits}"
+            yield name, f"{file!r} does not exist; {waits}"
 
 
 def _exists(file: str) -> bool:
