@@ -20,7 +20,6 @@ from nomadpy.demo.temporary import folder_of_demo, stop_jobs, until_interrupted
 from nomadpy.runtime.clock import SystemClock
 
 USUAL_HTTP = 4646
-USUAL_PROXY = Ports().web
 INSTANCES = 3
 """The count in shop/jobs/web.hcl."""
 _ACCESS_CONTROL = "acl {\n  enabled = true\n}\n"

@@ -124,7 +124,6 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     http_address: str = ""
     bootstrap_expect: int = 1
     retry_join: list[str] = []
-    retry_interval_s: float = 1.0
     schedulers: int = 1
     scheduler_types: tuple[str, ...] = SCHEDULER_TYPES
     evaluations_at_once: int = 16
@@ -148,7 +147,6 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     job_max_priority: int = 100
     job_max_count: int = MAX_COUNT
     image_limit_mb: int = DEFAULT_LIMIT_MB
-    job_max_source_bytes: int = 1_000_000
     task_certificate_ttl_s: float = 86_400.0
     node_certificate_ttl_s: float = 90 * 86_400.0
     leader_wait_s: float = 8.0

@@ -20,9 +20,6 @@ from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.services import SILENT, details_of
 
-CHECK_TABLES = (schema.NODES.name, schema.SERVICE_DETAILS.name, schema.CATALOG_NODES.name)
-"""The tables whose changes can alter the result of `check_status`."""
-
 _NO_DETAILS = ServiceDetails()
 
 
