@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import os
 import ssl
 from collections.abc import Mapping
 from typing import Any
@@ -14,6 +13,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from nomadpy.agent.connection_errors import describe_failure
 from nomadpy.config.integrations.consul import Consul
 from nomadpy.pki.pem import client_context, load_certificate
 from nomadpy.runtime.errors import (
@@ -164,15 +164,8 @@ def _tls_context(settings: Consul) -> ssl.SSLContext:
 
 
 def _describe(cause: Exception) -> str:
-    """The text of aiohttp's errors may include request headers, so it is not used."""
     if isinstance(cause, TimeoutError):
         return "timed out"
     if isinstance(cause, aiohttp.ClientConnectorCertificateError):
         return "its certificate is not trusted; check consul.ca_file"
-    if isinstance(cause, aiohttp.ClientSSLError):
-        return "the TLS handshake failed"
-    if isinstance(cause, aiohttp.ClientConnectorDNSError):
-        return "its name does not resolve"
-    if isinstance(cause, OSError) and cause.errno:
-        return os.strerror(cause.errno).lower()
-    return f"the request failed ({type(cause).__name__})"
+    return describe_failure(cause)

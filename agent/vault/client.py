@@ -14,6 +14,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from nomadpy.agent.connection_errors import describe_failure
 from nomadpy.config.integrations.vault import VaultCluster, is_valid_address
 from nomadpy.pki.pem import load_certificate, plain_path
 from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError
@@ -262,13 +263,6 @@ def _tls_context(cluster: VaultCluster) -> ssl.SSLContext:
 
 
 def _describe(cause: Exception) -> str:
-    """The text of aiohttp's other errors may include the request's headers."""
     if isinstance(cause, aiohttp.ClientConnectorCertificateError):
         return f"its certificate is not trusted ({getattr(cause.certificate_error, 'verify_message', '')})"
-    if isinstance(cause, aiohttp.ClientSSLError):
-        return "the TLS handshake failed"
-    if isinstance(cause, aiohttp.ClientConnectorDNSError):
-        return "its name does not resolve"
-    if isinstance(cause, OSError) and cause.errno:
-        return os.strerror(cause.errno).lower()
-    return f"the request failed ({type(cause).__name__})"
+    return describe_failure(cause)
