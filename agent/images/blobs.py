@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import os
 import shutil
 import weakref
 from collections.abc import AsyncIterator, Iterable, Mapping
@@ -18,6 +17,7 @@ from typing import NamedTuple
 
 from nomadpy.models.images import DIGEST, Blob
 from nomadpy.runtime import logs
+from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -174,18 +174,10 @@ def _write(part: Path, offset: int, data: bytes, remaining_bytes: int) -> None:
 
 
 def _publish(part: Path, path: Path) -> None:
-    _sync(part)
+    sync_path(part)
     part.replace(path)
     for directory in path.parents[:3]:
-        _sync(directory)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_path(directory)
 
 
 def _read(path: Path, offset: int) -> bytes:

@@ -22,8 +22,13 @@ def replace_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -
             temporary.unlink()
         raise
     if fsync:
-        directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_path(path.parent)
+
+
+def sync_path(path: Path) -> None:
+    """Flush a file's contents, or a directory's entries, to disk. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -15,6 +15,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from nomadpy.models.gotime import from_ns
+from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.server.core import Core
 from nomadpy.state.engine.snapshot import Snapshot
@@ -85,7 +86,7 @@ class SnapshotFolder:
                     "written"
                 )
             aside.rename(path)
-            _sync_folder(self._path)
+            sync_path(self._path)
         except BaseException:
             with contextlib.suppress(OSError):
                 aside.unlink(missing_ok=True)
@@ -132,11 +133,3 @@ def _forget_cached(descriptor: int) -> None:
     """
     with contextlib.suppress(OSError):
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def _sync_folder(path: Path) -> None:
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
