@@ -30,7 +30,7 @@ from nomadpy.models.calls import (
     ClientAllocsRequest,
     UpdateAllocsRequest,
 )
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.caller import Caller
@@ -300,7 +300,7 @@ class AllocSync:
                 options=QueryOptions(min_index=index, wait_ns=int(WAIT_S * _SECOND)),
                 held=self._listed,
             ),
-            timeout_s=WAIT_S * 17 / 16 + _CALL_TIMEOUT_S,
+            timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S,
         )
         return reply
 

@@ -19,6 +19,7 @@ from nomadpy.agent.template.watches import Read, Reading
 from nomadpy.config.integrations.consul import Consul
 from nomadpy.jobspec.template.inputs import Input
 from nomadpy.models.consul.catalog import EXTERNAL_ATTRIBUTE
+from nomadpy.models.envelope import longest_wait_s
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
@@ -117,7 +118,7 @@ class ExternalConsul:
                 query=query,
                 token=await self.tokens.get(workload) if workload else "",
                 # Consul adds up to a sixteenth to the wait.
-                wait_s=QUERY_S * 17 / 16 if "index" in query else 0,
+                wait_s=longest_wait_s(QUERY_S) if "index" in query else 0,
             )
         except PermissionDeniedError:
             if workload is not None:

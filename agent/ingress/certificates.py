@@ -14,7 +14,7 @@ import msgspec
 from nomadpy.agent.ingress.backends import digest
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.network.certificates import Bundle, Bundles, BundlesRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import web_certificates
@@ -57,7 +57,9 @@ class Certificates:
             )
             try:
                 answer = await self._caller.call(
-                    web_certificates.BUNDLES, request, timeout_s=WAIT_S * 17 / 16 + _CALL_TIMEOUT_S
+                    web_certificates.BUNDLES,
+                    request,
+                    timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S,
                 )
             except NomadError as error:
                 log.warning("failed to fetch ingress certificates", error=error.message)

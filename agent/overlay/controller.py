@@ -19,7 +19,7 @@ from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.config.cluster_network import ClientNetworkBlock
 from nomadpy.models.calls import NetworkChanges, NetworkChangesRequest, SubnetClaimRequest
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, PROBLEM_ATTRIBUTE, Endpoint
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
@@ -128,7 +128,7 @@ class Overlay:
             )
             try:
                 update = await self._caller.call(
-                    overlay.CHANGES, request, timeout_s=WAIT_S * 17 / 16 + _CALL_TIMEOUT_S
+                    overlay.CHANGES, request, timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S
                 )
             except NomadError as error:
                 log.warning("failed to fetch cluster network changes", error=error.message)

@@ -22,7 +22,7 @@ from nomadpy.agent.policy.view import Port, View
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls.network_policy import AddressBindRequest, EndpointsRequest
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
@@ -235,7 +235,7 @@ class PolicyEnforcer:
             ),
         )
         changes = await self._caller.call(
-            network_policy.ENDPOINTS, request, timeout_s=_WAIT_S * 17 / 16 + _CALL_TIMEOUT_S
+            network_policy.ENDPOINTS, request, timeout_s=longest_wait_s(_WAIT_S) + _CALL_TIMEOUT_S
         )
         if allow_stale and changes.index < view.index:
             return False

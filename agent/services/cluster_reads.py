@@ -10,7 +10,7 @@ import msgspec
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import Read
-from nomadpy.models.envelope import Answer
+from nomadpy.models.envelope import Answer, longest_wait_s
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.method import Method
@@ -31,8 +31,7 @@ class ClusterReads:
         """Query as the task, replacing any token in the request. Raises NomadError."""
         token = await self._credentials.identity(alloc, task)
         options = msgspec.structs.replace(request.options, token=token)
-        # Servers add up to a sixteenth to the time that a blocking query waits.
-        wait_s = options.wait_ns / 1_000_000_000 * 17 / 16
+        wait_s = longest_wait_s(options.wait_ns / 1_000_000_000)
         return await self._caller.call(
             method,
             msgspec.structs.replace(request, options=options),

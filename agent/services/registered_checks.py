@@ -16,7 +16,7 @@ from nomadpy.agent.services.probes import Probes
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import CheckStatus, Probe
 from nomadpy.models.consul.probes import NodeProbe, ProbeReport
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.jobs.service import ServiceCheck
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import catalog
@@ -82,7 +82,7 @@ class RegisteredChecks:
             node_id=node_id, secret_id=secret_id, mark=mark, options=options
         )
         found = await self._caller.call(
-            catalog.NODE_PROBES, request, timeout_s=WAIT_S * 17 / 16 + _CALL_TIMEOUT_S
+            catalog.NODE_PROBES, request, timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S
         )
         self._recorded = {(one.namespace, one.check_id, one.probe): one for one in found.probes}
         return found.mark

@@ -62,3 +62,8 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     last_contact_ms: int = -1
     known_leader: bool = True
     next_token: str = ""
+
+
+def longest_wait_s(wait_s: float) -> float:
+    """Return how long a blocking query can take. Servers, like Consul, add up to a sixteenth as jitter."""
+    return wait_s * 17 / 16

@@ -9,7 +9,7 @@ from typing import TypeVar
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import NameTable, ProxyTable, ProxyTableRequest
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.method import Method
@@ -55,7 +55,7 @@ async def tables(
         )
         try:
             answer = await caller.call(
-                method, request, timeout_s=wait_s * 17 / 16 + _CALL_TIMEOUT_S
+                method, request, timeout_s=longest_wait_s(wait_s) + _CALL_TIMEOUT_S
             )
         except UnsupportedError:
             yield None
