@@ -324,9 +324,9 @@ COMMANDS: dict[str, Entry] = {
     "volume init": Entry("volume", "init", "Create an example volume specification"),
     "volume move": Entry("volume_backup", "move", "Move a host volume to another node"),
     "volume register": Entry("volume", "register", "Register existing storage as a volume"),
-    "volume snapshot create": Entry("csi_volume", "snapshot_create", "Snapshot a CSI volume"),
-    "volume snapshot delete": Entry("csi_volume", "snapshot_delete", "Delete a CSI snapshot"),
-    "volume snapshot list": Entry("csi_volume", "snapshot_list", "List CSI snapshots"),
+    "volume snapshot create": Entry("csi_snapshot", "snapshot_create", "Snapshot a CSI volume"),
+    "volume snapshot delete": Entry("csi_snapshot", "snapshot_delete", "Delete a CSI snapshot"),
+    "volume snapshot list": Entry("csi_snapshot", "snapshot_list", "List CSI snapshots"),
     "volume status": Entry("volume", "status", "List volumes or show a volume's status"),
     "waste": Entry("waste", "waste", "Compare reserved and used resources"),
 }

@@ -1,4 +1,4 @@
-"""The CSI side of the `volume` commands, and the commands that only CSI volumes have."""
+"""The CSI side of the `volume` commands, including `volume deregister` and `volume detach`."""
 
 from __future__ import annotations
 
@@ -8,16 +8,15 @@ from typing import Any
 from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.job.status import allocs_table
-from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace, say_none
-from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table, warn
+from nomadpy.cli.core.output import pairs, say, section, short, size, table, warn
 
 SECRET = many("secret", "A secret for the plugin. Can be repeated.", "key=value")
 
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Schedulable|Access Mode"
-_SNAPSHOTS = "/v1/volumes/snapshot"
 
 
 @command(
@@ -75,75 +74,6 @@ def detach(call: Call) -> int:
     return 0
 
 
-@command(
-    "volume snapshot create [options] <volume> [<name>]",
-    "Create a snapshot of a CSI volume with its storage provider.",
-    flags=(
-        many("parameter", "A parameter for the plugin. Can be repeated.", "key=value"),
-        SECRET,
-        VERBOSE,
-    ),
-    operands=(1, 2),
-)
-def snapshot_create(call: Call) -> int:
-    """Snapshot a CSI volume."""
-    volume = find_volume(call.client, call.operand())
-    wanted = {
-        "SourceVolumeID": volume["ID"],
-        "PluginID": volume["PluginID"],
-        "Name": call.operand(1),
-        "Parameters": _pairs(call, "parameter"),
-        "Secrets": _pairs(call, "secret"),
-    }
-    answer = call.client.put(
-        _SNAPSHOTS, {"Snapshots": [wanted]}, in_namespace(volume), doing="snapshotting volume"
-    )
-    say(_snapshots_table(answer["Snapshots"]))
-    return 0
-
-
-@command(
-    "volume snapshot list [options]",
-    "List the snapshots that a CSI plugin's storage provider has.",
-    flags=(
-        text("plugin", "The plugin to query. Required if there is more than one.", "id"),
-        SECRET,
-        number("per-page", "The number of results per page."),
-        text("page-token", "The pagination token to start from.", "token"),
-        JSON,
-        VERBOSE,
-    ),
-)
-def snapshot_list(call: Call) -> int:
-    """List snapshots of CSI volumes."""
-    query = {
-        "plugin_id": call.options.text("plugin") or _only_plugin(call.client),
-        "per_page": call.options.number("per-page"),
-        "next_token": call.options.text("page-token") or None,
-    }
-    answer = _with_secrets(call, "GET", _SNAPSHOTS, query, "querying snapshots")
-    if call.formatted(answer["Snapshots"]):
-        return 0
-    say(_snapshots_table(answer["Snapshots"]) if answer["Snapshots"] else "No snapshots")
-    if answer["NextToken"]:
-        say(f"\nFor more results, add: -page-token={answer['NextToken']}")
-    return 0
-
-
-@command(
-    "volume snapshot delete [options] <plugin> <snapshot>",
-    "Delete a snapshot from a CSI plugin's storage provider.",
-    flags=(SECRET,),
-    operands=(2, 2),
-)
-def snapshot_delete(call: Call) -> int:
-    """Delete a snapshot of a CSI volume."""
-    query = {"plugin_id": call.operand(), "snapshot_id": call.operand(1)}
-    _with_secrets(call, "DELETE", _SNAPSHOTS, query, "deleting snapshot")
-    say(f'Successfully deleted snapshot "{call.operand(1)}"!')
-    return 0
-
-
 # -- for volume.py ----------------------------------------------------------------------------------------
 
 
@@ -172,7 +102,7 @@ def delete(call: Call, volume: Row) -> int:
     if call.options.on("force"):
         raise UsageError("-force applies only to host volumes. See: nomadpy volume detach -help")
     path = f"{_path(volume['ID'])}/delete"
-    _with_secrets(call, "DELETE", path, in_namespace(volume), "deleting volume")
+    request_with_secrets(call, "DELETE", path, in_namespace(volume), "deleting volume")
     say(f'Successfully deleted volume "{volume["ID"]}"!')
     return 0
 
@@ -215,7 +145,7 @@ def volumes_table(rows: list[Row]) -> str:
     return table(
         _COLUMNS,
         [
-            [*(row[name] for name in fields), _bool(row["Schedulable"]), row["AccessMode"]]
+            [*(row[name] for name in fields), true_or_false(row["Schedulable"]), row["AccessMode"]]
             for row in rows
         ],
     )
@@ -250,7 +180,7 @@ def show(call: Call, row: Row) -> int:
                 ("Version", volume["ProviderVersion"]),
                 (
                     "Schedulable",
-                    _bool(volume["Schedulable"]) + (f" ({problem})" if problem else ""),
+                    true_or_false(volume["Schedulable"]) + (f" ({problem})" if problem else ""),
                 ),
                 ("Controllers Healthy", volume["ControllersHealthy"]),
                 ("Controllers Expected", volume["ControllersExpected"]),
@@ -301,40 +231,17 @@ def _show_attachments(attachments: list[Row], length: int) -> None:
         section("Waiting", "\n".join(lines))
 
 
-def _snapshots_table(snapshots: list[Row]) -> str:
-    return table(
-        "Snapshot ID|Volume ID|Size|Create Time|Ready?",
-        [
-            [
-                one["ID"],
-                one["SourceVolumeID"] or one["ExternalSourceVolumeID"],
-                size(one["SizeBytes"]),
-                stamp(one["CreateTime"] * 10**9),
-                _bool(one["IsReady"]),
-            ]
-            for one in snapshots
-        ],
-    )
-
-
-def _only_plugin(client: Client) -> str:
-    plugins = client.get("/v1/plugins", {"type": "csi"}, doing="querying plugins")
-    if len(plugins) != 1:
-        raise UsageError(
-            "Specify the plugin with -plugin. To list plugins, run: nomadpy plugin status"
-        )
-    return str(plugins[0]["ID"])
-
-
-def _pairs(call: Call, flag: str) -> dict[str, str]:
+def key_values(call: Call, flag: str) -> dict[str, str]:
+    """Parse a repeated `-flag key=value`. Raises UsageError."""
     given = [one.partition("=") for one in call.options.many(flag)]
     if not all(key and equals for key, equals, _ in given):
         raise UsageError(f"-{flag} must be in the form key=value.")
     return {key: value for key, _, value in given}
 
 
-def _with_secrets(call: Call, method: str, path: str, query: Query, doing: str) -> Any:
-    secrets = [f"{key}={value}" for key, value in _pairs(call, "secret").items()]
+def request_with_secrets(call: Call, method: str, path: str, query: Query, doing: str) -> Any:
+    """Send a request with the `-secret` flags in a header, and return the decoded response."""
+    secrets = [f"{key}={value}" for key, value in key_values(call, "secret").items()]
     if any("," in one or not (one.isascii() and one.isprintable()) for one in secrets):
         raise UsageError(
             "-secret is sent in a header, so it must be printable ASCII without commas."
@@ -355,5 +262,6 @@ def _path(volume_id: str) -> str:
     return f"/v1/volume/csi/{escaped(volume_id)}"
 
 
-def _bool(value: bool) -> str:
+def true_or_false(value: bool) -> str:
+    """Format a boolean as Nomad does."""
     return "true" if value else "false"
