@@ -8,6 +8,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job.csi_plugins import plugin_warnings
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.job.parent import next_launch
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
@@ -169,7 +170,10 @@ def _stop_one(call: Call, name: str) -> int:
         "no_shutdown_delay": call.options.on("no-shutdown-delay"),
         "eval_priority": call.options.number("eval-priority"),
     }
+    warnings = plugin_warnings(call.client, stub)  # A purged job can no longer be read.
     answer = call.client.delete(f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job")
+    for warning in warnings:
+        warn(one_line(warning))
     if is_spread(stub) and not call.options.on("global"):
         warn("The job was stopped in this region only. Use -global to stop it in all regions.")
     return _follow(call, answer.get("EvalID", ""), "Job stopped")

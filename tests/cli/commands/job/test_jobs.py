@@ -352,6 +352,36 @@ def test_stop_asks_only_when_the_name_was_shortened(
         assert run(capsys, "stop", "-yes", "-detach", "we")[0] == 0
 
 
+@pytest.mark.parametrize(
+    ("writers", "expected"),
+    [
+        (1, 'CSI plugin "ebs" has volumes in use: db. They cannot be unmounted'),
+        (0, ""),
+        (None, 'Could not list the volumes of CSI plugin "ebs"'),
+    ],
+)
+def test_stopping_a_csi_plugin_warns_about_its_volumes_in_use(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    writers: int | None,
+    expected: str,
+) -> None:
+    idle = {"ID": "idle", "CurrentReaders": 0, "CurrentWriters": 0}
+    volumes = [idle, {**idle, "ID": "db", "CurrentWriters": writers}]
+    routes = {
+        **status_routes(),
+        "GET /v1/job/web": {"TaskGroups": [{"Tasks": [{"CSIPluginConfig": {"ID": "ebs"}}]}]},
+        "GET /v1/volumes": (403, "Permission denied") if writers is None else volumes,
+        "DELETE /v1/job/web": recorded("jobs", "stop"),
+    }
+    with answering(routes, monkeypatch) as agent:
+        status, _, err = run(capsys, "stop", "-detach", "web")
+    assert (status, len(agent.of("DELETE /v1/job/web"))) == (0, 1)
+    assert expected in err if expected else err == ""
+    ((query, _),) = agent.of("GET /v1/volumes")
+    assert (query["plugin_id"], query["namespace"]) == ("ebs", "*")
+
+
 def test_scale_finds_the_only_group(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
