@@ -1,7 +1,7 @@
 """The client's hooks, in order. Each hook can use what earlier hooks prepared.
 
-The order is identity, Consul, Vault, secrets, network, artifacts, templates, services. Allocation hooks run before task hooks, so
-shared resources such as the network are ready for every task.
+Allocation hooks run before task hooks, so shared resources such as the network are ready for every task. daemon/setup/client_setup.py
+appends the hooks that need a real host, such as the network and the Task API.
 """
 
 from __future__ import annotations
