@@ -1,4 +1,4 @@
-# Two web servers at https://www.example.org on every node.
+# A registered web service with a health check.
 job "site" {
   type = "service"
 
@@ -12,26 +12,29 @@ job "site" {
     service {
       name = "site"
       port = "http"
-
-      ingress {
-        host_names = ["www.example.org"]
-      }
+      tags = ["v1"]
 
       check {
         type     = "http"
         path     = "/"
-        interval = "1s"
-        timeout  = "1s"
+        interval = "5s"
+        timeout  = "2s"
+
+        check_restart {
+          limit = 3
+          grace = "30s"
+        }
       }
     }
 
     update {
-      min_healthy_time = "1s"
+      min_healthy_time = "2s"
       health_check     = "checks"
     }
 
     task "httpd" {
-      driver = "raw_exec"
+      driver         = "raw_exec"
+      shutdown_delay = "1s"
 
       config {
         command = "/usr/bin/env"
