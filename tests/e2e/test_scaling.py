@@ -1,4 +1,4 @@
-"""Services that are scaled by what they really do: by the CPU that they use, and from zero by the first request."""
+"""Services that are scaled by what they really do: by their CPU or memory usage, and from zero by the first request."""
 
 from __future__ import annotations
 
@@ -16,35 +16,29 @@ from tests.support.real_cluster import SECOND, Json, RealCluster, group, job, re
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-# Uses as many percent of a core as the file says, however busy the machine is.
-COMPUTE = """
+# Holds as many MiB as the file says. Unlike a share of CPU time, that does not depend on how busy the machine is.
+HOLD = """
 import sys, time
-budget, before = time.process_time(), time.monotonic()
+held = []
 while True:
+    wanted = int(open(sys.argv[1]).read())
+    del held[wanted:]
+    held += [b"x" * 2**20 for _ in range(wanted - len(held))]
     time.sleep(0.1)
-    now = time.monotonic()
-    budget += float(open(sys.argv[1]).read()) / 100 * (now - before)
-    before = now
-    while time.process_time() < budget:
-        pass
 """
-LOAD = 17.5
-TARGET = 5
-POLICY = {
-    "evaluation_interval": "2s",
-    "cooldown": "8s",
-    "cooldown_on_scale_up": "3s",
-    "check": [
-        {
-            "cpu": [
-                {
-                    "query": "avg_cpu",
-                    "strategy": [{"target-value": [{"target": TARGET, "threshold": 0.1}]}],
-                }
-            ]
-        }
-    ],
-}
+LOAD_MIB = 340
+TARGET_MIB = 100
+
+
+def scaling_by(query: str, target: int, most: int) -> Json:
+    strategy = {"target-value": [{"target": target, "threshold": 0.1}]}
+    policy = {
+        "evaluation_interval": "2s",
+        "cooldown": "8s",
+        "cooldown_on_scale_up": "5s",
+        "check": [{"load": [{"query": query, "strategy": [strategy]}]}],
+    }
+    return {"Min": 1, "Max": most, "Enabled": True, "Policy": policy}
 
 
 @pytest.fixture(scope="module")
@@ -59,23 +53,23 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
 ) -> None:
     share = tmp_path / "share"
     share.write_text("0")
-    program = tmp_path / "compute.py"
-    program.write_text(COMPUTE)
-    task = shell(f"exec python3 {program} {share}")
-    scaling = {"Min": 1, "Max": 8, "Enabled": True, "Policy": POLICY}
-    (first,) = cluster.run(job("compute", group(task, Scaling=scaling)))
+    program = tmp_path / "hold.py"
+    program.write_text(HOLD)
+    task = shell(f"exec python3 {program} {share}", Resources={"CPU": 20, "MemoryMB": 400})
+    scaling = scaling_by("avg_memory", TARGET_MIB * 2**20, most=8)
+    (first,) = cluster.run(job("hold", group(task, Scaling=scaling)))
 
     def status() -> Json:
         """What runs; the load is spread over it, as a balancer would do."""
-        found: Json = cluster.any_api.get("/v1/job/compute/scale")["TaskGroups"]["group"]
+        found: Json = cluster.any_api.get("/v1/job/hold/scale")["TaskGroups"]["group"]
         staged = share.with_suffix(".new")
-        staged.write_text(str(LOAD / max(1, found["Running"])))
+        staged.write_text(str(LOAD_MIB // found["Desired"]))
         staged.replace(share)
         return found
 
     until(lambda: status()["Running"] == 4, seconds=60, what="four allocations")
     events = status()["Events"]
-    assert "against a target of 5" in events[0]["Message"]
+    assert f"against a target of {TARGET_MIB * 2**20:g}" in events[0]["Message"]
     end = time.monotonic() + 12
     while time.monotonic() < end:
         found = status()
@@ -83,6 +77,20 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
         time.sleep(0.3)
     state = cluster.alloc(first["ID"])["TaskStates"]["main"]
     assert (state["State"], state["Restarts"]) == ("running", 0)
+
+
+def test_a_service_that_uses_its_cpu_scales_out(cluster: RealCluster) -> None:
+    task = shell("while :; do :; done")
+    cluster.run(job("spin", group(task, Scaling=scaling_by("avg_cpu", 1, most=2))))
+
+    def status() -> Json:
+        found: Json = cluster.any_api.get("/v1/job/spin/scale")["TaskGroups"]["group"]
+        return found
+
+    until(lambda: status()["Running"] == 2, seconds=60, what="a second allocation")
+    (event,) = status()["Events"]
+    cluster.stop_job("spin")
+    assert event["Message"].startswith("autoscaler: 1 -> 2 because measured ")
 
 
 def test_a_service_at_zero_answers_its_first_request_and_sleeps_again(
