@@ -31,6 +31,7 @@ FORMER = {
     "config.devices": {"config.devices": "device_faults=device_errors plugin_faults=plugin_errors"},
     "config.keyring": {"config.keyring": "keyring_faults=keyring_errors"},
     "config.read": {"config.read": "Said=ParsedSettings read_document=read_settings"},
+    "daemon.free_memory": {"runtime.libc": "trim=malloc_trim"},
     "daemon.gauges": {
         "daemon.gauges.fsm_timing": "MeasuredStateMachine",
         "daemon.gauges.collect": "HostFigures RuntimeGauges ServerGauges ClientGauges",
