@@ -5,7 +5,7 @@ Lists are in key order unless the docstring says otherwise; a missing row is Non
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
 import msgspec
@@ -50,6 +50,7 @@ from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.state import schema
+from nomadpy.state.claim_index import ANY_PROXY_PORT, ClaimKey
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.table import (
     Rows,
@@ -154,6 +155,13 @@ class Reads:
         """The jobs that have services with a `proxy` block, without stopped ones."""
         return select(self.rows(schema.JOBS), "proxied", True)
 
+    def other_claimants(self, job: Job, claims: Iterable[ClaimKey]) -> list[Job]:
+        """The jobs other than this one that hold any of these claims."""
+        rows = self.rows(schema.JOBS)
+        found = {key for claim in set(claims) for key in rows.members("claims", claim)}
+        found.discard((job.namespace, job.id))
+        return [one for key in sorted(found) if (one := rows.get(key)) is not None]
+
     def tagged_jobs(self) -> list[Job]:
         """The jobs that have services with tags for Traefik or Fabio, without stopped ones."""
         return select(self.rows(schema.JOBS), "tagged", True)
@@ -162,7 +170,7 @@ class Reads:
         """Ports at which every node answers for a service."""
         return frozenset(
             service.proxy.port
-            for job in self.proxied_jobs()
+            for job in select(self.rows(schema.JOBS), "claims", ANY_PROXY_PORT)
             for service in proxied_services_of(job)
             if service.proxy is not None and service.proxy.port
         )

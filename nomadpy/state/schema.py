@@ -66,6 +66,7 @@ from nomadpy.models.statuses import (
     DESIRED_TERMINAL,
     EVAL_TERMINAL,
 )
+from nomadpy.state.claim_index import claim_keys
 from nomadpy.state.engine.table import Amounts, OrderSpec, SumSpec, Table, TableSpec, table_of
 
 JobKey = tuple[str, str]
@@ -237,6 +238,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
         "csi_plugin": lambda job: True if next(plugin_blocks(job), None) else None,
     },
+    multi_indexes={"claims": claim_keys},
     orders={"changed": _CHANGED, "runs": _RUNS},
 )
 JOB_VERSIONS: TableSpec[VersionKey, Job] = TableSpec(

@@ -30,6 +30,8 @@ V_co = TypeVar("V_co", covariant=True)
 IndexKey = Hashable
 IndexOf = Callable[[Any], IndexKey | None]
 """Names the index key of a row; None leaves the row out of the index."""
+MultiIndexOf = Callable[[Any], frozenset[IndexKey]]
+"""Names all index keys of a row in a multivalued index."""
 
 LAST_CHARACTER = "\U0010ffff"
 """Sorts behind every text that begins with the same prefix."""
@@ -64,9 +66,19 @@ class TableSpec(Generic[K, V]):
     """A table's name, types, indexes and sums.
 
     msgspec decodes rows and keys as `row_type` and `key_type`. `first_index` is the table's index before its first write.
+    `multi_indexes` are read like `indexes`, but cannot be watched.
     """
 
-    __slots__ = ("first_index", "indexes", "key_type", "name", "orders", "row_type", "sums")
+    __slots__ = (
+        "first_index",
+        "indexes",
+        "key_type",
+        "multi_indexes",
+        "name",
+        "orders",
+        "row_type",
+        "sums",
+    )
 
     def __init__(
         self,
@@ -75,6 +87,7 @@ class TableSpec(Generic[K, V]):
         key_type: Any,
         row_type: Any,
         indexes: Mapping[str, IndexOf] | None = None,
+        multi_indexes: Mapping[str, MultiIndexOf] | None = None,
         orders: Mapping[str, OrderSpec] | None = None,
         sums: SumSpec | None = None,
         first_index: int = 0,
@@ -83,6 +96,7 @@ class TableSpec(Generic[K, V]):
         self.key_type = key_type
         self.row_type = row_type
         self.indexes: dict[str, IndexOf] = dict(indexes or {})
+        self.multi_indexes: dict[str, MultiIndexOf] = dict(multi_indexes or {})
         self.orders: dict[str, OrderSpec] = dict(orders or {})
         self.sums = sums
         self.first_index = first_index
@@ -223,6 +237,12 @@ class Table(Generic[K, V]):
                 if index_key is not None:
                     groups.setdefault(index_key, {})[key] = None
             indexes[name] = Map({k: Map(v) for k, v in groups.items()})
+        for name, keys_of in spec.multi_indexes.items():
+            groups = {}
+            for key, row in rows.items():
+                for index_key in keys_of(row):
+                    groups.setdefault(index_key, {})[key] = None
+            indexes[name] = Map({k: Map(v) for k, v in groups.items()})
         base = None if rows else _NO_PLACES
         orders = {name: _Order[Any](base, Map()) for name in (_BY_KEY, *spec.orders)}
         sums: dict[Any, dict[str, int]] = {}
@@ -343,6 +363,8 @@ class TableWriter(Generic[K, V]):
                 self._change(name, old, key, present=False)
             if new is not None:
                 self._change(name, new, key, present=True)
+        if self.spec.multi_indexes:
+            self._update_multi_indexes(key, before, row)
         for name, order in self.spec.orders.items():
             place = order.place(row)
             if before is not None:
@@ -361,6 +383,9 @@ class TableWriter(Generic[K, V]):
         """Insert rows under keys that the table does not have; as `put` for each, at half the cost."""
         self._rows.update(rows)
         self._index_new(rows)
+        if self.spec.multi_indexes:
+            for key, row in rows.items():
+                self._update_multi_indexes(key, None, row)
         for name, order in self.spec.orders.items():
             for place in map(order.place, rows.values()):
                 _toggle(self._moved[name], place, present=True)
@@ -383,6 +408,8 @@ class TableWriter(Generic[K, V]):
             old = index_of(before)
             if old is not None:
                 self._change(name, old, key, present=False)
+        if self.spec.multi_indexes:
+            self._update_multi_indexes(key, before, None)
         for name, order in self.spec.orders.items():
             _toggle(self._moved[name], order.place(before), present=False)
         self._mark(key, present=False)
@@ -473,6 +500,13 @@ class TableWriter(Generic[K, V]):
                 if addition not in made:
                     made[addition] = (before, before.update(dict.fromkeys(keys[start:end])))
                 self._members[name][index_key] = made[addition][1]
+
+    def _update_multi_indexes(self, key: K, before: V | None, after: V | None) -> None:
+        for name, keys_of in self.spec.multi_indexes.items():
+            old = frozenset() if before is None else keys_of(before)
+            new = frozenset() if after is None else keys_of(after)
+            for index_key in old ^ new:
+                self._change(name, index_key, key, present=index_key in new)
 
     def _move_sums(self, spec: SumSpec, before: V | None, after: V | None) -> None:
         """Take a row's amounts off its group, and add those of what comes in its place."""

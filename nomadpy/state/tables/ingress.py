@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.nodes.host_ports import host_names
+from nomadpy.state.claim_index import overlapping_hosts, service_keys, wildcard
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.proxies import MayRead, job_named
 
@@ -29,13 +30,13 @@ class HostOwners:
         """Record that a job holds these lowercase names."""
         for host in hosts:
             self._holders.setdefault(host, {}).setdefault(job.namespace, job)
-            self._covered.setdefault(_wildcard(host), {}).setdefault(job.namespace, job)
+            self._covered.setdefault(wildcard(host), {}).setdefault(job.namespace, job)
 
     def conflict(self, namespace: str, host: str, may_read: MayRead) -> str:
         """Return why a namespace cannot claim a host name, or ""."""
         for holders in (
             self._holders.get(host, {}),
-            self._holders.get(_wildcard(host), {}),
+            self._holders.get(wildcard(host), {}),
             self._covered.get(host, {}),
         ):
             for owner, job in holders.items():
@@ -49,29 +50,13 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead) -> list[str]:
     """Return the conflicts that involve an `ingress` block. Part of the check in port_claims.py."""
     if not proxied_services_of(job):
         return []
-    others = _overlapping(job, reads.proxied_jobs())
+    others = reads.other_claimants(job, overlapping_hosts(host_names(job)) + service_keys(job))
     # Conflicts between two `proxy` blocks are reported by proxies.py.
     routed = HostOwners(one for one in others if _blocks(one))
     owners = HostOwners(others) if _blocks(job) else routed
     found = [owners.conflict(job.namespace, host, may_read) for host in host_names(job)]
     neighbors = [one for one in others if one.namespace == job.namespace]
     return [*filter(None, found), *_within_namespace(job, neighbors)]
-
-
-def _overlapping(job: Job, jobs: Iterable[Job]) -> list[Job]:
-    """Return the other jobs that share a host name, a wildcard or a service name with a job. No others can conflict."""
-    hosts = set(host_names(job))
-    covering = hosts | set(map(_wildcard, hosts))
-    names = {service.name for service in proxied_services_of(job)}
-    return [
-        one
-        for one in jobs
-        if (one.namespace, one.id) != (job.namespace, job.id)
-        and (
-            any(host in covering or _wildcard(host) in hosts for host in host_names(one))
-            or any(service.name in names for service in proxied_services_of(one))
-        )
-    ]
 
 
 def _within_namespace(job: Job, neighbors: list[Job]) -> Iterator[str]:
@@ -112,7 +97,3 @@ def _clash(claim: tuple[str, str], service: Service, held: Service) -> str:
 
 def _blocks(job: Job) -> bool:
     return any(service.ingress is not None for service in proxied_services_of(job))
-
-
-def _wildcard(host: str) -> str:
-    return f"*.{host.partition('.')[2]}"

@@ -30,6 +30,7 @@ from nomadpy.models.nodes.host_ports import (
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
+from nomadpy.state.claim_index import LISTENER, PROXY_PORT, STATIC_PORT, keys
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import ingress, proxies
@@ -73,11 +74,11 @@ def placement_conflict(reads: Reads, placements: Iterable[Allocation]) -> str:
     holders = [alloc for alloc in placements if holds_alone(alloc)]
     if not holders or reads.log_format() < CLAIMS_FORMAT:
         return ""
-    proxied = reads.proxied_ports()
+    jobs = reads.rows(schema.JOBS)
     for alloc in holders:
         for _, port, _, _ in ports_of(alloc):
             # An in-place update keeps the ports that it has.
-            if port in proxied and reads.alloc(alloc.id) is None:
+            if jobs.count("claims", (PROXY_PORT, port)) and reads.alloc(alloc.id) is None:
                 held = _claims(reads.job(alloc.namespace, alloc.job_id))
                 if port not in held.static and all(port != own for _, own in held.proxied):
                     return f"port {port} is now a proxy port"
@@ -108,12 +109,12 @@ class _Check:
         self._reads = reads
         self._job = job
         self._may_read = may_read
-        self._proxied = list(self._others(reads.proxied_jobs()))
-        self._ingress_used = frozenset().union(*map(ingress_uses, (job, *self._proxied)))
+        self._listening = _listeners_of_others(reads, job)
+        self._ingress_used = self._listening | ingress_uses(job)
 
     def static(self, ports: list[int]) -> Iterator[str]:
         """Conflicts of new static ports, which are mapped for both TCP and UDP."""
-        for holder in self._proxied:
+        for holder in self._reads.other_claimants(self._job, keys(PROXY_PORT, ports)):
             for _, port in proxy_ports(holder):
                 if port in ports:
                     yield (
@@ -135,11 +136,11 @@ class _Check:
                 own.use in self._ingress_used and ("tcp", own.port) in wanted
             ):
                 holders.setdefault(own.port, f"is used for {own.description}")
-        for holder in self._others(self._reads.jobs()):
+        ports = dict.fromkeys(port for _, port in wanted)
+        for holder in self._reads.other_claimants(self._job, keys(STATIC_PORT, ports)):
             for port in _claims(holder).static:
                 if port not in holders:
                     holders[port] = f"is a static port of {self._name(holder)}"
-        ports = dict.fromkeys(port for _, port in wanted)
         for alloc, port in self._allocated():
             if port in ports:
                 holders.setdefault(port, f"is used by {self._name_alloc(alloc)}")
@@ -151,14 +152,16 @@ class _Check:
         """Conflicts of a job's first host name, which makes every node listen on its ingress port."""
         ports = self._ingress_ports(None, uses)
         holders: dict[int, str] = {}
-        for holder in (*self._others(self._reads.jobs()), self._job):
+        claims = keys(PROXY_PORT, ports) + keys(STATIC_PORT, ports)
+        for holder in (*self._reads.other_claimants(self._job, claims), self._job):
             held = _claims(holder)
             for port in ports:
                 if ("tcp", port) in held.proxied:
                     holders.setdefault(port, f"a proxy port of {self._name(holder)}")
                 elif port in held.static and port in self._ingress_ports(holder, uses):
                     holders.setdefault(port, f"a static port of {self._name(holder)}")
-        for alloc, port in self._allocated():
+        # Only a listener that no other job needs yet can take a port from an allocation, so the scan is rare.
+        for alloc, port in () if uses <= self._listening else self._allocated():
             node = self._reads.node(alloc.node_id) if port in ports else None
             if node is not None and port in _ingress_ports([node], uses):
                 holders.setdefault(port, f"used by {self._name_alloc(alloc)}")
@@ -170,10 +173,6 @@ class _Check:
         return _ingress_ports(
             (n for n in self._reads.nodes() if job is None or _may_run(job, n)), uses
         )
-
-    def _others(self, jobs: Iterable[Job]) -> Iterator[Job]:
-        own = (self._job.namespace, self._job.id)
-        return (job for job in jobs if (job.namespace, job.id) != own)
 
     def _allocated(self) -> Iterator[tuple[Allocation, int]]:
         """The ports of other jobs' allocations, until the node reports that they have exited."""
@@ -191,6 +190,15 @@ class _Check:
     def _name_alloc(self, alloc: Allocation) -> str:
         job = job_named(alloc.namespace, alloc.job_id, self._job.namespace, self._may_read)
         return f"an allocation of {job}"
+
+
+def _listeners_of_others(reads: Reads, job: Job) -> frozenset[str]:
+    """The ingress listeners that other jobs need."""
+    own = _claims(reads.job(job.namespace, job.id)).ingress
+    rows = reads.rows(schema.JOBS)
+    return frozenset(
+        use for use in ON_DEMAND if rows.count("claims", (LISTENER, use)) > int(use in own)
+    )
 
 
 def _reported(nodes: Iterable[Node]) -> list[AgentPort]:

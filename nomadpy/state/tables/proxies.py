@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterable
 from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.jobs.service import Service, ServiceProxy
 from nomadpy.models.network.policy import FALLBACK_TAG
+from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.models.nodes.proxy import (
     DEFAULT_WAIT_S,
     PEER_ATTRIBUTE,
     ProxiedInstance,
     ProxiedService,
 )
+from nomadpy.state.claim_index import HOST, keys, proxy_port_keys, service_keys
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.alloc_endpoints import forbidden_cidr, is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy, may_be_local
@@ -63,7 +65,8 @@ def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> 
 
     taken: dict[Claim, tuple[Job, Service]] = {}
     settings: dict[tuple[str, str], tuple[Job, Service]] = {}
-    others = [one for one in reads.proxied_jobs() if (one.namespace, one.id) != _key(job)]
+    claims = proxy_port_keys(job) + keys(HOST, host_names(job)) + service_keys(job)
+    others = reads.other_claimants(job, claims)
     found: list[str] = []
     for owner in (*others, job):
         for service in proxied_services_of(owner):
@@ -156,7 +159,3 @@ def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list
         # Only the proxy on its own node connects to a meshed instance.
         found.append(instance if meshed else for_proxy(reads, row, instance))
     return found
-
-
-def _key(job: Job) -> tuple[str, str]:
-    return job.namespace, job.id

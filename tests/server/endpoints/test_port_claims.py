@@ -19,6 +19,7 @@ from nomadpy.rpc.methods import jobs, namespaces, node_pools
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.deployments.rollback import rollback
 from nomadpy.server.regions.replication_plan import compare
+from nomadpy.state.engine.table import Table
 from nomadpy.state.tables import port_claims, proxies
 from tests.server.endpoints.test_access_control import ROOT, controlled
 from tests.server.endpoints.test_proxies import proxied
@@ -72,6 +73,30 @@ async def test_the_first_claim_on_a_port_wins(first, second):
         await world.register(CLAIMS[first]("first"))
         with pytest.raises(ValidationError, match="port 443"):
             await world.register(CLAIMS[second]("second"))
+
+
+async def test_a_new_host_name_is_checked_without_reading_unrelated_jobs_or_allocations(
+    monkeypatch,
+):
+    async with running() as world:
+        await node_with(world)
+        for wanted in (named("shop"), named("blog"), static("db", 5432), proxied("cache", 6379)):
+            await world.register(wanted)
+        await world.settled()
+        shop = world.state.job("default", "shop")
+        rival = msgspec.structs.replace(shop, namespace="team")
+        read, get = set(), Table.get
+
+        def recording_get(table, key):
+            if table.spec.name in ("jobs", "allocs"):
+                read.add(key)
+            return get(table, key)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Table, "get", recording_get)
+            found = port_claims.conflicts(world.state, rival)
+        assert "shop.example.org" in found[0]
+        assert read == {("default", "shop"), ("team", "shop")}
 
 
 async def test_one_of_several_concurrent_claims_wins():

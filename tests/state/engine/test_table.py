@@ -232,3 +232,32 @@ def test_indexes_share_the_set_of_rows_that_were_inserted_together() -> None:
     assert after.members("colour", "blue") == ["c", "d", "e", "f"]
     assert after.members("odd", 1) == ["b", "e", "f"]
     assert table.members("odd", 1) == ["a", "b"]
+
+
+TAGGED = TableSpec("tagged", key_type=str, row_type=str, multi_indexes={"letter": frozenset})
+
+
+@given(
+    st.lists(
+        st.lists(st.tuples(_KEYS, st.none() | st.text("xyz", max_size=3)), max_size=6), max_size=5
+    )
+)
+def test_a_multivalued_index_lists_a_row_under_each_of_its_keys(transactions):
+    table, model = table_of(TAGGED), {}
+    for writes in transactions:
+        writer = table.writer()
+        for key, text in writes:
+            if text is None:
+                writer.delete(key)
+                model.pop(key, None)
+                continue
+            if key in model:
+                writer.put(key, text)
+            else:
+                writer.insert({key: text})
+            model[key] = text
+        table = writer.commit()
+        for letter in "xyz":
+            expected = sorted(key for key, text in model.items() if letter in text)
+            for version in (writer, table, table_of(TAGGED, model.items())):
+                assert version.members("letter", letter) == expected
