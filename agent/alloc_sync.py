@@ -259,13 +259,13 @@ class AllocSync:
                     # A loss of quorum truncated the log, so fetch everything again.
                     log.warning("allocation index went backward", was=index, is_now=reply.index)
                     index = 0
+                    self._refetch_removed()
                     self._report_again()
                     await asyncio.sleep(backoff.next_s())
                     continue
                 went_back = reply.restored > self._restored
                 if went_back:
-                    # Allocations that were stopped and removed here may be wanted again.
-                    self._known = {i: n for i, n in self._known.items() if i in self.runners}
+                    self._refetch_removed()
                 complete = await self._take(reply)
                 if went_back:
                     log.warning(
@@ -283,6 +283,10 @@ class AllocSync:
                 backoff.reset()
             else:
                 await asyncio.sleep(backoff.next_s())
+
+    def _refetch_removed(self) -> None:
+        """Fetch allocations without a runner again, since rolled-back servers may not know that they ended."""
+        self._known = {i: n for i, n in self._known.items() if i in self.runners}
 
     def _report_again(self) -> None:
         """Resend the node and every allocation, even if the servers acknowledged them."""
@@ -348,7 +352,7 @@ class AllocSync:
             log.debug("allocation is already terminal", alloc_id=alloc.id)
         elif alloc.desired_status != "run":
             # It never ran here, or the node lost its state. The servers are waiting for a terminal status.
-            self.outbox.put(_ended(alloc, "complete", "Allocation is not on this node"))
+            self.outbox.resend(_ended(alloc, "complete", "Allocation is not on this node"))
         else:
             await self._begin(alloc)
 
@@ -368,7 +372,7 @@ class AllocSync:
             )
         except LookupError as cause:
             log.error("allocation cannot run", alloc_id=alloc.id, error=str(cause))
-            self.outbox.put(_ended(alloc, "failed", str(cause)))
+            self.outbox.resend(_ended(alloc, "failed", str(cause)))
             return
         log.info("allocation added", alloc_id=alloc.id, name=alloc.name)
         self.runners[alloc.id] = runner
