@@ -420,6 +420,9 @@ class SimStream:
             return
         data = self._under_way.popleft()
         other = self.other
+        if other._broken:
+            # The kernel answers data for a closed socket with a reset.
+            self.finish_later()
         if data is None:
             other._ended = True
         else:

@@ -164,6 +164,17 @@ async def test_cut_and_crash_end_connections_and_a_silent_crash_does_so_late() -
             await net.host("a").dial("b:1", role="server")
 
 
+async def test_data_sent_to_a_process_that_died_during_a_partition_resets_the_connection():
+    net = SimNetwork(SeededEntropy(1))
+    stream = await pair(net)
+    net.partition(["a"], ["b"])
+    net.crash("b")
+    net.heal()
+    stream.write(b"hello")
+    with pytest.raises(ConnectionResetError):
+        await asyncio.wait_for(stream.read(10), 1)
+
+
 async def test_a_peer_proves_the_role_of_its_host() -> None:
     net = SimNetwork(SeededEntropy(1))
     seen: list[str] = []
