@@ -138,7 +138,10 @@ class ServiceRegistrations:
                     node_id=node.id, services=request.services, whole=request.whole
                 )
             )
-        return calls.ServiceReported(mark=registered.mark_of(core.snapshot(), node.id))
+        snapshot = core.snapshot()
+        if (snapshot.node(node.id) or node).status in registered.SILENT:
+            return calls.ServiceReported(mark=registered.NOT_STORED)
+        return calls.ServiceReported(mark=registered.mark_of(snapshot, node.id))
 
     def _visible(self, context: CallContext, request: calls.Read) -> Visible:
         """Callers need read-job. Tasks do not in their own namespace, nor in any other unless lookups are restricted."""

@@ -125,6 +125,18 @@ async def test_a_report_that_says_nothing_new_is_not_written() -> None:
             await world.write(service_registrations.DELETE, "_web-1")
 
 
+@pytest.mark.parametrize("status", ["down", "disconnected"])
+async def test_a_report_from_an_unresponsive_node_is_requested_again_when_it_is_ready(status):
+    async with running(heartbeat_min_ttl_s=10.0) as world:
+        disconnect = {"Disconnect": {"LostAfter": 3600 * 10**9}}
+        node, alloc_id = await placed(world, group=disconnect if status == "disconnected" else {})
+        await world.until(lambda: world.state.node(node.id).status == status, seconds=120)
+        mark = await report(world, node, {alloc_id: [service("web")]})
+        assert await world.get(service_registrations.LIST) == []
+        assert mark
+        assert (await node.heartbeat()).services != mark
+
+
 async def test_a_report_needs_the_secret_of_the_node() -> None:
     async with running() as world:
         node, alloc_id = await placed(world)
