@@ -282,6 +282,7 @@ class Agent:
             self.registration.silence_s,
             self.registration.registered,
             self.registration.request_reregistration,
+            self.registration.request_heartbeat,
         )
         self._garbage = GarbageCollector(self.sync, self._directories, clock, config.garbage)
         self._endpoints = Endpoints(

@@ -147,11 +147,12 @@ class AllocSync:
         silence_s: Callable[[], float],
         registered: asyncio.Event,
         reregister: Callable[[], None],
+        heartbeat: Callable[[], None] = lambda: None,
     ) -> None:
         """registered: set once the node is registered; nothing is fetched before then.
 
         silence_s: how long the servers have been unresponsive, or 0. reregister: re-registers the node when the
-        servers may have lost its latest state.
+        servers may have lost its latest state. heartbeat: sends the next heartbeat now.
         """
         self.runners: dict[str, AllocRunner] = {}
         self.outbox = Outbox(caller, proof, Backoff(context.entropy, first_s=1.0))
@@ -162,6 +163,7 @@ class AllocSync:
         self._silence_s = silence_s
         self._registered = registered
         self._reregister = reregister
+        self._heartbeat = heartbeat
         self._known: dict[str, int] = {}
         self._listed = -1  # the number of allocations in the servers' last response
         self._restored = 0  # index of the last restore that was handled
@@ -347,6 +349,8 @@ class AllocSync:
                 log.error("failed to update allocation", alloc_id=alloc.id, error=str(cause))
             if was_unknown:
                 # The servers gave up on this node while it was away, so resend the status even if it is unchanged.
+                # They keep marking the allocation unknown until a heartbeat makes the node ready.
+                self._heartbeat()
                 self.outbox.resend(runner.client_update())
         elif alloc.client_status in CLIENT_TERMINAL:
             log.debug("allocation is already terminal", alloc_id=alloc.id)

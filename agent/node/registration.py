@@ -149,6 +149,10 @@ class Registration:
         self._doubts += 1
         self._wake.set()
 
+    def request_heartbeat(self) -> None:
+        """Send the next heartbeat now."""
+        self._wake.set()
+
     async def run(self) -> None:
         """Register, then send heartbeats forever."""
         async with asyncio.TaskGroup() as group:

@@ -387,6 +387,18 @@ async def test_a_returning_node_tells_the_truth_about_what_servers_called_unknow
     assert world.servers.status(alloc.id) == "running"
 
 
+async def test_a_node_that_servers_consider_disconnected_sends_a_heartbeat_immediately():
+    world = World()
+    world.servers.ttl_ns = 600 * SECOND
+    alloc = allocation()
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
+        count = len(world.servers.beats)
+        world.servers.change(alloc.id, client_status="unknown")
+        await world.servers.until(lambda: len(world.servers.beats) > count, within_s=1)
+
+
 async def test_no_shutdown_delay_skips_a_delay_that_has_begun() -> None:
     world = World()
     alloc = allocation(task(shutdown_delay=100 * SECOND))
