@@ -261,13 +261,13 @@ class AllocSync:
                     # A loss of quorum truncated the log, so fetch everything again.
                     log.warning("allocation index went backward", was=index, is_now=reply.index)
                     index = 0
-                    self._refetch_removed()
+                    self._invalidate_removed()
                     self._report_again()
                     await asyncio.sleep(backoff.next_s())
                     continue
                 went_back = reply.restored > self._restored
                 if went_back:
-                    self._refetch_removed()
+                    self._invalidate_removed()
                 complete = await self._take(reply)
                 if went_back:
                     log.warning(
@@ -286,8 +286,8 @@ class AllocSync:
             else:
                 await asyncio.sleep(backoff.next_s())
 
-    def _refetch_removed(self) -> None:
-        """Fetch allocations without a runner again, since rolled-back servers may not know that they ended."""
+    def _invalidate_removed(self) -> None:
+        """Make the next pull fetch removed allocations, which rolled-back servers may still list as running."""
         self._known = {i: n for i, n in self._known.items() if i in self.runners}
 
     def _report_again(self) -> None:

@@ -9,7 +9,19 @@ from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import World, allocation, task
 
 
-async def test_after_a_restore_what_ended_meanwhile_is_reported_again() -> None:
+async def start(servers, number=1):
+    """Place an allocation and wait until it runs."""
+    alloc = allocation(number=number)
+    servers.want(alloc)
+    await servers.until(lambda: servers.status(alloc.id) == "running")
+    return alloc
+
+
+def snapshot(servers):
+    return dict(servers.wanted), dict(servers.reported)
+
+
+async def test_a_status_that_changed_since_the_snapshot_is_resent() -> None:
     world = World()
     world.driver.script("short", Script(runs_s=30.0))
     short = allocation(task("short"), number=1, kind="batch")
@@ -20,7 +32,7 @@ async def test_after_a_restore_what_ended_meanwhile_is_reported_again() -> None:
         servers.want(long)
         await servers.until(lambda: servers.status(short.id) == "running")
         await servers.until(lambda: servers.status(long.id) == "running")
-        saved = (dict(servers.wanted), dict(servers.reported))
+        saved = snapshot(servers)
         await servers.until(lambda: servers.status(short.id) == "complete")
         count = len(servers.reports)
         servers.restore(*saved)
@@ -31,43 +43,35 @@ async def test_after_a_restore_what_ended_meanwhile_is_reported_again() -> None:
 
 
 async def test_after_a_restore_the_node_is_registered_again() -> None:
-    """What servers have of it may be from before a volume was made, or a device was lost."""
+    """The snapshot may predate a new volume or a lost device."""
     world = World()
-    alloc = allocation()
     async with world.running():
         servers = world.servers
-        servers.want(alloc)
-        await servers.until(lambda: servers.status(alloc.id) == "running")
+        await start(servers)
         count = len(servers.registrations)
-        servers.restore(dict(servers.wanted), dict(servers.reported))
+        servers.restore(*snapshot(servers))
         await servers.until(lambda: len(servers.registrations) > count)
         assert servers.registrations[-1].status == "ready"
 
 
-async def test_after_a_restore_an_allocation_that_servers_had_stopped_is_said_to_have_ended() -> (
-    None
-):
+async def test_an_allocation_stopped_since_the_snapshot_is_reported_complete() -> None:
     world = World()
-    alloc = allocation()
     async with world.running():
         servers = world.servers
-        servers.want(alloc)
-        await servers.until(lambda: servers.status(alloc.id) == "running")
-        saved = (dict(servers.wanted), dict(servers.reported))
+        alloc = await start(servers)
+        saved = snapshot(servers)
         servers.change(alloc.id, desired_status="stop")
         await servers.until(lambda: servers.status(alloc.id) == "complete")
         servers.restore(*saved)
         await servers.until(lambda: servers.status(alloc.id) == "complete")
 
 
-async def test_after_a_restore_an_allocation_that_was_forgotten_here_runs_again() -> None:
+async def test_an_allocation_purged_since_the_snapshot_runs_again() -> None:
     world = World()
-    alloc = allocation()
     async with world.running():
         servers = world.servers
-        servers.want(alloc)
-        await servers.until(lambda: servers.status(alloc.id) == "running")
-        saved = (dict(servers.wanted), dict(servers.reported))
+        alloc = await start(servers)
+        saved = snapshot(servers)
         servers.forget(alloc.id)
         await servers.until(lambda: not world.driver.live())
         servers.restore(*saved)
@@ -86,7 +90,7 @@ async def test_the_status_of_an_allocation_without_a_runner_is_resent_after_ever
     async with world.running():
         servers = world.servers
         servers.want(alloc)
-        saved = (dict(servers.wanted), dict(servers.reported))
+        saved = snapshot(servers)
         await servers.until(lambda: servers.status(alloc.id) == status)
         for _ in range(2):
             servers.restore(*saved)
@@ -96,18 +100,14 @@ async def test_the_status_of_an_allocation_without_a_runner_is_resent_after_ever
 
 async def test_the_status_of_a_collected_allocation_is_resent_after_a_loss_of_quorum():
     world = World()
-    alloc = allocation()
     async with world.running() as agent:
         servers = world.servers
-        servers.want(alloc)
-        await servers.until(lambda: servers.status(alloc.id) == "running")
+        alloc = await start(servers)
         servers.change(alloc.id, desired_status="stop")
-        saved = (servers.index, dict(servers.wanted), dict(servers.reported))
+        saved = (servers.index, *snapshot(servers))
         await servers.until(lambda: servers.status(alloc.id) == "complete")
         assert await agent.sync.remove(alloc.id)
-        later = allocation(number=2)
-        servers.want(later)
-        await servers.until(lambda: servers.status(later.id) == "running")
+        await start(servers, number=2)
 
         servers.index, servers.wanted, servers.reported = saved
         assert servers.status(alloc.id) == "running"

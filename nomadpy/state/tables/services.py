@@ -25,7 +25,7 @@ from nomadpy.state.reads import Reads
 SILENT = frozenset({"down", "disconnected"})
 """Statuses of nodes whose services may no longer answer."""
 NOT_STORED = "not stored"
-"""The checksum for a report from such a node. It never matches `mark_of`, so the client reports again."""
+"""The checksum returned to a down or disconnected node. It never matches `mark_of`, so the client reports again."""
 
 Reported = Mapping[str, Sequence[ServiceRegistration]]
 """All registrations of allocations, by allocation id."""
