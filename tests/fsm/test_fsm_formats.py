@@ -37,6 +37,8 @@ def test_a_command_belongs_to_the_format_that_its_tag_came_with() -> None:
     assert formats.format_of(commands.HostVolumeUpsert) == 3
     assert formats.format_of(commands.PackedPlans) == 3
     assert formats.format_of_tag(43) == 5
+    assert formats.format_of(commands.ImageDelete) == 10
+    assert formats.format_of_tag(110) == 11
     assert max(formats.FIRST_TAGS) == formats.HIGHEST
     assert formats.format_of_tag(10_000) == formats.HIGHEST
 

@@ -1,17 +1,19 @@
 """Until an upgrade is finalized, snapshots name only the tables that the previous release has."""
 
 import msgspec
+import pytest
 
 from nomadpy.models.calls import Read, Write
 from nomadpy.rpc.methods import operator
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import checksum
-from nomadpy.state.persistence.format_9 import TABLES_OF_FORMAT_9
+from nomadpy.state.persistence.format_9 import _TABLES_OF_FORMAT_10, TABLES_OF_FORMAT_9
 from tests.support.server.server_world import running
 
 
-async def test_a_format_9_snapshot_names_no_newer_table_even_after_a_restore():
-    async with running(log_formats=(1, 9)) as world:
+@pytest.mark.parametrize(("held", "tables"), [(9, TABLES_OF_FORMAT_9), (10, _TABLES_OF_FORMAT_10)])
+async def test_a_snapshot_names_no_newer_table_even_after_a_restore(held, tables):
+    async with running(log_formats=(1, held)) as world:
         server = world.leader.server
         async with server.open(operator.SNAPSHOT_SAVE, Read()) as stream:
             await stream.receive()
@@ -23,5 +25,5 @@ async def test_a_format_9_snapshot_names_no_newer_table_even_after_a_restore():
         state = world.state
     chunks = list(persist.write(state))
     _section, _version, header = msgspec.msgpack.decode(chunks[0][4:])
-    assert set(header["table_indexes"]) == TABLES_OF_FORMAT_9
+    assert set(header["table_indexes"]) == tables
     assert checksum(persist.read(chunks).snapshot) == checksum(state)

@@ -1,4 +1,4 @@
-"""Every name of every release still exists, and every log format has its data folder."""
+"""Every name of every release still exists, and every released log format has a recorded data directory."""
 
 from __future__ import annotations
 
@@ -27,13 +27,14 @@ def git(*words: str) -> str:
 
 def test_the_table_of_formats_names_the_commits_of_the_recorded_data() -> None:
     manual = "".join(page.read_text("utf-8") for page in DOCUMENTS)
-    table = dict(re.findall(r"^\| (\d+) \| `([0-9a-f]{7})` \|", manual, re.MULTILINE))
-    assert list(map(int, table)) == list(range(FIRST_RELEASED_FORMAT, HIGHEST + 1))
+    table = re.findall(r"^\| (\d+) \| `([0-9a-f]{7})` \|", manual, re.MULTILINE)
+    # The highest format is recorded when it is released.
+    assert {int(n) for n, _ in table} - {HIGHEST} == set(range(FIRST_RELEASED_FORMAT, HIGHEST))
     recorded = (ROOT / "tests/upgrade/recorded").glob("*.tar.xz")
-    assert set(table.values()) == {file.name.partition(".")[0] for file in recorded}
+    assert {commit for _, commit in table} == {file.name.partition(".")[0] for file in recorded}
     # An archive or a shallow clone has no history to compare with.
-    if (ROOT / ".git").exists() and git("cat-file", "-t", table[str(FIRST_RELEASED_FORMAT)]):
-        for number, commit in table.items():
+    if (ROOT / ".git").exists() and git("cat-file", "-t", table[0][1]):
+        for number, commit in table:
             assert f"\nHIGHEST = {number}\n" in git("show", f"{commit}:nomadpy/fsm/formats.py"), (
                 commit
             )

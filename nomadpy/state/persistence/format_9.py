@@ -1,4 +1,4 @@
-"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9.
+"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9 or 10.
 
 An older server keeps every table index that it finds in a snapshot, and includes them in its state checksum. After a
 downgrade, a server that loaded such a snapshot would appear to differ from one that replayed the log. So newer tables stay
@@ -19,6 +19,11 @@ TABLES_OF_FORMAT_9 = frozenset(
     queued_children quotas recommendations region_servers restored root_keys scaling_events scaling_policies
     scheduler_config services task_group_host_volume_claims task_usage variables""".split()
 )
+_TABLES_OF_FORMAT_10 = TABLES_OF_FORMAT_9.union(
+    """agent_certificates alloc_endpoints catalog_nodes cluster_network csi_attachments csi_volumes
+    health_notifications health_webhook images job_health kv kv_tombstones lock_delays name_claims node_subnets
+    revocations service_details sessions shares trust virtual_addresses web_certificates""".split()
+)
 
 
 def indexes_to_store(indexes: Mapping[str, int]) -> dict[str, int]:
@@ -32,6 +37,7 @@ def indexes_to_store(indexes: Mapping[str, int]) -> dict[str, int]:
 
 def held_indexes(snapshot: Snapshot) -> dict[str, int]:
     """Return the table indexes that must not change in the snapshot's log format."""
-    if snapshot.log_format() > 9:
+    if snapshot.log_format() > 10:
         return {}
-    return {name: index for name, index in FIRST_INDEXES.items() if name not in TABLES_OF_FORMAT_9}
+    known = _TABLES_OF_FORMAT_10 if snapshot.log_format() == 10 else TABLES_OF_FORMAT_9
+    return {name: index for name, index in FIRST_INDEXES.items() if name not in known}
