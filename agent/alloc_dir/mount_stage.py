@@ -19,7 +19,9 @@ from pathlib import Path
 
 from nomadpy.agent.alloc_dir import mounts
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.runtime import libc
+from nomadpy.runtime import libc, logs
+
+log = logs.get(__name__)
 
 _SUFFIX = ".mounts"
 _TMPFS = "mode=0700,size=16m,nr_inodes=65536"
@@ -73,12 +75,23 @@ class MountStage:
         self._count = 0
         _release(self.path)
 
+    def try_release(self) -> None:
+        """Like `release`, but only log a failure, which must not hide the result of a start. Removing the task retries."""
+        try:
+            self.release()
+        except OSError as error:
+            log.warning("failed to unmount staged mounts", path=self.path, error=str(error))
+
+    def unpin(self, pinned: str) -> None:
+        """Unmount one pin, leaving an empty mount point."""
+        is_directory = os.path.isdir(pinned)
+        mounts.unmount_binds(pinned)
+        mounts.remove_mount_point(pinned)
+        _create(pinned, is_directory=is_directory)
+
     def _mount_point(self, *, is_directory: bool) -> str:
         path = self.new_path()
-        if is_directory:
-            os.mkdir(path)
-        else:
-            Path(path).touch()
+        _create(path, is_directory=is_directory)
         return path
 
     @contextlib.contextmanager
@@ -131,6 +144,13 @@ def _open_to_all(name: str, parent: int) -> None:
         os.close(directory)
 
 
+def _create(path: str, *, is_directory: bool) -> None:
+    if is_directory:
+        os.mkdir(path)
+    else:
+        Path(path).touch()
+
+
 def _cover(path: str) -> None:
     with contextlib.suppress(FileNotFoundError, NotADirectoryError), opened_exactly(path) as found:
         if stat.S_ISDIR(os.fstat(found).st_mode):
@@ -142,5 +162,4 @@ def _cover(path: str) -> None:
 def _release(path: str) -> None:
     while os.path.ismount(path):
         mounts.unmount_binds(path)
-    with contextlib.suppress(FileNotFoundError):
-        os.rmdir(path)
+    mounts.remove_mount_point(path)

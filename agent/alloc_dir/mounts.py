@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import errno
 import os
-import re
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from nomadpy.agent.alloc_dir._mount_table import MountTable
 from nomadpy.runtime import libc
 
 # No distribution assigns this ID, and it is mapped in the usual user namespaces.
@@ -28,14 +29,40 @@ def unmount_binds(path: str) -> None:
     unmount(path)
 
 
+def remove_mount_point(path: str) -> None:
+    """Remove an unmounted file or empty directory, and detach the copies of its mounts that remain elsewhere.
+
+    If its parent is a shared bind mount, each mount was propagated to the parent's peers. `unmount_binds` leaves those
+    copies, and some have no path, such as the one underneath a directory that is bound onto itself.
+    """
+    remove = os.rmdir if os.path.isdir(path) else os.unlink
+    try:
+        remove(path)
+    except FileNotFoundError:
+        return
+    except OSError as cause:
+        if cause.errno != errno.EBUSY:
+            raise
+        directory, name = os.path.split(path)
+        parent = os.open(directory, os.O_PATH)
+        try:
+            # The kernel detaches a removed file's mounts, without propagation, if all are in other namespaces.
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(_in_empty_namespace, lambda: remove(name, dir_fd=parent)).result()
+        finally:
+            os.close(parent)
+
+
+def _in_empty_namespace(action: Callable[[], None]) -> None:
+    """Run `action` in a new mount namespace with no mounts. The calling thread is unusable afterward."""
+    libc.unshare(libc.CLONE_NEWNS, "mount namespace")
+    unmount_binds("/")
+    action()
+
+
 def mount_points() -> list[str]:
     """Return the mount points of this process, sorted."""
-    with open("/proc/self/mounts", "rb") as table:
-        escaped = {line.split(b" ")[1] for line in table}
-    return sorted(
-        os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), path))
-        for path in escaped
-    )
+    return sorted({mount.point for mount in MountTable().mounts})
 
 
 def mount_public_overlay(layer: str, source: str, target: str) -> None:

@@ -7,6 +7,8 @@ import os
 
 import msgspec
 
+from nomadpy.agent.alloc_dir._mount_table import MountTable
+
 _HOST_SECRETS = (
     "/etc/shadow",
     "/etc/shadow-",
@@ -33,11 +35,15 @@ class PrivatePaths(msgspec.Struct, frozen=True, kw_only=True):
     homes: tuple[str, ...] = ()
 
     def resolved(self) -> ResolvedPaths:
-        """Return where these paths lead now."""
+        """Return where these paths lead now, including their other paths through bind mounts."""
         matches = [path for one in (*_HOST_PATTERNS, *self.patterns) for path in glob.glob(one)]
+        table = MountTable()
+
+        def resolve(*paths: str) -> frozenset[str]:
+            return frozenset().union(*(table.aliases(os.path.realpath(path)) for path in paths))
+
         return ResolvedPaths(
-            secrets=frozenset(map(os.path.realpath, (*_HOST_SECRETS, *self.secrets, *matches))),
-            homes=frozenset(map(os.path.realpath, self.homes)),
+            secrets=resolve(*_HOST_SECRETS, *self.secrets, *matches), homes=resolve(*self.homes)
         )
 
 

@@ -182,7 +182,7 @@ class ExecDriver(SupervisedDriver):
             return msgspec.structs.replace(await self._launch(task, request), warnings=warnings)
         finally:
             # The container has its own copies of the mounts by now.
-            await asyncio.to_thread(stage.release)
+            await asyncio.to_thread(stage.try_release)
 
     async def notices(self, task_id: str) -> AsyncIterator[str]:
         """See GivesNotice: what the kernel counts of the task's groups."""

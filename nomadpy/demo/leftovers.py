@@ -10,8 +10,8 @@ import signal
 import subprocess
 from collections.abc import Collection
 from pathlib import Path
-from typing import NamedTuple
 
+from nomadpy.agent.alloc_dir._mount_table import MountTable
 from nomadpy.agent.drivers.isolation.cgroups import DEFAULT_PARENT
 from nomadpy.agent.drivers.supervisor.process import remove_cgroups
 from nomadpy.agent.network.alloc_networks import AllocNetworks
@@ -39,7 +39,7 @@ def processes_of(folder: Path) -> list[int]:
     found = []
     # Do not match a sibling with the same prefix, such as `cluster-10` for `cluster-1`.
     named = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
-    device, place = _place_of(folder)
+    location = MountTable().locate(str(folder.resolve()))
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
             continue
@@ -47,53 +47,13 @@ def processes_of(folder: Path) -> list[int]:
             identity = (entry / "cmdline").read_bytes() + b"\0" + (entry / "environ").read_bytes()
             identity += b"\0" + os.fsencode((entry / "cwd").readlink())
             # A container's root may be under the directory, in which case its processes see different paths.
-            inside = any(
-                mount.device == device and _is_within(mount.root, place)
-                for mount in _mounts(entry / "mountinfo", point=b"/")
-            )
+            roots = MountTable(entry.name, only="/").mounts
+            inside = any(location.contains(root.source) for root in roots)
         except OSError:
             continue
         if (inside or named.search(identity)) and is_alive(int(entry.name)):
             found.append(int(entry.name))
     return sorted(found)
-
-
-class _Mount(NamedTuple):
-    """One line of a mountinfo file. `root` is the path within the file system that is mounted at `point`."""
-
-    device: bytes
-    root: bytes
-    point: bytes
-
-
-def _mounts(table: Path, *, point: bytes = b"") -> list[_Mount]:
-    """Return all mounts, or only those at `point`. Decoding every mount of every process takes seconds on a busy host."""
-    lines = (line.split(b" ", 5) for line in table.read_bytes().splitlines())
-    return [
-        _Mount(fields[2], _plain(fields[3]), _plain(fields[4]))
-        for fields in lines
-        if not point or fields[4] == point
-    ]
-
-
-def _plain(path: bytes) -> bytes:
-    """Decode a mountinfo path, which escapes spaces and similar characters in octal."""
-    return re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), path)
-
-
-def _place_of(folder: Path) -> tuple[bytes, bytes]:
-    """Return the directory's device and its path within that file system, which is how the kernel reports container roots."""
-    path = os.fsencode(folder.resolve())
-    holding = [m for m in _mounts(Path("/proc/self/mountinfo")) if _is_within(path, m.point)]
-    # If several mounts share a mount point, the last one is visible.
-    mount = max(reversed(holding), key=lambda one: len(one.point))
-    return mount.device, os.path.normpath(
-        os.path.join(mount.root, os.path.relpath(path, mount.point))
-    )
-
-
-def _is_within(path: bytes, folder: bytes) -> bool:
-    return path == folder or path.startswith(folder.rstrip(b"/") + b"/")
 
 
 def end_processes_of(folder: Path) -> None:

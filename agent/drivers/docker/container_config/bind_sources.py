@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from nomadpy.agent.alloc_dir import mounts
 from nomadpy.agent.alloc_dir.mount_stage import MountStage, opened_exactly
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, is_within
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
@@ -42,7 +41,7 @@ class BindSources:
     def started(self) -> None:
         """Unpin host paths: someone who deletes the data directory must not delete a volume's data with it."""
         for path in self._host_pins:
-            mounts.unmount_binds(path)
+            self._stage.unpin(path)
 
     def _bind(self, bind: str) -> str:
         source, _, rest = bind.partition(":")
