@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
 from nomadpy.agent.overlay.host import OverlayError, run
@@ -126,10 +126,13 @@ def open_events() -> socket.socket:
 
 def deletes_table(data: bytes) -> bool:
     """Whether a datagram from `open_events` reports that a table was deleted, as a firewall reload does."""
+    return any(kind == _TABLE_DELETED for kind, _ in split_events(data))
+
+
+def split_events(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and contents of each message in a datagram from `open_events`."""
     offset = 0
     while offset + _HEADER.size <= len(data):
         length, kind = _HEADER.unpack_from(data, offset)
-        if kind == _TABLE_DELETED:
-            return True
+        yield kind, data[offset : offset + length]
         offset += max((length + 3) & ~3, _HEADER.size)
-    return False

@@ -63,9 +63,9 @@ def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
     )
 
 
-def is_on(options: Mapping[str, str], name: str) -> bool:
-    """Return the value of a Boolean option that is off by default. Raises ValueError."""
-    text = options.get(name, "false")
+def is_on(options: Mapping[str, str], name: str, *, default: bool = False) -> bool:
+    """Return the value of a Boolean option. Raises ValueError."""
+    text = options.get(name, str(default).lower())
     if text not in ("true", "false"):
         raise ValueError(f'"{name}" must be "true" or "false", not {text!r}')
     return text == "true"
@@ -94,6 +94,11 @@ def local_addresses(bridge: str) -> tuple[str, ...]:
                 if entry.family in (socket.AF_INET, socket.AF_INET6) and "%" not in entry.address:
                     found[entry.address] = None
     return tuple(found)
+
+
+def docker_bridges() -> tuple[str, ...]:
+    """Return the names of Docker's bridges."""
+    return tuple(sorted(name for _, name in socket.if_nameindex() if _DOCKER.fullmatch(name)))
 
 
 def docker_gateways() -> list[str]:

@@ -20,6 +20,7 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.agent.host_firewall.ruleset import remove_exceptions
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
@@ -63,6 +64,8 @@ def clean_up(config: Config, report: Report, *, force: bool) -> None:
         allocs = asyncio.run(_remove_workloads(config, report))
         if os.geteuid() == 0:
             _remove_networks(network_settings(config), client_state, allocs, report)
+            if remove_exceptions(client_state):
+                report("Removed the host firewall's rules for tasks")
             _unmount_below(os.path.realpath(alloc_dir), report)
             systemd.stop_tasks_units(alloc_dir)
             _remove_cgroups(allocs)

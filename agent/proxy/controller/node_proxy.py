@@ -13,6 +13,7 @@ from typing import NoReturn
 import msgspec
 
 from nomadpy.agent.dns.feed import NameFeed
+from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.meter import measure
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
@@ -72,6 +73,7 @@ class NodeProxy:
         in_cluster_network: Callable[[], bool] = lambda: False,
         on_stats: Callable[[list[ServiceFigures]], None] = lambda _: None,
         deny_local: bool = False,
+        firewall: HostFirewall | None = None,
     ) -> None:
         """registered: set once the node is registered. addresses: where unpublished services listen; may block.
 
@@ -81,6 +83,7 @@ class NodeProxy:
         deny_local: see local_destinations.py.
         """
         self._client = client
+        self._firewall = firewall
         self._caller = caller
         self._proof = proof
         self._entropy = entropy
@@ -121,6 +124,8 @@ class NodeProxy:
                 group.create_task(self._feed(), name="proxy-feed")
                 group.create_task(self._watch(), name="proxy-watch")
                 group.create_task(self._traffic.run(), name="proxy-traffic")
+                if self._firewall is not None:
+                    group.create_task(self._firewall.run(), name="host-firewall")
                 if self.ingress is not None:
                     group.create_task(self.ingress.run(), name="ingress")
                     meter = measure(self.ingress.haproxy.api, self._has_routes, self._measured)
@@ -203,6 +208,7 @@ class NodeProxy:
                 self._has_routes.clear()
         wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
         if not wanted and not self._runs and not await self._is_there():
+            await self._open_firewall(table)
             self._residents.served(residents, [])
             return None
         status = await self._client.ensure()
@@ -211,6 +217,7 @@ class NodeProxy:
             status = await self._client.ask(Request(op="table", table=table))
             self._take(status)
             self._fed.beat()
+        await self._open_firewall(table)
         self._residents.served(
             residents, self._names_at, self._names_inside, has_names=table.dns is not None
         )
@@ -218,6 +225,11 @@ class NodeProxy:
             # The process exits on its own.
             self._runs = False
         return status.pid, table
+
+    async def _open_firewall(self, table: Table) -> None:
+        """Call this before `Residents.served`, which lets waiting tasks start."""
+        if self._firewall is not None:
+            await self._firewall.allow(table, {problem.listener for problem in self._problems})
 
     async def _is_there(self) -> bool:
         """Whether a process of an earlier agent runs, which may have services that are gone."""

@@ -49,3 +49,10 @@ def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[Age
     if dns is not None:
         ports += [AgentPort(DNS, *place) for place in ((BRIDGES, PORT), *dns.listen)]
     return ports
+
+
+def consul_ports(config: Config) -> list[tuple[str, int]]:
+    """Return the protocols and ports of the built-in Consul API and DNS, if they are enabled."""
+    consul = consul_of(config)
+    ports = [("tcp", consul.http_port), ("tcp", consul.dns_port), ("udp", consul.dns_port)]
+    return [(protocol, port) for protocol, port in ports if consul.builtin and port > 0]

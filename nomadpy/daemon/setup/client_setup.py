@@ -21,6 +21,8 @@ from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
+from nomadpy.agent.host_firewall.access import MANAGE
+from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.haproxy import Haproxy
@@ -57,7 +59,7 @@ from nomadpy.daemon.gauges.collect import (
     HostFigures,
 )
 from nomadpy.daemon.settings import rpc_address
-from nomadpy.daemon.setup.agent_ports import own_ports
+from nomadpy.daemon.setup.agent_ports import consul_ports, own_ports
 from nomadpy.daemon.setup.alloc_networks import NodeNetworks
 from nomadpy.daemon.setup.client_settings import agent_config, fingerprint_config, network_settings
 from nomadpy.daemon.setup.devices import build_devices, driver_plugins
@@ -161,6 +163,7 @@ class ClientParts:
             kept = (config.ports.http, config.ports.rpc)
             node_settings = settings_of(config.client.options, kept)
             deny_local = is_on(config.client.options, DENY_LOCAL)
+            manage_firewall = is_on(config.client.options, MANAGE, default=True)
             ingress = ingress_settings(config.client.options)
             dns = dns_settings(config.client.options, node_settings.kept)
         except ValueError as error:
@@ -284,6 +287,16 @@ class ClientParts:
             on_stats=(lambda _: None) if usage is None else usage.traffic.update,
             on_ingress_counts=(lambda _: None) if usage is None else usage.traffic.add_ingress,
             deny_local=deny_local,
+            firewall=HostFirewall(
+                Path(settings.data_dir),
+                networks.membership,
+                lambda: (r.alloc for r in agent.sync.runners.values() if not r.finished.is_set()),
+                bridge=bridge,
+                agent_ports=consul_ports(config),
+                ingress_http_port=ingress.http_port,
+                manage=manage_firewall,
+                end_with_agent=settings.destroy_on_exit,
+            ),
         )
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(self.pool, self.servers, agent.credentials)
