@@ -270,6 +270,7 @@ class Agent:
             max_kill_timeout_s=config.max_kill_timeout_s,
             hooks=hooks if more_hooks is None else hooks.then(more_hooks),
             unhealthy_check=self.services.unhealthy,
+            exhausted_check=self.services.exhausted,
             observers=observers,
             before_removal=before_removal,
             image_archive=self.images.archive,

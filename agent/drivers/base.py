@@ -374,6 +374,25 @@ class ChecksHealth(Protocol):
         ...
 
 
+class BuiltInHealth(msgspec.Struct, frozen=True):
+    """The result of a task's built-in health check.
+
+    status: `starting`, `healthy`, `unhealthy` once it has used up its retries, or `unknown`. reason: why it last failed.
+    """
+
+    status: str
+    reason: str = ""
+
+
+@runtime_checkable
+class ReportsHealth(ChecksHealth, Protocol):
+    """A driver whose built-in health checks also control traffic, and can fail a deployment before its deadline."""
+
+    def built_in_health(self, task_id: str) -> BuiltInHealth | None:
+        """Return the latest result without blocking, or None if the task has no check."""
+        ...
+
+
 @runtime_checkable
 class HandsOnVariables(Protocol):
     """A driver whose tasks inherit the agent's environment variables."""

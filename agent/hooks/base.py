@@ -22,6 +22,7 @@ from typing import Generic, Protocol, TypeVar
 import msgspec
 
 from nomadpy.agent.drivers.base import (
+    BuiltInHealth,
     DriverNetwork,
     ExecInput,
     ExecOutput,
@@ -144,6 +145,16 @@ class HookedTask(Protocol):
     @property
     def network(self) -> DriverNetwork | None:
         """Where the running task answers, as its driver reported it; None for the host's network."""
+        ...
+
+    @property
+    def started_at(self) -> str:
+        """When the task last started, even if that was under an earlier agent process."""
+        ...
+
+    @property
+    def built_in_health(self) -> BuiltInHealth | None:
+        """The result of the running task's own check, such as an image's HEALTHCHECK; None without one."""
         ...
 
     @property

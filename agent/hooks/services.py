@@ -72,6 +72,10 @@ class NodeServices:
         """The check that a deployment has to wait for, "" for none."""
         return self.of(alloc).unhealthy()
 
+    def exhausted(self, alloc: Allocation) -> str:
+        """Describe the check that fails the allocation's deployment, or return ""."""
+        return self.of(alloc).exhausted()
+
     async def run(self) -> None:
         """Report services and run checks forever."""
         async with asyncio.TaskGroup() as group:

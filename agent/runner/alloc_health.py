@@ -89,6 +89,7 @@ class AllocHealth:
                 clock.monotonic(),
                 check=check,
                 fetching=fetching or fetch_began(states)[0] > 0,
+                exhausted=self._exhausted_check() if check and deployment_id else "",
             )
             if finding.healthy is not None:
                 await self._decide(finding.healthy, finding.reason)
@@ -106,6 +107,14 @@ class AllocHealth:
         for runner in self._runner.tasks.values():
             if why := runner.failing_check:
                 return f'Health check of task "{runner.name}" ({why})'
+        return ""
+
+    def _exhausted_check(self) -> str:
+        if name := self._context.exhausted_check(self._runner.alloc):
+            return f"Check {name} of a service"
+        for runner in self._runner.tasks.values():
+            if runner.is_unhealthy:
+                return f'Health check of task "{runner.name}" ({runner.failing_check})'
         return ""
 
     async def judge_end(self) -> None:

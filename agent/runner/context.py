@@ -24,6 +24,7 @@ class RunnerContext:
     """Created once by the agent. contacted: set once this agent process has reached a server.
 
     unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
+    exhausted_check: describes a check with `fail_deployment` that has used up its retries, or returns "".
     before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
     image_archive: see NodeImages.archive.
     """
@@ -43,6 +44,7 @@ class RunnerContext:
     unhealthy_check: Callable[[Allocation], str] = lambda _: ""
     observers: Sequence[TaskObserver] = ()
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
+    exhausted_check: Callable[[Allocation], str] = lambda _: ""
 
     def kill_timeout_ns(self, task: Task) -> int:
         """How long the task may take to end after its signal."""

@@ -2,7 +2,7 @@
 
 It is healthy once every long-running task has run for min_healthy_time without restarting, setup tasks have
 succeeded, and, if the job requires it, service and image checks have passed for the same period. It is unhealthy if
-a task fails or the deadline passes first. The decision is final.
+a task fails, a check that fails deployments uses up its retries, or the deadline passes first. The decision is final.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import msgspec
 
 from nomadpy.agent.runner import lifecycle
 from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.models.allocations._health_events import OUT_OF_RETRIES
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
@@ -86,10 +87,12 @@ class HealthWatch:
         *,
         check: str = "",
         fetching: bool = False,
+        exhausted: str = "",
     ) -> Finding:
         """Look at the tasks' states as they are now. check: names one that has not passed, "" when all have.
 
         fetching: whether a task waits for its image or the like, which does not count against the deadline.
+        exhausted: names a check that has used up its retries.
         """
         if self._fetching_since is not None:
             self._deadline_s += now_s - self._fetching_since
@@ -97,6 +100,8 @@ class HealthWatch:
         failed = [t.name for t in self._tasks if states[t.name].failed]
         if failed:
             return Finding(healthy=False, reason=f"Unhealthy because of failed task {failed[0]}")
+        if exhausted:
+            return Finding(healthy=False, reason=f"{exhausted} {OUT_OF_RETRIES}")
         # A restart changes started_at, which resets the healthy time.
         runs = {t.name: states[t.name].started_at for t in self._tasks}
         running = all(self._is_good(t, states[t.name]) for t in self._tasks)

@@ -37,6 +37,7 @@ from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskReco
 from nomadpy.agent.runner.task_setup import TaskSetup
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import CredentialsError
+from nomadpy.models.allocations._health_events import repeats_image_result
 from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
@@ -126,6 +127,12 @@ class TaskRunner:
             return ""
         driver = self._setup.driver()
         return driver.failing_check(self.task_id) if isinstance(driver, ChecksHealth) else ""
+
+    @property
+    def is_unhealthy(self) -> bool:
+        """Whether that check has used up its retries."""
+        health = self._setup.built_in_health if self.is_running else None
+        return health is not None and health.status == "unhealthy"
 
     def post(self, event: messages.Event) -> None:
         """Tell the machine; handled in order."""
@@ -252,6 +259,7 @@ class TaskRunner:
             self._cancel("before-stop")
         instructions = self.machine.handle(event, self._context.clock.now_ns())
         self._setup.network = self.machine.record.network
+        self._setup.started_at = self.state.started_at
         self._notify_observers(event, phase_before, before)
         if self.machine.record is not before:
             await self._save()
@@ -458,6 +466,8 @@ class TaskRunner:
         driver = self._setup.driver()
         if isinstance(driver, GivesNotice):
             async for notice in driver.notices(self.task_id):
+                if repeats_image_result(self.state, notice):
+                    continue
                 now_ns = self._context.clock.now_ns()
                 self.post(messages.Note(event=events.driver_message(now_ns, notice)))
 

@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.agent import task_env
 from nomadpy.agent.drivers.base import (
     AssignsUsers,
+    BuiltInHealth,
     Driver,
     DriverNetwork,
     ExecInput,
@@ -22,6 +23,7 @@ from nomadpy.agent.drivers.base import (
     HasOwnFiles,
     JoinsNetworks,
     MapsPorts,
+    ReportsHealth,
     TaskConfig,
     TaskPaths,
 )
@@ -33,6 +35,7 @@ from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.variable_access import explain_denial
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.models.jobs.task import Task
@@ -69,6 +72,7 @@ class TaskSetup:
         self._names_user = bool(task.user)
         self.task = self._with_user(task)
         self.network: DriverNetwork | None = None
+        self.started_at = ZERO_TIME
         self.updates = ChangeNotifier()
         self._shared = shared
         self._post = post
@@ -85,6 +89,14 @@ class TaskSetup:
     def paths(self) -> TaskPaths:
         """See HookedTask."""
         return self._context.directories.paths(self.alloc.id, self.task.name)
+
+    @property
+    def built_in_health(self) -> BuiltInHealth | None:
+        """See HookedTask."""
+        driver = self.driver()
+        if not isinstance(driver, ReportsHealth):
+            return None
+        return driver.built_in_health(f"{self.alloc.id}/{self.task.name}")
 
     @property
     def alloc_network(self) -> HookNetwork | None:

@@ -13,9 +13,11 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from nomadpy.agent import task_env
+from nomadpy.agent.drivers.base import BuiltInHealth
 from nomadpy.agent.hooks.base import HookedAlloc, HookedTask
+from nomadpy.agent.services._image_checks import image_outcome, image_spec, uses_image_checks
 from nomadpy.agent.services.addresses import AddressError, Place
-from nomadpy.agent.services.check_rules import CheckSpec, consul_state, spec_of
+from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Record, consul_state, spec_of
 from nomadpy.agent.services.checks import Check, Checks
 from nomadpy.agent.services.mirror import MirroredService, ServiceMirror
 from nomadpy.agent.services.probes import RunScript
@@ -26,6 +28,7 @@ from nomadpy.agent.services.registrations import (
     with_status,
 )
 from nomadpy.agent.task_env import TaskEnvironment
+from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import AllocCheckStatus, ReportedService, Service
 from nomadpy.models.network.ingress import has_routing_tags
@@ -33,10 +36,12 @@ from nomadpy.runtime.clock import Clock
 
 
 class Running(msgspec.Struct, frozen=True):
-    """A running task and its environment."""
+    """A running task and its environment. started_s: when it started, in monotonic time."""
 
     task: HookedTask
     environment: TaskEnvironment
+    started_s: float = 0.0
+    has_image_check: bool = False
 
 
 class AllocServices:
@@ -67,6 +72,7 @@ class AllocServices:
         self._missing: list[str] = []
         self._stopping: set[str] = set()
         self._logged: set[str] = set()
+        self._has_restarted = False
         self.leaving = False
 
     @property
@@ -103,7 +109,12 @@ class AllocServices:
         name = task.task.name
         if self.leaving or name in self._stopping:
             return False
-        self._tasks[name] = self._seen[name] = Running(task, environment)
+        if name not in self._tasks:
+            self._drop_strict_checks(name)
+        uptime_s = max(0, self._clock.now_ns() - gotime.to_ns(task.started_at)) / 1e9
+        self._tasks[name] = self._seen[name] = Running(
+            task, environment, self._clock.monotonic() - uptime_s, task.built_in_health is not None
+        )
         self._refresh()
         return True
 
@@ -111,7 +122,16 @@ class AllocServices:
         """A task is about to be stopped, or has ended."""
         self._stopping.add(name)
         if self._tasks.pop(name, None) is not None:
+            self._has_restarted = True
+            self._drop_strict_checks(name)
             self._refresh()
+
+    def _drop_strict_checks(self, name: str) -> None:
+        """Their results apply to one run of a task. The next refresh starts them over."""
+        for identity, check in list(self._checks.items()):
+            if check.spec.definition.strict and name in self._covered(check.spec.task):
+                check.wanted = False
+                del self._checks[identity]
 
     def leave(self) -> None:
         """The allocation is about to stop: nothing of it is registered or checked from now on."""
@@ -146,8 +166,14 @@ class AllocServices:
             ]
         if self._missing:
             return f'"{self._missing[0]}"'
-        failing = next((one.described() for one in self._checks.values() if not one.healthy), "")
+        # Deployments get image health from the driver, because a task need not have a service.
+        declared = (one for one in self._checks.values() if not one.spec.from_image)
+        failing = next((one.described() for one in declared if not one.healthy), "")
         return failing or (self._mirror.awaited(self._alloc.id) if self._mirror else "")
+
+    def exhausted(self) -> str:
+        """Describe a check with `fail_deployment` that has used up its retries, or return ""."""
+        return next((one.exhausted for one in self._checks.values() if one.exhausted), "")
 
     # -- what there is ----------------------------------------------------------------------------
 
@@ -195,6 +221,10 @@ class AllocServices:
                 spec_of(subject.alloc, owner, service, check, running.environment, place)
                 for check in service.checks or ()
             ]
+            specs += [
+                image_spec(subject.alloc, service, row, name)
+                for name in self._image_checked(subject.alloc, owner or service.task_name)
+            ]
             wanted.update((spec.id, (spec, place, owner)) for spec in specs)
             rows[row.id] = (row, [spec.id for spec in specs])
             self._blocks[row.id] = (service, owner)
@@ -240,6 +270,29 @@ class AllocServices:
     def _has_target(self, name: str) -> bool:
         return any(one in self._tasks for one in self._covered(name))
 
+    def _started_s(self, name: str) -> float:
+        seen = (self._seen[one] for one in self._covered(name) if one in self._seen)
+        return max((running.started_s for running in seen), default=0.0)
+
+    def _image_checked(self, alloc: Allocation, task: str) -> list[str]:
+        """Return the tasks whose HEALTHCHECK applies to a service of this task, or of the group for ""."""
+        names = [name for name, running in self._seen.items() if running.has_image_check]
+        if not names or not uses_image_checks(alloc):
+            return []
+        return [name for name in ([task] if task else self._covered("")) if name in names]
+
+    def _image_outcome(self, spec: CheckSpec) -> Outcome:
+        running = self._tasks.get(spec.task)
+        health = running.task.built_in_health if running else BuiltInHealth("starting")
+        return image_outcome(spec, health)
+
+    def _first_record(self, spec: CheckSpec) -> Record:
+        record = self._all.first(spec)
+        if not spec.from_image:
+            return record
+        outcome = self._image_outcome(spec)
+        return msgspec.structs.replace(record, status=outcome.status, outcome=outcome)
+
     def _place(self, task: HookedTask) -> Place:
         own = task.alloc_network
         return Place(
@@ -259,23 +312,25 @@ class AllocServices:
             identity: Check(
                 spec,
                 place,
-                record=self._all.first(spec),
+                record=self._first_record(spec),
                 began_s=self._clock.monotonic(),
                 script=functools.partial(self._script, spec.task),
                 changed=self._changed,
                 restart=functools.partial(self._restart, spec.task),
                 has_target=functools.partial(self._has_target, spec.task),
+                started_s=functools.partial(self._started_s, spec.task),
+                read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
             )
             for identity, (spec, place, _) in wanted.items()
             if identity not in self._checks
         }
         self._checks.update(new)
-        self._all.start(new.values(), spread=subject.resumed)
+        self._all.start(new.values(), spread=subject.resumed and not self._has_restarted)
 
     def _changed(self) -> None:
         """Handle a status change or a persistent failure, which is reported once because it can stall a deployment."""
         for identity, check in self._checks.items():
-            if check.failure_lasts and self._subject is not None:
+            if check.failure_lasts and not check.spec.from_image and self._subject is not None:
                 self._log_once(self._subject, f"Check {check.described()} is failing", identity)
         self._report()
 

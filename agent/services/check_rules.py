@@ -1,7 +1,7 @@
 """Define a service health check, and compute its status from its results. Pure.
 
 The statuses are Nomad's `success`, `failure` and `pending`, plus `warning` for a script that exits with code 1 and, with the
-Consul provider, for HTTP status 429.
+Consul provider, for HTTP status 429. In a `strict` check, both are failures.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     id: its ID in the API. alloc: the allocation name. task: the task to run scripts in and to restart, or "".
     address, port: the target. error: why it cannot run, or "". definition: the rest of the `check` block.
     inside: for a check with `expose`, the network namespace whose loopback address it connects to.
+    from_image: whether it only follows the image's HEALTHCHECK.
     """
 
     id: str
@@ -52,6 +53,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     provider: str = ""
     inside: str = ""
     definition: ServiceCheck
+    from_image: bool = False
 
     @property
     def interval_s(self) -> float:
@@ -62,6 +64,16 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     def timeout_s(self) -> float:
         """Seconds that a run may take."""
         return self.definition.timeout / _SECOND
+
+    @property
+    def start_period_s(self) -> float:
+        """Seconds after the task starts in which failures do not count, until the check first passes."""
+        return (self.definition.start_period or 0) / _SECOND
+
+    @property
+    def initial_delay_s(self) -> float:
+        """Seconds after the task starts in which the check does not run."""
+        return (self.definition.initial_delay or 0) / _SECOND
 
     @property
     def decides_health(self) -> bool:
@@ -142,6 +154,8 @@ def after(spec: CheckSpec, before: Record, outcome: Outcome, *, now_s: int, age_
     age_s: time since the task started; failures within the check_restart grace period do not count toward a
     restart.
     """
+    if spec.definition.strict and outcome.status == "warning":
+        outcome = msgspec.structs.replace(outcome, status="failure")
     same = outcome.status == before.outcome.status
     in_a_row = before.in_a_row + 1 if same else 1
     definition = spec.definition
@@ -185,6 +199,14 @@ def must_restart(spec: CheckSpec, record: Record) -> bool:
     """Whether the task is to be restarted."""
     rule = spec.definition.check_restart
     return rule is not None and 0 < rule.limit <= record.bad
+
+
+def fails_deployment(spec: CheckSpec, record: Record) -> bool:
+    """Whether the check has `fail_deployment` and has used up its retries."""
+    definition = spec.definition
+    if not definition.fail_deployment or record.outcome.status != "failure":
+        return False
+    return min(record.bad, record.in_a_row) >= max(1, definition.failures_before_critical)
 
 
 def is_healthy(spec: CheckSpec, record: Record) -> bool:

@@ -20,6 +20,7 @@ from nomadpy.agent.services.check_rules import (
     Outcome,
     Record,
     after,
+    fails_deployment,
     first_record,
     is_healthy,
     must_restart,
@@ -51,7 +52,8 @@ class Check:
     """An active check. script: runs a command in its task; None while the task is not running.
 
     changed: called when the status changes. restart: restarts the check's target. has_target: whether the target is
-    running; failures count toward a restart only then.
+    running; failures count toward a restart only then. started_s: when the target last started, if that is not
+    `began_s`. read: returns the result of a check that the driver runs.
     """
 
     def __init__(
@@ -65,6 +67,8 @@ class Check:
         changed: Callable[[], None],
         restart: Callable[[str], None],
         has_target: Callable[[], bool] = lambda: True,
+        started_s: Callable[[], float] | None = None,
+        read: Callable[[], Outcome] | None = None,
     ) -> None:
         self.spec = spec
         self.place = place
@@ -74,6 +78,10 @@ class Check:
         self.changed = changed
         self.restart = restart
         self.has_target = has_target
+        self.started_s = started_s or (lambda: self.began_s)
+        self.read = read
+        self.exhausted = ""
+        """Describes the failure that fails a deployment. It outlasts the record, which check_restart resets."""
         self.wanted = True
         self.failure_lasts = False
         self.has_passed = False
@@ -89,6 +97,7 @@ class Check:
         """Its task has started: the grace period begins again, and earlier failures no longer count toward a restart."""
         self.began_s = now_s
         self.has_passed = False
+        self.exhausted = ""
         self.record = msgspec.structs.replace(self.record, bad=0)
 
     def described(self) -> str:
@@ -154,6 +163,8 @@ class Checks:
     def is_reachable_from_host(self, check: Check) -> bool:
         """Whether another program on this host could run the check, and the job may have it connect to the target."""
         spec = check.spec
+        if spec.definition.strict or spec.start_period_s or spec.initial_delay_s:
+            return False
         if spec.problem or spec.definition.type == "script" or self._inside(spec.address):
             return False
         return may_connect(check.place, spec.address, spec.port, self._allowed)
@@ -200,6 +211,11 @@ class Checks:
 
     async def _perform(self, check: Check) -> None:
         began = self._clock.monotonic()
+        first_run_s = check.started_s() + check.spec.initial_delay_s
+        if began < first_run_s:
+            self._plan(check, first_run_s)
+            self._wake.set()
+            return
         try:
             outcome = await self._outcome(check)
         except Exception as bug:
@@ -209,7 +225,13 @@ class Checks:
             return
         # An extra run counts only if it passes, because failure thresholds assume the regular interval.
         if began >= check.regular_run_s or outcome.status == "success":
-            self._take(check, outcome)
+            starting = began < check.started_s() + check.spec.start_period_s
+            if starting and not check.has_passed and outcome.status != "success":
+                check.record = msgspec.structs.replace(
+                    check.record, outcome=outcome, time_s=self._now_s(), in_a_row=0
+                )
+            else:
+                self._take(check, outcome)
             pause = check.spec.interval_s * self._entropy.uniform(1 - JITTER, 1 + JITTER)
             check.regular_run_s = began + pause
         self._plan(check, self._next_run_s(check))
@@ -225,6 +247,8 @@ class Checks:
 
     async def _outcome(self, check: Check) -> Outcome:
         spec = check.spec
+        if check.read is not None:
+            return check.read()
         if spec.problem:
             return Outcome(status="failure", output=f"nomad: {spec.problem}")
         own = spec.definition.type == "script" or spec.inside
@@ -241,17 +265,22 @@ class Checks:
     def _take(self, check: Check, outcome: Outcome) -> None:
         before = check.record
         age_s = self._clock.monotonic() - check.began_s
-        check.record = after(check.spec, before, outcome, now_s=self._now_s(), age_s=age_s)
+        # The start period is over, maybe early because the check passed. That also ends a grace period that is no longer.
+        counted_s = max(age_s, check.spec.start_period_s)
+        check.record = after(check.spec, before, outcome, now_s=self._now_s(), age_s=counted_s)
         check.has_passed |= outcome.status == "success"
         if not check.has_target():
             check.record = msgspec.structs.replace(check.record, bad=0)
+        was_exhausted = bool(check.exhausted)
+        check.exhausted = check.described() if fails_deployment(check.spec, check.record) else ""
         if must_restart(check.spec, check.record):
             check.has_passed = False
             check.began_s = self._clock.monotonic()
             check.record = first_record(check.spec, self._now_s())
             check.restart(f'healthcheck: check "{check.spec.definition.name}" unhealthy')
         lasts = check.record.status == "failure" and age_s >= STARTING_S
-        if check.record.status != before.status or (lasts and not check.failure_lasts):
+        worsened = (lasts and not check.failure_lasts) or (check.exhausted and not was_exhausted)
+        if check.record.status != before.status or worsened:
             check.failure_lasts = lasts
             check.changed()
 

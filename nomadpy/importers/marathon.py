@@ -273,6 +273,7 @@ def _health(spec: Field, group: Group, labels: list[str]) -> Check:
         failures=failures,
         restarts=failures > 0,
     )
+    check.start_period_s = check.grace_s
     if protocol == "script":
         check.command = [*SHELL, spec["command"]["value"].required()]
         if group.network == "bridge" and re.search(r"\$\{?HOST\b", check.command[-1]):

@@ -118,6 +118,9 @@ class Check:
     """A health check.
 
     port: a port label. restarts: whether `failures` consecutive failures after `grace_s` restart the task.
+    start_period_s: how long failures are ignored, until the first success. delay_s: the time before the first run.
+    successes: consecutive successes needed to pass. fails_update: whether `failures` failures fail a rollout.
+    starts_passing: whether the task gets traffic before the first result.
     """
 
     kind: str
@@ -131,6 +134,11 @@ class Check:
     grace_s: float = 0
     failures: int = 3
     restarts: bool = True
+    start_period_s: float = 0
+    delay_s: float = 0
+    successes: int = 1
+    fails_update: bool = False
+    starts_passing: bool = False
 
 
 class Restart(NamedTuple):

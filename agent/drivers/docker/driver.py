@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.base import (
     PROBE_TIMED_OUT,
+    BuiltInHealth,
     DriverError,
     DriverFingerprint,
     ExecInput,
@@ -417,10 +418,15 @@ class DockerDriver:
         task = self._tasks.get(task_id)
         return task.health.failing if task and task.health else ""
 
+    def built_in_health(self, task_id: str) -> BuiltInHealth | None:
+        """See ReportsHealth."""
+        task = self._tasks.get(task_id)
+        return BuiltInHealth(task.health.status, task.health.why) if task and task.health else None
+
     async def notices(self, task_id: str) -> AsyncIterator[str]:
-        """See GivesNotice: when the health of the container changes."""
+        """See GivesNotice: the container's health, which may have changed while the agent was down, and its changes."""
         task = self._find(task_id)
-        reported, reported_s = 0, 0.0
+        reported, reported_s, status = 0, 0.0, ""
         while task.health is not None:
             await asyncio.sleep(HEALTH_LATER_S if task.health.status == "healthy" else HEALTH_S)
             try:
@@ -428,12 +434,12 @@ class DockerDriver:
             except DriverError as error:
                 log.debug("failed to read container health", task=task_id, reason=error.message)
                 continue
-            before, task.health = task.health.status, found
-            if found is None or found.status in (before, "starting"):
+            task.health = found
+            if found is None or found.status in (status, "starting"):
                 continue
             now_s = self._clock.monotonic()
             if reported < HEALTH_NOTICES or now_s - reported_s >= HEALTH_QUIET_S:
-                reported, reported_s = reported + 1, now_s
+                reported, reported_s, status = reported + 1, now_s, found.status
                 yield found.sentence
 
     def exec(

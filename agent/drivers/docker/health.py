@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.models.allocations._health_events import IMAGE_CHECK, IMAGE_CHECK_FAILED
+
 _MAX_OUTPUT = 200
 
 
@@ -26,8 +28,8 @@ class Health(msgspec.Struct, frozen=True):
     def sentence(self) -> str:
         """The message for the task event."""
         if self.status == "unhealthy":
-            return f"Image health check failed: {self.why or 'no reason given'}"
-        return f"Image health check {'passed' if self.status == 'healthy' else 'started'}"
+            return f"{IMAGE_CHECK_FAILED}: {self.why or 'no reason given'}"
+        return f"{IMAGE_CHECK}{'passed' if self.status == 'healthy' else 'started'}"
 
 
 def health_of(facts: dict[str, Any]) -> Health | None:

@@ -173,6 +173,8 @@ def _health(config: Field, group: Group) -> None:
         return
     check.interval_s = config["interval_secs"].number(10)
     check.timeout_s = config["timeout_secs"].number(1)
-    check.grace_s = config["initial_interval_secs"].number(15)
+    check.successes = config["min_consecutive_successes"].integer(1)
+    check.fails_update = True
+    check.grace_s = check.start_period_s = config["initial_interval_secs"].number(15)
     check.failures = config["max_consecutive_failures"].integer() + 1
     main_process(group.containers).checks.append(check)

@@ -227,7 +227,9 @@ def _health(health: Field, container: Container, *, restarts: bool) -> None:
             grace_s=health_grace_s(health["start_period"].seconds(), interval_s),
             failures=health["retries"].integer() or 3,
             restarts=restarts,
+            fails_update=True,
         )
+        check.start_period_s = check.grace_s
         if restarts:
             health.differs(
                 "a failing check restarts the task, as in Swarm; with `nomadpy up` it does not"

@@ -142,8 +142,10 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
             one.skip("the scheduler uses its own algorithm to choose nodes")
     group.update = _update(service["deploymentConfiguration"], group)
     group.meta |= {one["key"].required(): one["value"].text() for one in service["tags"]}
+    breaker = service["deploymentConfiguration"]["deploymentCircuitBreaker"]
     for check in (one for container in group.containers for one in container.checks):
         check.grace_s = max(check.grace_s, service["healthCheckGracePeriodSeconds"].integer())
+        check.fails_update = breaker["enable"].flag()
     _endpoints(service, workload.id, group)
     return workload
 

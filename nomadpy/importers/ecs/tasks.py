@@ -102,6 +102,7 @@ def _container(spec: Field, task: Field) -> Container:
             grace_s=health_grace_s(health["startPeriod"].integer(), interval_s),
             failures=health["retries"].integer(3),
         )
+        check.start_period_s = check.grace_s
         container.checks.append(check)
     used = _PROVIDED.findall(" ".join((*container.entrypoint, *container.args, *command)))
     if unset := sorted(set(used) - set(container.env)):

@@ -102,11 +102,13 @@ def _health(unit: Unit, task: Field) -> Block:
         if "test" in found or check["Type"].text() != "script":
             check.skip("a Compose service supports only one health check, and it must be a command")
             continue
+        check.ignore("FailDeployment")
+        start_s = max(seconds(check["StartPeriod"]), seconds(check["CheckRestart"]["Grace"]))
         found = {
             "test": ["CMD", *unit.words(check["Command"], check["Args"])],
             "interval": f"{seconds(check['Interval'])}s",
             "timeout": f"{seconds(check['Timeout'])}s",
-            "start_period": f"{seconds(check['CheckRestart']['Grace'])}s",
+            "start_period": f"{start_s}s",
             "retries": max(
                 1,
                 check["CheckRestart"]["Limit"].integer(),

@@ -154,6 +154,7 @@ class Unit:
         for service in self.services:
             for check in service["Checks"]:
                 check.ignore("Name")
+                check.ignore("Strict")
                 owner = (
                     check["TaskName"].text() or service["TaskName"].text() or first["Name"].text()
                 )

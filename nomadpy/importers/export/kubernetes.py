@@ -244,7 +244,14 @@ class _Manifests:
                 if limit and key not in found
             }
             if "livenessProbe" in new:
-                new["livenessProbe"]["initialDelaySeconds"] = seconds(restart["Grace"])
+                check.accept(InitialStatus="passing")
+                delays = (restart["Grace"], check["InitialDelay"], check["StartPeriod"])
+                new["livenessProbe"]["initialDelaySeconds"] = max(map(seconds, delays))
+            if "readinessProbe" in new:
+                new["readinessProbe"] |= given(
+                    initialDelaySeconds=seconds(check["InitialDelay"]) or None,
+                    successThreshold=check["SuccessBeforePassing"].integer() or None,
+                )
             if not new:
                 check.skip("a container supports only one probe of each kind")
             found |= new

@@ -114,7 +114,11 @@ def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
         auto_revert=update.revert or None,
         min_healthy_time=duration(max(1, update.healthy_s)),
     )
-    graces = (one.grace_s for task in group.containers for one in task.checks)
+    graces = (
+        one.grace_s + (one.failures * one.interval_s if one.fails_update else 0)
+        for task in group.containers
+        for one in task.checks
+    )
     needed_s = update.healthy_s + max(graces, default=0) + 60
     if update.deadline_s or needed_s > 300:
         deadline_s = max(update.deadline_s, needed_s)
@@ -246,6 +250,14 @@ def _check(check: Check, task: str, number: int, *, restarts: bool) -> Block:
         interval=duration(max(1, check.interval_s)),
         timeout=duration(max(1, check.timeout_s)),
         failures_before_critical=check.failures if check.failures > 1 else None,
+        success_before_passing=check.successes if check.successes > 1 else None,
+        initial_status="passing" if check.starts_passing else "",
+        # No source has Consul's warning status.
+        strict=True,
+        start_period=duration(check.start_period_s) if check.start_period_s else None,
+        initial_delay=duration(check.delay_s) if check.delay_s else None,
+        # The copy that restarts the task is the one that knows the grace period.
+        fail_deployment=(check.fails_update and restarts == check.restarts) or None,
     )
     if check.headers:
         block.add("header", **{name: [value] for name, value in check.headers.items()})

@@ -115,12 +115,18 @@ def _resources(spec: Field, container: Container) -> None:
 
 def _probes(pod: Pod, spec: Field, container: Container) -> None:
     if spec["readinessProbe"]:
-        container.checks.append(_check(pod, spec, spec["readinessProbe"], restarts=False))
+        readiness = _check(pod, spec, spec["readinessProbe"], restarts=False)
+        readiness.delay_s = readiness.grace_s
+        container.checks.append(readiness)
     if spec["livenessProbe"]:
-        container.checks.append(_check(pod, spec, spec["livenessProbe"], restarts=True))
+        liveness = _check(pod, spec, spec["livenessProbe"], restarts=True)
+        container.checks.append(liveness)
+        # Without a readiness probe, only this one can keep traffic away from a broken release.
+        if spec["readinessProbe"]:
+            liveness.starts_passing, liveness.delay_s = True, liveness.grace_s
         if startup := spec["startupProbe"]:
             first = _check(pod, spec, startup, restarts=False)
-            container.checks[-1].grace_s += first.grace_s + first.failures * first.interval_s
+            liveness.grace_s += first.grace_s + first.failures * first.interval_s
             startup.differs(
                 "the probe is not run; instead, the liveness probe's grace period is extended by its maximum duration"
             )
@@ -128,8 +134,6 @@ def _probes(pod: Pod, spec: Field, container: Container) -> None:
 
 def _check(pod: Pod, container: Field, probe: Field, *, restarts: bool) -> Check:
     """The API server replaces 0 by the default. The kubelet expands only literal variables in a command."""
-    for usual in ("0", "1"):
-        probe.accept(successThreshold=usual)
     literal = {one["name"].text(): one["value"].text() for one in container["env"]}
     check = Check(
         "script",
@@ -139,6 +143,7 @@ def _check(pod: Pod, container: Field, probe: Field, *, restarts: bool) -> Check
         grace_s=probe["initialDelaySeconds"].integer(),
         failures=probe["failureThreshold"].integer() or 3,
         restarts=restarts,
+        successes=probe["successThreshold"].integer() or 1,
     )
     for key, kind in (("httpGet", "http"), ("tcpSocket", "tcp"), ("grpc", "grpc")):
         if probe[key]:

@@ -79,6 +79,10 @@ BLOCKS = {
         failures_before_warning FailuresBeforeWarning int
         body Body string
         on_update OnUpdate string
+        strict Strict bool? omitted
+        start_period StartPeriod duration? omitted
+        initial_delay InitialDelay duration? omitted
+        fail_deployment FailDeployment bool? omitted
     """,
     "CheckRestart": """
         limit Limit int

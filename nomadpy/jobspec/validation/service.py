@@ -164,6 +164,10 @@ def _check_errors(check: ServiceCheck, service: Service, labels: set[str]) -> li
     problems += _port_errors(
         check.port_label, labels, f"port label {go_quote(check.port_label)} does not exist"
     )
+    periods = {"start_period": check.start_period, "initial_delay": check.initial_delay}
+    problems += [f"{name} cannot be negative" for name, ns in periods.items() if (ns or 0) < 0]
+    if check.fail_deployment and check.on_update == "ignore":
+        problems.append('fail_deployment cannot be combined with on_update = "ignore"')
     if check.check_restart is not None:
         if check.check_restart.limit < 0:
             problems.append("limit must be greater than or equal to 0")

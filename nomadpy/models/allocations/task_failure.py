@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from nomadpy.models.allocations._health_events import OUT_OF_RETRIES
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 
 _START_ERRORS = frozenset(
@@ -21,7 +22,7 @@ _MISSING_INPUT = re.compile(r"Templates are waiting for |Missing: ")
 _CHECK_RESTART = re.compile(r'healthcheck: check "(?P<name>.*)" unhealthy', re.DOTALL)
 _CHECK = re.compile(
     r'(?:Check|Health check of task) "(?P<name>.*?)"(?: \((?P<result>.*)\))?'
-    r"(?: of a service)? (?:is failing|not passing by .*)",
+    rf"(?: of a service)? (?:is failing|{OUT_OF_RETRIES}|not passing by .*)",
     re.DOTALL,
 )
 _SIGNALS = {

@@ -47,6 +47,11 @@ class ServiceCheck(Wire, frozen=True, kw_only=True, omit_defaults=True):
     failures_before_warning: int = always(lambda: 0)
     body: str = always(lambda: "")
     on_update: str = always(lambda: "")
+    # Extensions to Nomad, since log format 11.
+    strict: bool | None = None
+    start_period: Duration | None = None
+    initial_delay: Duration | None = None
+    fail_deployment: bool | None = None
 
 
 class ConsulGatewayBindAddress(Wire, frozen=True, kw_only=True):

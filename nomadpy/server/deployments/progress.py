@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.models.allocations._health_events import is_out_of_retries
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import find_group
@@ -48,10 +49,15 @@ def review(
     states = deployment.task_groups or {}
     if deployment.status == "paused" or deployment.status in DEPLOYMENT_WAITING:
         return Review()
-    broken = [s for s in states.values() if s.unhealthy_allocs and not s.progress_deadline]
+    by_group = grouped(allocs)
+    broken = [
+        state
+        for name, state in states.items()
+        if state.unhealthy_allocs
+        and (not state.progress_deadline or any(map(is_out_of_retries, by_group.get(name, ()))))
+    ]
     if broken:
         return Review(fail=FAILED_UNHEALTHY, revert=any(state.auto_revert for state in broken))
-    by_group = grouped(allocs)
     due: list[int] = []
     late: list[DeploymentState] = []
     for name, state in states.items():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal, NamedTuple
 
 from nomadpy.models import gotime
+from nomadpy.models.allocations._health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -112,10 +113,17 @@ class Inspector:
         failing = next((row for row in services if row.status == "failure"), None)
         passing = not any(row.status for row in services)
         cause = None if failing is None else _failing_service(alloc, group, failing)
+        # Events are rate limited, so services that pass again have the newer result.
+        if (failing or not services) and (image := _failing_image(alloc, group)):
+            passing, cause = False, image
         verdict = alloc.deployment_status
         if verdict is not None and verdict.healthy is False:
             decided_ns = gotime.to_ns(verdict.timestamp)
-            improved = started_ns(alloc) > decided_ns or (services and _check_types(group))
+            improved = (
+                started_ns(alloc) > decided_ns
+                or (services and _check_types(group))
+                or any(map(last_image_result, (alloc.task_states or {}).values()))
+            )
             if not (passing and improved):
                 cause = _unhealthy(alloc, group, decided_ns, cause)
                 return Condition("broken", running=True, cause=cause)
@@ -212,6 +220,17 @@ def _events(alloc: Allocation) -> list[tuple[str, TaskEvent]]:
         for event in state.events or ()
     ]
     return sorted(found, key=lambda pair: -pair[1].time)
+
+
+def _failing_image(alloc: Allocation, group: TaskGroup) -> Cause | None:
+    if group.update is not None and group.update.health_check != "checks":
+        return None
+    for task, state in (alloc.task_states or {}).items():
+        event = last_image_result(state) if state.state == "running" else None
+        if event is not None and event.driver_message.startswith(IMAGE_CHECK_FAILED):
+            text = f'the image health check of task "{task}" is failing'
+            return Cause(text, event.time, alloc.id, task)
+    return None
 
 
 def _failing_service(alloc: Allocation, group: TaskGroup, row: ServiceRegistration) -> Cause:
