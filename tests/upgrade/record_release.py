@@ -1,12 +1,16 @@
 """Let a release write a data folder, and keep it with what its API told: record_release.py SOURCE NAME.
 
 SOURCE is a folder with the release's packages (`git archive COMMIT nomadpy agent | tar -x -C SOURCE`). The result,
-recorded/NAME.tar.xz, holds the data folder, a saved snapshot and told.json. Everything in it, keys included, was made for it.
+recorded/NAME.tar.xz, holds the data folder, a saved snapshot, CSI storage and told.json.
+Everything in it, keys included, was made for it.
 """
 
 from __future__ import annotations
 
+import hashlib
+import io
 import json
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -22,7 +26,9 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
-from tests.support.upgrade.one_node import TOKEN, running, told
+from tests.support.csi_cluster import WRITER, with_volume
+from tests.support.real_cluster import job, shell
+from tests.support.upgrade.one_node import TOKEN, own_host, run_csi_plugin, running, told
 
 RECORDED = Path(__file__).parent / "recorded"
 SECOND = 1_000_000_000
@@ -221,13 +227,60 @@ def store_keys(api: ApiClient) -> None:
 
 
 def configure_network(api: ApiClient) -> None:
-    """The cluster network's settings, and an uploaded ingress certificate."""
+    """The cluster network's settings, the node's subnet, and an uploaded ingress certificate."""
     settings = api.get("/v1/network/configuration")
-    api.put("/v1/network/configuration", settings | {"IsolateNamespaces": True})
+    settings |= {"Enabled": True, "AllowUnencrypted": True, "IsolateNamespaces": True}
+    api.put("/v1/network/configuration", settings)
+    until(lambda: api.get("/v1/network/status")["Nodes"][0]["Subnet"], seconds=30, what="a subnet")
     now_ns = SystemClock().now_ns()
     pair = issue_from_ca(*create_ca(now_ns=now_ns), "www.example.org", now_ns=now_ns)
     upload = {"Name": "site", "Certificate": pair.chain_pem, "PrivateKey": pair.key_pem.decode()}
     api.put("/v1/ingress/certificate/site", upload)
+
+
+def attach_volume(api: ApiClient, directory: Path) -> None:
+    """Store a CSI volume with a secret. It stays attached, because its plugin stops before its job."""
+    run_csi_plugin(api, directory)
+    password = {"password": "recorded"}
+    volume = {"ID": "disk", "PluginID": "directory", "RequestedCapabilities": [WRITER]}
+    volume |= {"Parameters": password, "Secrets": password}
+    api.put("/v1/volume/csi/disk/create", {"Volumes": [volume]})
+    writer = with_volume(shell("echo precious > data/rows; exec sleep 600"), "disk")
+    api.put("/v1/jobs", {"Job": job("writer", writer)})
+    until(lambda: list(directory.glob("storage/**/rows")), seconds=30, what="the write")
+    for name in ("plugin", "writer"):
+        api.delete(f"/v1/job/{name}")
+        until(
+            lambda at=f"/v1/job/{name}/allocations": api.get(at)[0]["ClientStatus"] == "complete",
+            seconds=60,
+            what=f"{name} to stop",
+        )
+
+
+def push_image(api: ApiClient, directory: Path, source: Path) -> None:
+    """Store an image with one empty layer."""
+    layer = bytes(1024)
+    rootfs = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}
+    files = {
+        "layer.tar": layer,
+        "config.json": json.dumps(
+            {"os": "linux", "architecture": "amd64", "rootfs": rootfs}
+        ).encode(),
+        "manifest.json": b'[{"Config": "config.json", "Layers": ["layer.tar"]}]',
+    }
+    with tarfile.open(directory / "image.tar", "w") as archive:
+        for name, content in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            archive.addfile(member, io.BytesIO(content))
+    push = ["image", "push", "-archive", str(directory / "image.tar"), "web"]
+    env = {"NOMAD_ADDR": f"http://{api.address}", "NOMAD_TOKEN": TOKEN}
+    subprocess.run([sys.executable, "-m", "nomadpy", *push], cwd=source, env=env, check=True)
+    # An image that no job uses would be garbage collected.
+    user = _job("imaged", "", "batch", ParameterizedJob={})
+    config = {"image": api.get("/v1/images")[0]["Reference"]}
+    user["TaskGroups"][0]["Tasks"][0] |= {"Driver": "docker", "Config": config}
+    api.put("/v1/jobs", {"Job": user})
 
 
 def let_join(api: ApiClient) -> None:
@@ -245,7 +298,9 @@ def main() -> None:
     data = Path(tempfile.mkdtemp(prefix="nomadpy-recorded-")) / "data"
     try:
         # A low threshold, so that there is a raft snapshot with a log after it.
-        with running(data, source=source, threshold=60, token=TOKEN) as api:
+        with own_host(), running(data, source=source, threshold=60, token=TOKEN) as api:
+            attach_volume(api, data.parent)
+            push_image(api, data.parent, source)
             write(api)
             (data.parent / "told.json").write_text(json.dumps(told(api), indent=1, sort_keys=True))
             ask = urllib.request.Request(
@@ -253,8 +308,11 @@ def main() -> None:
             )
             with urllib.request.urlopen(ask) as saved:
                 (data.parent / "saved.snap").write_bytes(saved.read())
+        # As after a reboot, the volume is no longer mounted.
+        for mount in (*data.glob("csi/*/per-alloc/*/mount"), *data.glob("csi/*/staging/*")):
+            subprocess.run(["umount", mount], check=True)
         with tarfile.open(RECORDED / f"{name}.tar.xz", "w:xz") as archive:
-            for part in ("data", "saved.snap", "told.json"):
+            for part in ("data", "storage", "saved.snap", "told.json"):
                 archive.add(data.parent / part, part)
     finally:
         remove_folder(data.parent)

@@ -17,7 +17,9 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
-from tests.support.upgrade.one_node import TOKEN, running, told
+from tests.support.csi_cluster import with_volume
+from tests.support.real_cluster import job, shell
+from tests.support.upgrade.one_node import TOKEN, own_host, run_csi_plugin, running, told
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
 # What a node says of itself anew at each start, and what follows from it.
@@ -27,17 +29,25 @@ WRITTEN_ANEW = {"ModifyIndex", "ModifyTime"}
 # A blocked evaluation is tried again on the nodes of this machine, and a deployment says what came of it.
 TRIED_AGAIN = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-pytestmark = [pytest.mark.real_time, pytest.mark.rotating(3)]
+LATEST = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
+
+pytestmark = pytest.mark.real_time
 
 
-@pytest.fixture(params=RECORDED, ids=lambda file: file.name.partition(".")[0])
+@pytest.fixture(
+    params=[
+        pytest.param(f, marks=() if f == LATEST else pytest.mark.rotating(3)) for f in RECORDED
+    ],
+    ids=lambda file: file.name.partition(".")[0],
+)
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """A folder with `data`, `saved.snap` and `told.json` of a release."""
     with tarfile.open(request.param) as archive:
         # The Python of Debian 12 has no filters.
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
-    yield tmp_path
+    with own_host():
+        yield tmp_path
     remove_folder(tmp_path)
 
 
@@ -47,6 +57,12 @@ def missing(was: Any, now: Any, at: str = "") -> list[str]:
         kept = was.keys() - WRITTEN_ANEW
         if was.get("Status") == "blocked" or "WaitsFor" in was:
             kept -= TRIED_AGAIN
+        if ".Attachments[" in at:
+            # It ends with the error of the latest attempt.
+            kept -= {"WaitingFor"}
+        if at.startswith("/v1/network/status.Nodes"):
+            # These depend on the kernel of this machine.
+            kept -= {"Backend", "Problem"}
         if at.endswith(".Health"):
             # These follow the nodes and evaluations of this start. The state and the last run must not change.
             kept -= {"Since", "Reason"}
@@ -104,6 +120,32 @@ def test_a_nodes_data_folder_opens_whole(stored: Path) -> None:
     # And once more, from what this version has written.
     with running(stored / "data", token=token_of(recorded)) as api:
         check_soon(recorded, api)
+
+
+@pytest.mark.parametrize("stored", [LATEST], indirect=True, ids=["latest"])
+def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -> None:
+    with running(stored / "data", token=TOKEN) as api:
+        (node,) = api.get("/v1/network/status")["Nodes"]
+        assert node["Subnet"] == "10.160.0.0/24"
+        assert [image["Nodes"] for image in api.get("/v1/images")] == [[node["ID"]]]
+        assert [a["State"] for a in api.get("/v1/volume/csi/disk")["Attachments"]] == ["attached"]
+        try:
+            run_csi_plugin(api, stored)
+            # The plugin mounts the volume only if it receives the recorded secret.
+            reader = with_volume(shell("grep precious data/rows"), "disk")
+            api.put("/v1/jobs", {"Job": job("reader", reader, kind="batch")})
+            until(
+                lambda: api.get("/v1/job/reader/summary")["Summary"]["group"]["Complete"],
+                seconds=60,
+                what="a job to read the volume",
+            )
+        finally:
+            api.delete("/v1/job/plugin")
+            until(
+                lambda: not api.get("/v1/plugins", type="csi"),
+                seconds=60,
+                what="the plugin to stop",
+            )
 
 
 def test_a_saved_snapshot_passes_verification(stored: Path) -> None:

@@ -11,6 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.demo.client import ApiClient, ApiError, until
+from tests.support.csi_cluster import PLUGIN
+from tests.support.network_namespaces import ip, own_network
+from tests.support.real_cluster import group, job, shell
 
 HOST = "127.0.0.77"
 # The thresholds keep finished work from being collected, however long ago it was recorded.
@@ -43,6 +46,31 @@ TOKEN = "0f5e7d3c-2b1a-4c9d-8e7f-6a5b4c3d2e1f"
 
 
 @contextlib.contextmanager
+def own_host() -> Iterator[None]:
+    """Enter a network namespace in which the node can set up the cluster network."""
+    with own_network():
+        ip("link", "add", "eth0", "up", "type", "bridge")
+        ip("address", "add", "192.168.77.2/24", "dev", "eth0")
+        ip("route", "add", "default", "dev", "eth0")
+        yield
+
+
+def run_csi_plugin(api: ApiClient, directory: Path) -> None:
+    """Run the example plugin on `directory`/storage, through a script that keeps this checkout's path out of the job."""
+    script = directory / "plugin.sh"
+    script.write_text(f"exec '{sys.executable}' '{PLUGIN}' '{directory}/storage' recorded\n")
+    task = shell(
+        f". '{script}'",
+        Resources={"CPU": 20, "MemoryMB": 200},
+        CSIPluginConfig={"ID": "directory", "Type": "monolith"},
+    )
+    api.put("/v1/jobs", {"Job": job("plugin", group(task), kind="system")})
+    until(
+        lambda: api.get("/v1/plugin/csi/directory")["NodesHealthy"], seconds=60, what="the plugin"
+    )
+
+
+@contextlib.contextmanager
 def running(
     data: Path, *, source: Path | None = None, threshold: int = 8192, token: str = ""
 ) -> Iterator[ApiClient]:
@@ -54,6 +82,7 @@ def running(
     text = CONFIGURATION.format(host=HOST, data=data, threshold=threshold)
     configuration.write_text(text + ("acl {\n  enabled = true\n}\n" if token else ""))
     environment = os.environ | ({"PYTHONPATH": str(source)} if source else {})
+    environment["DOCKER_HOST"] = f"unix://{data}/no-docker.sock"
     log = data.with_name("agent.log")
     with log.open("ab") as output:
         process = subprocess.Popen(
@@ -88,8 +117,8 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         answers[path] = api.get(path)
         return answers[path]
 
-    for job in ask("/v1/jobs"):
-        at = f"/v1/job/{job['ID']}"
+    for stub in ask("/v1/jobs"):
+        at = f"/v1/job/{stub['ID']}"
         for part in ("", "/versions", "/allocations", "/evaluations", "/deployments", "/summary"):
             ask(at + part)
     for alloc in ask("/v1/allocations"):
@@ -136,6 +165,11 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         ask("/v1/kv/entries")
         ask("/v1/kv/sessions")
         ask("/v1/network/configuration")
+    with contextlib.suppress(ApiError):
+        for volume in ask("/v1/volumes?type=csi"):
+            ask(f"/v1/volume/csi/{volume['ID']}")
+        ask("/v1/images")
+        ask("/v1/network/status")
     for policy in ask("/v1/sentinel/policies"):
         ask(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in ask("/v1/frameworks"):
