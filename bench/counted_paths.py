@@ -96,6 +96,18 @@ async def _job_read(cluster: VirtualCluster, _total: int) -> list[Operation]:
     return [lambda _: connection.request("GET", "/v1/job/job-0")]
 
 
+def _list_read(path: str) -> Callable[[VirtualCluster, int], Awaitable[list[Operation]]]:
+    async def prepare(cluster: VirtualCluster, _total: int) -> list[Operation]:
+        await _add_nodes(cluster)
+        place = _placer(cluster, _job_bodies(10))
+        for number in range(10):
+            await place(number)
+        connection = cluster.api.connect()
+        return [lambda _: connection.request("GET", path)]
+
+    return prepare
+
+
 async def _add_nodes(cluster: VirtualCluster) -> list[FakeNode]:
     return [await cluster.world.node(f"n{number}") for number in range(NODES)]
 
@@ -136,4 +148,8 @@ PATHS = {
     "small_job_16": CountedPath("The same, 16 clients", _small_jobs),
     "status_update": CountedPath("One allocation reported running over RPC", _status_update),
     "job_read": CountedPath("GET /v1/job", _job_read),
+    "job_list": CountedPath("GET /v1/jobs with 10 jobs", _list_read("/v1/jobs")),
+    "allocation_list": CountedPath(
+        "GET /v1/job/ID/allocations", _list_read("/v1/job/job-0/allocations")
+    ),
 }

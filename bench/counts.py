@@ -1,13 +1,15 @@
 """Count the function calls of the main request paths, so that a regression shows up on a noisy machine.
 
     ./run bench counts [PATH ...] [--servers 1|3] [--top N] [--save FILE] [--compare FILE] [--tolerance PERCENT]
+    ./run bench counts --budgets [PATH ...] [--top N]
 
 The servers run on virtual time (virtual_api.py), so the counts do not depend on the machine's load. They include calls of
 built-in functions, each resumption of a coroutine, the work of all servers, and the background work that the operations
 trigger. The benchmark's and the simulator's own functions are excluded. Counts show nothing about system calls, thread
 handoffs, TLS or the cost of one call, and are comparable only on the same minor version of Python.
 
-With --compare, the exit status is 1 if a path makes more calls than the tolerance allows.
+With --compare, the exit status is 1 if a path makes more calls than the tolerance allows. With --budgets, it is 1 if a
+count exceeds its limit in budgets.toml. Without a PATH, that includes an idle host's modules and processes, and needs root.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from types import CodeType
 
 import msgspec
 
+from bench import budgets, idle_host
 from bench.counted_paths import PATHS, CountedPath, Operation
 from bench.virtual_api import virtual_cluster
 from nomadpy.runtime import logs
@@ -175,7 +178,10 @@ def main() -> None:
         metavar="PERCENT",
         help="the allowed increase in calls (default: %(default)g)",
     )
+    parser.add_argument("--budgets", action="store_true", help="check the limits in budgets.toml")
     options = parser.parse_args()
+    if options.budgets and (options.servers != 1 or options.save or options.compare):
+        parser.error("--budgets cannot be combined with --servers, --save or --compare")
     names = options.paths or list(PATHS)
     if unknown := [name for name in names if name not in PATHS]:
         parser.error(f"unknown path {unknown[0]!r}; choose from {', '.join(PATHS)}")
@@ -186,6 +192,9 @@ def main() -> None:
 
     logs.configure("error", as_json=False)
     counts = {name: _count_on_virtual_time(PATHS[name], options.servers) for name in names}
+    if options.budgets:
+        _check_budgets(counts, {} if options.paths else idle_host.measure(), options.top)
+        return
     results = Results(_PYTHON, options.servers, counts)
     _print_table(results, baseline)
     if options.save:
@@ -196,6 +205,18 @@ def main() -> None:
         _print_functions(name, counts[name], before, options.top or 10)
     if failed:
         raise SystemExit(f"\nCalls rose by more than {options.tolerance:g}%: {', '.join(failed)}")
+
+
+def _check_budgets(counts: dict[str, Count], host: dict[str, list[str]], top: int) -> None:
+    calls = {f"calls.{name}": budgets.own_calls(now.functions) for name, now in counts.items()}
+    errors = budgets.check(calls | {name: len(items) for name, items in host.items()})
+    if top:
+        for name, now in counts.items():
+            _print_functions(name, now, None, top)
+        for name, items in host.items():
+            print(f"\n{name}:", *items, sep="\n  ")
+    if errors:
+        raise SystemExit("\n".join(errors))
 
 
 def _count_on_virtual_time(path: CountedPath, servers: int) -> Count:
