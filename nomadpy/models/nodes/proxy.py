@@ -158,6 +158,11 @@ def claim_age(claimed_at: int, since: dict[str, int], reader: str) -> tuple[int,
     return max(claimed_at, shared_since(since, reader) or 0), claimed_at
 
 
+# Built on import: msgspec crashes if a thread decodes a struct while another is still analyzing its type.
+_SERVICES = msgspec.msgpack.Decoder(list[ProxiedService])
+_CONSUL_NAMES = msgspec.msgpack.Decoder(ConsulNames)
+
+
 def pack(services: list[ProxiedService] | ConsulNames) -> bytes:
     """The form in which all nodes get the names of services: made once, and a tenth of the size."""
     return zlib.compress(msgspec.msgpack.encode(services), level=1)
@@ -165,9 +170,9 @@ def pack(services: list[ProxiedService] | ConsulNames) -> bytes:
 
 def unpack(packed: bytes) -> list[ProxiedService]:
     """What `pack` was given."""
-    return msgspec.msgpack.decode(zlib.decompress(packed), type=list[ProxiedService])
+    return _SERVICES.decode(zlib.decompress(packed))
 
 
 def unpack_consul(packed: bytes) -> ConsulNames:
     """Like `unpack`, for the names of the `consul` domain."""
-    return msgspec.msgpack.decode(zlib.decompress(packed), type=ConsulNames)
+    return _CONSUL_NAMES.decode(zlib.decompress(packed))
