@@ -84,6 +84,9 @@ def health_notes(allocs: Iterable[Row]) -> Iterator[str]:
             if state.get("State") != "running" or not state.get("Events"):
                 continue
             newest = state["Events"][-1]
+            if (alloc.get("DeploymentStatus") or {}).get("Healthy") is False:
+                verdicts = [one for one in state["Events"] if one["Type"] == "Alloc Unhealthy"]
+                newest = verdicts[-1] if verdicts else newest
             text = newest.get("DisplayMessage") or ""
             if newest["Type"] == "Alloc Unhealthy":
                 yield f"{name} is unhealthy: {text}"

@@ -7,6 +7,7 @@
 | task | constraints, kill_timeout, restart, shutdown_delay, scaling, actions, log rotation, services without Connect | driver, config, user, env, resources, artifacts, templates, vault, identities, meta, kill_signal, lifecycle, volume mounts, log disabled, and any field not named here |
 
 Meta counts as the task sees it: job, group and task meta merged. A change of restart.render_templates replaces.
+So does a `strict` check that probes something new: in place, a mistake in it would take every instance out of service at once.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
-from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import LogConfig, RestartPolicy
 
@@ -35,11 +36,47 @@ def needs_replacement(old: Job, new: Job, group_name: str) -> bool:
         return True
     old_tasks = {task.name: task for task in before.tasks or ()}
     new_tasks = {task.name: task for task in after.tasks or ()}
-    if old_tasks.keys() != new_tasks.keys():
+    if old_tasks.keys() != new_tasks.keys() or _has_new_strict_probe(before, after):
         return True
     return any(
         _task_view(old, before, task) != _task_view(new, after, new_tasks[name])
         for name, task in old_tasks.items()
+    )
+
+
+def _has_new_strict_probe(before: TaskGroup, after: TaskGroup) -> bool:
+    return any(
+        check.strict and _probe_view(check) not in map(_probe_view, _checks(before))
+        for check in _checks(after)
+    )
+
+
+def _checks(group: TaskGroup) -> list[ServiceCheck]:
+    return [
+        check
+        for services in (group.services, *(task.services for task in group.tasks or ()))
+        for service in services or ()
+        for check in service.checks or ()
+    ]
+
+
+def _probe_view(check: ServiceCheck) -> ServiceCheck:
+    """The check without the settings that cannot change the result of a run."""
+    return msgspec.structs.replace(
+        check,
+        name="",
+        notes="",
+        interval=0,
+        initial_status="",
+        check_restart=None,
+        success_before_passing=0,
+        failures_before_critical=0,
+        failures_before_warning=0,
+        on_update="",
+        strict=None,
+        start_period=None,
+        initial_delay=None,
+        fail_deployment=None,
     )
 
 

@@ -66,14 +66,14 @@ class Inspector:
         if status == "unknown":
             text = f'node "{alloc.node_name}" is disconnected'
             return Condition("broken", cause=Cause(text, alloc.modify_time, alloc.id))
-        found = self._of_tasks(alloc) or self._of_predecessor(alloc)
+        found = self._of_tasks(alloc, group) or self._of_predecessor(alloc)
         if found is not None:
             return found
         if status != "running" or _has_pending_main_task(alloc, group):
             return Condition("starting")
         return self._of_checks(alloc, group)
 
-    def _of_tasks(self, alloc: Allocation) -> Condition | None:
+    def _of_tasks(self, alloc: Allocation, group: TaskGroup) -> Condition | None:
         recovering = None
         for name, state in sorted((alloc.task_states or {}).items()):
             if state.state == "running" and not state.restarts:
@@ -88,6 +88,8 @@ class Inspector:
                 continue
             cause = Cause(f'task "{name}" {failure.text}', failure.time_ns, alloc.id, name)
             if state.state == "running":
+                if _was_stable(state, failure.time_ns) and self._passes_strict(alloc, group, name):
+                    continue
                 if not self._has_recovered(alloc, gotime.to_ns(state.started_at)):
                     recovering = Condition("broken", running=True, cause=cause)
             elif state.failed or not _started_after(state, failure.time_ns):
@@ -138,6 +140,19 @@ class Inspector:
             return Condition("starting", running=True, cause=cause)
         return Condition("broken", running=True, cause=cause)
 
+    def _passes_strict(self, alloc: Allocation, group: TaskGroup, task: str) -> bool:
+        """Strict checks start over with their task, so passing them shows that it works again."""
+        rows = self._services.get(alloc.id)
+        if not rows or any(row.status for row in rows):
+            return False
+        own = (one.services for one in group.tasks or () if one.name == task)
+        return any(
+            check.strict and check.task_name in ("", task)
+            for services in (group.services, *own)
+            for service in services or ()
+            for check in service.checks or ()
+        )
+
     def _awaits_verdict(self, alloc: Allocation) -> bool:
         verdict = alloc.deployment_status
         if not alloc.deployment_id or (verdict is not None and verdict.healthy is not None):
@@ -186,6 +201,13 @@ def started_ns(alloc: Allocation) -> int:
 def _started_after(state: TaskState, moment_ns: int) -> bool:
     """Whether a pending task has run since its last failure, and is now being restarted for another reason."""
     return any(one.type == "Started" and one.time > moment_ns for one in state.events or ())
+
+
+def _was_stable(state: TaskState, failed_ns: int) -> bool:
+    """Whether the run that failed had lasted long enough not to be part of a crash loop."""
+    starts = (one.time for one in state.events or () if one.type == "Started")
+    began_ns = max((time for time in starts if time <= failed_ns), default=failed_ns)
+    return failed_ns - began_ns >= STABLE_NS
 
 
 def _healthy_after(alloc: Allocation, moment_ns: int) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import server_terminal
 from nomadpy.models.jobs import health as states
@@ -79,6 +79,8 @@ def assess_group(
         return result(states.DEGRADED if up else states.BLOCKED, cause)
     if unplaced is not None:
         state, cause = unplaced
+        if working and len(working) >= desired and _awaits_only_completion(placement):
+            state = states.DEPLOYING
         if state == states.BLOCKED and (working or starting):
             # A batch job that is larger than the cluster is expected to run in waves.
             state = states.HEALTHY if job.type == "batch" else states.DEGRADED
@@ -147,6 +149,15 @@ def _unplaced(
             )
             return states.DEPLOYING if own else states.BLOCKED, Cause(text, evaluation.create_time)
     return None
+
+
+def _awaits_only_completion(placement: Placement) -> bool:
+    """Waiting for a batch job, such as a migration, is part of a normal update."""
+    return all(
+        not evaluation.failed_tg_allocs
+        and all(wait.condition == COMPLETE for wait in evaluation.waits_for or ())
+        for evaluation in placement.blocked
+    )
 
 
 def _displaced(job: Job, allocs: Sequence[Allocation]) -> str:

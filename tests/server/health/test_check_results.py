@@ -5,8 +5,11 @@ import asyncio
 import pytest
 
 from nomadpy.agent.runner import events
-from nomadpy.models.allocations.allocation import TaskState
-from nomadpy.rpc.methods import jobs
+from nomadpy.models import gotime
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.calls import ServiceReport
+from nomadpy.models.jobs.service import ReportedService
+from nomadpy.rpc.methods import jobs, service_registrations
 from nomadpy.runtime.errors import ValidationError
 from tests.support.server.server_world import SECOND, job, rolling, running
 
@@ -23,7 +26,7 @@ def checked_job(**settings):
         "Interval": SECOND,
         "Timeout": SECOND,
     }
-    return job(group={"Services": [{"Name": "web", "Checks": [check | settings]}]})
+    return job(count=1, group={"Services": [{"Name": "web", "Checks": [check | settings]}]})
 
 
 async def deploy(world, node):
@@ -79,3 +82,77 @@ async def test_invalid_check_settings_are_rejected():
             await world.register(
                 checked_job(StartPeriod=-1, FailDeployment=True, OnUpdate="ignore")
             )
+
+
+@pytest.mark.parametrize(
+    ("settings", "replaced"),
+    [
+        ({"Strict": True, "Command": "typo"}, True),
+        ({"Strict": True, "StartPeriod": SECOND, "Interval": 2 * SECOND}, False),
+        ({"Command": "typo"}, False),
+    ],
+)
+async def test_only_a_strict_check_with_a_new_probe_replaces_allocations(settings, replaced):
+    async with running() as world:
+        node = await world.node()
+        placed = []
+        for spec in (checked_job(), checked_job(**settings)):
+            await world.register(spec)
+            await world.settled()
+            await node.obey()
+            placed.append({alloc.id for alloc in node.wanted()})
+        assert (placed[0] != placed[1]) == replaced
+
+
+@pytest.mark.parametrize(
+    ("strict", "ran_s", "status", "expected"),
+    [
+        (True, 90, "", "healthy"),
+        (True, 90, "pending", "failing"),
+        (True, 5, "", "failing"),
+        (False, 90, "", "failing"),
+    ],
+)
+async def test_strict_checks_end_one_crash_but_not_a_crash_loop(strict, ran_s, status, expected):
+    async with running() as world:
+        node = await world.node()
+        await world.register(checked_job(Strict=strict))
+        await world.settled()
+        await node.obey()
+        await asyncio.sleep(2)
+        (alloc,) = node.wanted()
+        row = ReportedService(
+            id=f"_nomad-task-{alloc.id}-web",
+            service_name="web",
+            namespace="default",
+            alloc_id=alloc.id,
+            status=status,
+        )
+        report = ServiceReport(
+            node_id=node.id, secret_id=node.node.secret_id, services={alloc.id: [row]}
+        )
+        await world.call(service_registrations.REPORT, report)
+        now = world.leader.server.core.clock.now_ns()
+        history = [
+            events.started(now - ran_s * SECOND),
+            TaskEvent(type="Terminated", time=now - 2, exit_code=1),
+            TaskEvent(type="Restarting", time=now - 1, restart_reason="Restart within policy"),
+            events.started(now),
+        ]
+        state = TaskState(
+            state="running", restarts=1, started_at=gotime.from_ns(now), events=history
+        )
+        await node.report(alloc, tasks={"task": state})
+        assert (await world.get(jobs.HEALTH, "web"))["State"] == expected
+
+
+async def test_a_working_job_whose_update_waits_for_a_migration_is_deploying():
+    async with running() as world:
+        await deploy(world, await world.node())
+        await world.register(job("migrate", Type="batch", Update=None))
+        await world.register(
+            job(count=1, Meta={"v": "1"}, DependsOn=[{"Job": "migrate", "Condition": "complete"}])
+        )
+        await world.settled()
+        health = await world.get(jobs.HEALTH, "web")
+        assert (health["State"], "migrate" in health["Reason"]) == ("deploying", True)
