@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from nomadpy import __version__
+from nomadpy.agent._orphans.sweep import OrphanSweep
+from nomadpy.agent._orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories, TaskDirectories
@@ -25,6 +28,7 @@ from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.images.node import NodeImages
+from nomadpy.agent.node._events import NodeEvents
 from nomadpy.agent.node.capacity import with_compute_for
 from nomadpy.agent.node.metadata import Metadata
 from nomadpy.agent.node.pressure import Pressure
@@ -258,6 +262,9 @@ class Agent:
             csi=self.csi,
             drivers=drivers,
         )
+        hooks = hooks if more_hooks is None else hooks.then(more_hooks)
+        self._events = NodeEvents(caller, self.credentials)
+        orphans = self._orphan_sweep(hooks)
         context = RunnerContext(
             drivers=drivers,
             directories=self._directories,
@@ -268,7 +275,8 @@ class Agent:
             node=lambda: self.registration.node,
             region=config.region,
             max_kill_timeout_s=config.max_kill_timeout_s,
-            hooks=hooks if more_hooks is None else hooks.then(more_hooks),
+            hooks=hooks,
+            guard_volumes=partial(wait_for_stale_writers, orphans) if orphans else None,
             unhealthy_check=self.services.unhealthy,
             exhausted_check=self.services.exhausted,
             observers=observers,
@@ -284,8 +292,11 @@ class Agent:
             self.registration.registered,
             self.registration.request_reregistration,
             self.registration.request_heartbeat,
+            orphans.removed if orphans else lambda *_: None,
         )
-        self._garbage = GarbageCollector(self.sync, self._directories, clock, config.garbage)
+        self._garbage = GarbageCollector(
+            self.sync, self._directories, clock, config.garbage, orphans
+        )
         self._endpoints = Endpoints(
             self.sync,
             self._garbage,
@@ -299,6 +310,18 @@ class Agent:
             identity=self.identity,
             checks=self.services.statuses,
             tokens=self.tokens,
+        )
+
+    def _orphan_sweep(self, hooks: HookOrder) -> OrphanSweep | None:
+        """A simulated client has no host to sweep."""
+        if not isinstance(self._directories, HostDirectories):
+            return None
+        return OrphanSweep(
+            self._directories,
+            self._drivers,
+            {hook.name: hook for hook in hooks.allocs},
+            lambda: self.sync.runners,
+            partial(self._events.emit, "Driver"),
         )
 
     def _external_consul(
@@ -385,6 +408,7 @@ class Agent:
                 group.create_task(self.registration.run(), name="registration")
                 group.create_task(self.identity.run(), name="node-identity")
                 group.create_task(self._garbage.run(), name="garbage")
+                group.create_task(self._events.run(self.registration.registered), name="events")
                 group.create_task(self.images.run(), name="images")
                 if self._backups is not None:
                     group.create_task(self._backups.run(), name="volume-backups")

@@ -20,6 +20,8 @@ from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.agent.state.orphaned_tasks import end_strays
+from nomadpy.agent.task_env import group_of
+from nomadpy.agent.volumes.volume_mounts import source_of
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
@@ -32,6 +34,7 @@ from nomadpy.models.calls import (
 )
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.nodes.host_volume import SINGLE_WRITER, WRITER, access_of, host_requests
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
@@ -148,11 +151,12 @@ class AllocSync:
         registered: asyncio.Event,
         reregister: Callable[[], None],
         heartbeat: Callable[[], None] = lambda: None,
+        on_orphan: Callable[[str, str], None] = lambda *_: None,
     ) -> None:
         """registered: set once the node is registered; nothing is fetched before then.
 
         silence_s: how long the servers have been unresponsive, or 0. reregister: re-registers the node when the
-        servers may have lost its latest state. heartbeat: sends the next heartbeat now.
+        servers may have lost its latest state. heartbeat: sends the next heartbeat now. on_orphan: see stop_orphan.
         """
         self.runners: dict[str, AllocRunner] = {}
         self.outbox = Outbox(caller, proof, Backoff(context.entropy, first_s=1.0))
@@ -164,6 +168,7 @@ class AllocSync:
         self._registered = registered
         self._reregister = reregister
         self._heartbeat = heartbeat
+        self._on_orphan = on_orphan
         self._known: dict[str, int] = {}
         self._listed = -1  # the number of allocations in the servers' last response
         self._restored = 0  # index of the last restore that was handled
@@ -245,7 +250,7 @@ class AllocSync:
         # Restore before reporting to any server, and before anything could be started twice.
         hooks = {hook.name: hook for hook in self._context.hooks.allocs}
         able = {**self._context.drivers, **hooks}
-        await end_strays(able, self._context.directories, self.runners)
+        await end_strays(able, self._context.directories, self.runners, self._on_orphan)
         self.restored.set()
 
     # -- pull -------------------------------------------------------------------------------------
@@ -405,7 +410,9 @@ class AllocSync:
             other = runner.alloc
             if other.id == alloc.id or runner.is_terminal:
                 continue
-            if runner.is_ending and (other.id in follows or clash(other, alloc)):
+            if runner.is_ending and (
+                other.id in follows or clash(other, alloc) or _written(other) & _written(alloc)
+            ):
                 await runner.finished.wait()
             elif other.id in follows:
                 alive.append(other.id)
@@ -438,6 +445,15 @@ def stop_after_s(group: TaskGroup) -> float | None:
     if group.disconnect is not None and group.disconnect.stop_on_client_after is not None:
         duration = group.disconnect.stop_on_client_after
     return None if duration is None else duration / _SECOND
+
+
+def _written(alloc: Allocation) -> set[str]:
+    """Return the host volumes that an allocation writes without declaring that it shares them."""
+    return {
+        source_of(request, alloc.name)
+        for request in host_requests(group_of(alloc))
+        if not request.read_only and access_of(request) in (WRITER, SINGLE_WRITER)
+    }
 
 
 def _ended(alloc: Allocation, status: str, description: str) -> Allocation:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from nomadpy.agent._orphans.sweep import OrphanSweep
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.runtime import logs
@@ -62,8 +63,14 @@ class GarbageCollector:
     """Garbage collects a node's terminal allocations."""
 
     def __init__(
-        self, sync: AllocSync, directories: TaskDirectories, clock: Clock, limits: GarbageLimits
+        self,
+        sync: AllocSync,
+        directories: TaskDirectories,
+        clock: Clock,
+        limits: GarbageLimits,
+        orphans: OrphanSweep | None = None,
     ) -> None:
+        self._orphans = orphans
         self._sync = sync
         self._directories = directories
         self._clock = clock
@@ -71,12 +78,19 @@ class GarbageCollector:
 
     async def run(self) -> None:
         """Collect periodically, forever."""
+        if self._orphans is not None:
+            await self._sync.restored.wait()
+            await self._orphans.sweep()
+            await self._orphans.sweep_containers()
         while True:
             await asyncio.sleep(self._limits.interval_s)
             await self.collect()
 
     async def collect(self) -> None:
         """Remove what is over the limits now."""
+        if self._orphans is not None and self._sync.restored.is_set():
+            # First, because the records in an allocation's directory help to find its processes.
+            await self._orphans.sweep()
         tried: set[str] = set()
         while True:
             chosen = choose(

@@ -23,6 +23,8 @@ from nomadpy.runtime import libc, logs
 
 log = logs.get(__name__)
 
+NETWORK_HELPER = "-network"
+"""The purpose of the stage for the program in docker/join.py."""
 _SUFFIX = ".mounts"
 _TMPFS = "mode=0700,size=16m,nr_inodes=65536"
 
@@ -30,9 +32,10 @@ _TMPFS = "mode=0700,size=16m,nr_inodes=65536"
 class MountStage:
     """The stage of one task. Nothing is mounted until it is needed."""
 
-    def __init__(self, task_dir: str) -> None:
+    def __init__(self, task_dir: str, purpose: str = "") -> None:
+        """purpose: names an additional stage of the task."""
         root, task = os.path.split(os.path.normpath(task_dir))
-        self.path = os.path.join(root, STATE_DIR, f"{task}{_SUFFIX}")
+        self.path = os.path.join(root, STATE_DIR, f"{task}{_SUFFIX}{purpose}")
         self._count = 0
 
     def new_path(self) -> str:
@@ -111,8 +114,9 @@ class MountStage:
 
 def release_stages(alloc_root: Path) -> None:
     """Release the stages of all tasks of an allocation. Removing its directory first would delete through them."""
-    for path in (alloc_root / STATE_DIR).glob(f"*{_SUFFIX}"):
-        _release(str(path))
+    for path in (alloc_root / STATE_DIR).glob(f"*{_SUFFIX}*"):
+        if path.name.removesuffix(NETWORK_HELPER).endswith(_SUFFIX):
+            _release(str(path))
 
 
 @contextlib.contextmanager

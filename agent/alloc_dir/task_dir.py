@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Protocol
 
 from nomadpy.agent.alloc_dir import mounts
+from nomadpy.agent.alloc_dir._host_layout import is_noexec, noexec_fix
 from nomadpy.agent.alloc_dir.mount_stage import release_stages
 from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.drivers.base import TaskPaths
@@ -170,6 +171,11 @@ class HostDirectories:
         base.mkdir(parents=True, exist_ok=True)
         base.chmod(0o711)
         self._base = base.resolve()
+        if is_noexec(str(base)):
+            log.warning(
+                "alloc_dir is mounted noexec, so tasks cannot run artifacts or templates as programs",
+                fix=noexec_fix(str(base)),
+            )
         self._mount_secrets = mount_secrets and os.geteuid() == 0
         self._hierarchies = cgroups.detect()
 

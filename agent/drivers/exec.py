@@ -27,6 +27,7 @@ from nomadpy.agent.drivers.base import (
     ExitResult,
     Started,
     TaskConfig,
+    TaskHandle,
     TaskPaths,
 )
 from nomadpy.agent.drivers.config_schema import decode, problems
@@ -183,6 +184,11 @@ class ExecDriver(SupervisedDriver):
         finally:
             # The container has its own copies of the mounts by now.
             await asyncio.to_thread(stage.try_release)
+
+    async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
+        """See SupervisedDriver. An interrupted start may have left its mounts staged."""
+        await super().recover(handle, task)
+        await asyncio.to_thread(MountStage(task.paths.task).try_release)
 
     async def notices(self, task_id: str) -> AsyncIterator[str]:
         """See GivesNotice: what the kernel counts of the task's groups."""

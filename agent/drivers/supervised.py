@@ -19,7 +19,8 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from nomadpy.agent.drivers import shutdown, terminal
+from nomadpy.agent.alloc_dir.mount_stage import MountStage
+from nomadpy.agent.drivers import _attempts, shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
     ExecInput,
@@ -29,6 +30,7 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskHandle,
     TaskNotFoundError,
+    TaskPaths,
 )
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
@@ -75,6 +77,7 @@ PERSONAL_ENVVARS = (
     "XDG_SESSION_*",
 )
 KILL_GRACE_S = 10.0
+_START_TIMEOUT_S = 300.0
 
 
 class HostPolicy(Protocol):
@@ -183,9 +186,26 @@ class SupervisedDriver:
         """Remove the record. The supervisor exits on its own when it is idle."""
         task = self._tasks.pop(task_id, None)
         if task is not None:
-            await self._clear(task.client, task.key)
+            await _attempts.clear(task.client, task.key)
             await self._cpu.remove(task_id)
             await asyncio.to_thread(notes_of(task.config).remove)
+
+    async def purge_task(self, task_id: str, paths: TaskPaths) -> None:
+        """See PurgesTasks."""
+        alloc_id, _, name = task_id.partition("/")
+        self._tasks.pop(task_id, None)
+        await self._cpu.remove(task_id)
+        client = self._client_of(os.path.join(os.path.dirname(paths.task), STATE_DIR))
+        for attempt in await asyncio.to_thread(_attempts.recorded_attempts, alloc_id, client):
+            if attempt.task == name:
+                await _attempts.clear(client, attempt.key)
+        scopes = await asyncio.to_thread(
+            _attempts.attempt_cgroups, self._hierarchies, self._cgroup_parent, f"{alloc_id}."
+        )
+        for attempt, folders in scopes.items():
+            if attempt.task == name:
+                await _attempts.destroy_cgroups(folders)
+        await asyncio.to_thread(MountStage(paths.task).release)
 
     async def stats(self, task_id: str) -> ResourceUsage:
         """Return the combined usage of all live processes."""
@@ -217,7 +237,7 @@ class SupervisedDriver:
         client = self._client_of(os.path.join(root, STATE_DIR))
         ended = 0
         for key, running in await asyncio.to_thread(client.records):
-            await self._clear(client, key)
+            await _attempts.clear(client, key)
             ended += running
         return ended
 
@@ -226,8 +246,13 @@ class SupervisedDriver:
     async def _launch(self, task: TaskConfig, request: dict[str, Any]) -> Started:
         """Have the supervisor start what `request` says. Raises DriverError."""
         client, key = self._client(task), request["key"]
-        await self._clear(client, key)
-        answer = await self._start(client, request)
+        await _attempts.clear(client, key)
+        try:
+            async with asyncio.timeout(_START_TIMEOUT_S):
+                answer = await self._start(client, request)
+        except TimeoutError as error:
+            message = f"the task did not start within {_START_TIMEOUT_S:g}s: check the node's load and disks"
+            raise DriverError(message, recoverable=True) from error
         if "error" in answer:
             raise DriverError(f"failed to start task: {answer['error']}", recoverable=False)
         started = self._tasks[task.id] = SupervisedTask(client, key, task, self._sampler())
@@ -275,24 +300,8 @@ class SupervisedDriver:
                 log.info(
                     "supervisor exited while starting a task", key=request["key"], attempt=attempt
                 )
-                await self._clear(client, request["key"])
+                await _attempts.clear(client, request["key"])
         raise DriverError("the supervisor keeps exiting", recoverable=True)
-
-    async def _clear(self, client: SupervisorClient, key: str) -> None:
-        """Remove every trace of task `key`: in the supervisor, on disk, and its processes."""
-        try:
-            answer = await client.request("kill", key=key)
-            if not answer.get("missing"):
-                await client.request("wait", key=key)
-                await client.request("forget", key=key)
-                return
-        except SupervisorGoneError as error:
-            log.debug("supervisor is unreachable", key=key, reason=str(error))
-        record = client.record(key)
-        if record is not None:
-            if record["exit"] is None:
-                await asyncio.to_thread(client.kill_orphans, record)
-            await asyncio.to_thread(client.forget, key)
 
     async def _leave_service(self, client: SupervisorClient, key: str) -> None:
         """Move an earlier version's supervisor and task out of the agent's service, where systemd would kill them."""

@@ -167,7 +167,10 @@ class AllocNetworks:
             namespaces.remove(self.namespace(record.container))
             self._removing.discard(record.container)
             if not failures:
-                shutil.rmtree(self.folder(record.container), ignore_errors=True)
+                try:
+                    shutil.rmtree(self.folder(record.container))
+                except OSError as error:
+                    failures.append(f"cannot remove the network's files: {error}")
         if failures:
             raise PluginError("; ".join(failures))
 

@@ -27,6 +27,7 @@ class RunnerContext:
     exhausted_check: describes a check with `fail_deployment` that has used up its retries, or returns "".
     before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
     image_archive: see NodeImages.archive.
+    guard_volumes: gets an allocation ID, writable volumes and a callback for task events, and waits until they are safe to mount.
     """
 
     drivers: Mapping[str, Driver]
@@ -45,6 +46,7 @@ class RunnerContext:
     observers: Sequence[TaskObserver] = ()
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
     exhausted_check: Callable[[Allocation], str] = lambda _: ""
+    guard_volumes: Callable[[str, list[str], Callable[[str], None]], Awaitable[None]] | None = None
 
     def kill_timeout_ns(self, task: Task) -> int:
         """How long the task may take to end after its signal."""

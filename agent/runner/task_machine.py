@@ -190,8 +190,10 @@ class TaskMachine:
                 return self._decide(now_ns, successful=False, recoverable=recoverable)
             case Phase.LAUNCHING, Launched(handle=handle, network=network):
                 return self._on_started(handle, now_ns, network)
-            case Phase.LAUNCHING, LaunchFailed(message=message, recoverable=recoverable):
-                self._set(launching=False)
+            case Phase.LAUNCHING, LaunchFailed(
+                message=message, recoverable=recoverable, remains=remains
+            ):
+                self._set(launching=False, remains=remains or self.record.remains)
                 self._add(events.driver_failure(now_ns, message))
                 if self._kill is not None:
                     return self._dead_by_kill(now_ns)
@@ -200,10 +202,10 @@ class TaskMachine:
                 if self.record.launching:
                     return self._on_started(handle, now_ns)
                 return [Watch(), *self._run_or_leave()]
-            case Phase.RECOVERING, RecoverFailed(message=message):
+            case Phase.RECOVERING, RecoverFailed(message=message, remains=remains):
                 if self.record.launching:
                     # The task never started, so there is nothing to report.
-                    self._set(launching=False)
+                    self._set(launching=False, remains=remains or self.record.remains)
                 else:
                     self._add(events.driver_message(now_ns, message))
                 if self._kill is not None:

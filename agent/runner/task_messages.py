@@ -34,10 +34,11 @@ class Launched(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LaunchFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver failed to start the task and left nothing behind."""
+    """The driver failed to start the task. remains: its cleanup failed too, so something may be left."""
 
     message: str
     recoverable: bool
+    remains: bool = False
 
 
 class Recovered(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,9 +48,10 @@ class Recovered(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecoverFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver no longer knows the task."""
+    """The driver no longer knows the task. remains: see LaunchFailed."""
 
     message: str
+    remains: bool = False
 
 
 class Exited(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
 from nomadpy.agent import task_env
+from nomadpy.agent.drivers._cleanup import MountsVolumes, PurgesTasks
 from nomadpy.agent.drivers.base import (
     ChecksHealth,
     DriverError,
@@ -21,7 +22,6 @@ from nomadpy.agent.drivers.base import (
     ExitResult,
     GivesNotice,
     MakesReady,
-    Started,
     TaskConfig,
     TaskHandle,
     TaskNotFoundError,
@@ -31,6 +31,7 @@ from nomadpy.agent.hooks.base import HookedAlloc, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
+from nomadpy.agent.runner._task_removal import abort_start, purge_task, remove_task
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
@@ -98,6 +99,8 @@ class TaskRunner:
         self.is_fetching = False
         # A task lost while the agent was down may have been rescheduled, so wait for the servers before restarting it.
         self._ask_first = record is not None
+        # An earlier agent process may have started an attempt that the record does not show.
+        self._unverified = record is not None
         now_ns = context.clock.now_ns()
         self._new = record is None
         self.machine = TaskMachine(
@@ -106,6 +109,7 @@ class TaskRunner:
         self._setup.network = self.machine.record.network
         self.restored = asyncio.Event()
         self._unsaved = False
+        self._removing = asyncio.Lock()
         self._idle = asyncio.Event()
         self._idle.set()
         self._log = log.bind(alloc_id=alloc.id, task=task.name)
@@ -119,6 +123,11 @@ class TaskRunner:
     def is_running(self) -> bool:
         """Whether the workload is running, even if it is being stopped."""
         return self.machine.phase in LIVE
+
+    @property
+    def may_have_workload(self) -> bool:
+        """Whether the task is running, or its driver is starting or recovering it."""
+        return self.is_running or self.machine.phase in (Phase.LAUNCHING, Phase.RECOVERING)
 
     @property
     def failing_check(self) -> str:
@@ -210,6 +219,7 @@ class TaskRunner:
         if record.handle is not None or record.launching:
             await hooks.before_stop()
             await self._kill_workload(record)
+            await self._purge()
             await hooks.stop()
         await self.clean_up()
 
@@ -245,8 +255,8 @@ class TaskRunner:
             await driver.destroy(self.task_id)
         except TaskNotFoundError:
             return
-        except NomadError as cause:
-            self._log.warning("failed to stop task on exit", error=cause.message)
+        except (NomadError, OSError) as cause:
+            self._log.warning("failed to stop task on exit", error=str(cause))
 
     # -- the loop ---------------------------------------------------------------------------------
 
@@ -339,6 +349,9 @@ class TaskRunner:
                     self._spawn("timer", partial(self._timer, delay_ns / _SECOND), _unheard)
                 case messages.CancelTimer():
                     self._cancel("timer")
+        remover = self._children.get("remove")
+        if self._needs_purge and (remover is None or remover.done()):
+            self._spawn("remove", self._remove_later, _unheard)
 
     def _spawn(
         self, kind: str, work: Callable[[], Coroutine[Any, Any, None]], broke: Callable[[str], None]
@@ -376,8 +389,10 @@ class TaskRunner:
             if self._ask_first:
                 await self._context.contacted.wait()
                 self._ask_first = False
+            await self._remove_previous_attempts()
             config = await self._setup.prepare(self.machine.record.attempt + 1)
             self._config = await self._made_ready(config)
+            await self._guard_volumes(config)
         except DriverError as cause:
             self.post(
                 messages.PrepareFailed(
@@ -390,6 +405,26 @@ class TaskRunner:
             self.post(messages.PrepareFailed(message=cause.message, recoverable=False))
         else:
             self.post(messages.Prepared())
+
+    async def _remove_previous_attempts(self) -> None:
+        """Raise DriverError unless this start will be the task's only copy."""
+        reason = await self._destroy() if self._needs_purge else ""
+        if not reason and self._unverified:
+            reason = await self._purge()
+        if reason:
+            message = f"cannot confirm that the task's previous attempt has stopped: {reason}"
+            raise DriverError(message, recoverable=True)
+        self._unverified = False
+
+    async def _guard_volumes(self, config: TaskConfig) -> None:
+        driver, guard = self._setup.driver(), self._context.guard_volumes
+        volumes = [volume.path for volume in config.volumes if not volume.read_only]
+        if isinstance(driver, MountsVolumes):
+            volumes += driver.writable_sources(config)
+        if volumes and guard is not None:
+            # If no record of this task could be stored, the sweep would leave its earlier attempts to this runner.
+            await self._purge()
+            await guard(config.alloc_id, volumes, self._setup.say)
 
     async def _made_ready(self, config: TaskConfig) -> TaskConfig:
         """Let the driver fetch what the start needs. Raises DriverError; then nothing is left."""
@@ -410,11 +445,9 @@ class TaskRunner:
     async def _launch(self) -> None:
         assert self._config is not None
         try:
-            started = await self._start(self._config)
-        except DriverError as cause:
-            self.post(messages.LaunchFailed(message=cause.message, recoverable=cause.recoverable))
-        except NomadError as cause:
-            self.post(messages.LaunchFailed(message=cause.message, recoverable=True))
+            started = await self._setup.driver().start(self._config)
+        except Exception as cause:  # noqa: BLE001 - whatever went wrong, the task may be running
+            await self._fail_launch(self._config, cause)
         else:
             self._log.info("task started", attempt=self.machine.record.attempt)
             now_ns = self._context.clock.now_ns()
@@ -422,12 +455,19 @@ class TaskRunner:
                 self.post(messages.Note(event=events.driver_message(now_ns, warning)))
             self.post(messages.Launched(handle=started.handle, network=started.network))
 
-    async def _start(self, config: TaskConfig) -> Started:
-        try:
-            return await self._setup.driver().start(config)
-        except Exception:
-            await self._setup.hooks.stop()
-            raise
+    async def _fail_launch(self, config: TaskConfig, cause: Exception) -> None:
+        if isinstance(cause, NomadError):
+            message = cause.message
+        else:
+            self._log.exception("unexpected error in task step", step="launch")
+            message = f"internal error in launch: {cause!r}"
+        if leftover := await abort_start(self._setup.driver(), config):
+            message += f". Cleanup also failed and will be retried: {leftover}"
+        await self._setup.hooks.stop()
+        recoverable = cause.recoverable if isinstance(cause, DriverError) else True
+        self.post(
+            messages.LaunchFailed(message=message, recoverable=recoverable, remains=bool(leftover))
+        )
 
     async def _recover(self, handle: TaskHandle | None) -> None:
         # An interrupted start left no handle, but drivers can find a task by its ID and attempt.
@@ -437,16 +477,14 @@ class TaskRunner:
         for last in (False,) * _RECOVER_AGAIN + (True,):
             try:
                 await self._setup.driver().recover(found, await self._setup.present_config(attempt))
-            except NomadError as cause:
-                if getattr(cause, "recoverable", False) and not last:
-                    # The driver cannot tell now, and the task may well run.
-                    self._log.warning("failed to recover task; retrying", error=cause.message)
+            except (NomadError, OSError) as cause:
+                if getattr(cause, "recoverable", isinstance(cause, OSError)) and not last:
+                    # The driver cannot tell right now, and the task may well be running.
+                    self._log.warning("failed to recover task; retrying", error=str(cause))
                     await asyncio.sleep(backoff.next_s())
                     continue
-                self._log.warning("task was lost while the client was down", error=cause.message)
-                self.post(
-                    messages.RecoverFailed(message=f"failed to recover task: {cause.message}")
-                )
+                self._log.warning("task was lost while the client was down", error=str(cause))
+                self._recover_broke(f"failed to recover task: {cause}")
             else:
                 self._ask_first = False
                 self._log.info("task recovered")
@@ -479,9 +517,10 @@ class TaskRunner:
             except TaskNotFoundError as cause:
                 self.post(messages.Exited(result=ExitResult(exit_code=-1, error=cause.message)))
                 return
-            except NomadError as cause:
-                self._log.error("failed to stop task; retrying", error=cause.message)
-                self.post(messages.StopFailed(message=cause.message))
+            except (NomadError, OSError) as cause:
+                reason = str(cause) or "the task did not exit in time"
+                self._log.error("failed to stop task; retrying", error=reason)
+                self.post(messages.StopFailed(message=reason))
                 await asyncio.sleep(backoff.next_s())
                 signal, timeout_s = "SIGKILL", _FORCE_TIMEOUT_S
             else:
@@ -506,25 +545,47 @@ class TaskRunner:
         await self._destroy()
         await self._setup.hooks.stop()
 
-    async def _destroy(self) -> None:
-        try:
-            await self._setup.driver().destroy(self.task_id)
-        except NotFoundError:
-            self._log.debug("driver no longer tracks the exited task")
-        except NomadError as cause:
-            self._log.warning("failed to remove exited task from its driver", error=cause.message)
-            return
-        self.machine.discarded()
+    async def _destroy(self) -> str:
+        """Remove what remains of the last attempt. Returns why that failed, or ""."""
+        async with self._removing:
+            if not self.machine.record.remains:
+                return ""
+            driver = self._context.drivers.get(self._setup.task.driver)
+            if driver is None:
+                return f'driver "{self._setup.task.driver}" not found on this node'
+            if reason := await remove_task(driver, self.task_id, self._setup.paths):
+                return reason
+            self.machine.discarded()
+            self._unverified = False
         await self._save()
+        return ""
+
+    async def _remove_later(self) -> None:
+        backoff = Backoff(self._context.entropy, first_s=1.0)
+        while self._needs_purge:
+            if await self._destroy():
+                await asyncio.sleep(backoff.next_s())
+
+    async def _purge(self) -> str:
+        driver = self._context.drivers.get(self._setup.task.driver)
+        return await purge_task(driver, self.task_id, self._setup.paths)
+
+    @property
+    def _can_purge(self) -> bool:
+        return isinstance(self._context.drivers.get(self._setup.task.driver), PurgesTasks)
+
+    @property
+    def _needs_purge(self) -> bool:
+        return self.machine.record.remains and not self.may_have_workload and self._can_purge
 
     def _prepare_broke(self, message: str) -> None:
         self.post(messages.PrepareFailed(message=message, recoverable=False))
 
     def _launch_broke(self, message: str) -> None:
-        self.post(messages.LaunchFailed(message=message, recoverable=True))
+        self.post(messages.LaunchFailed(message=message, recoverable=True, remains=self._can_purge))
 
     def _recover_broke(self, message: str) -> None:
-        self.post(messages.RecoverFailed(message=message))
+        self.post(messages.RecoverFailed(message=message, remains=self._can_purge))
 
     def _watch_broke(self, message: str) -> None:
         self.post(messages.Exited(result=ExitResult(exit_code=-1, error=message)))

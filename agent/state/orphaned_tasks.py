@@ -5,7 +5,7 @@ Servers mark those tasks as lost and reschedule them, so any that kept running w
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Mapping
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import DriverError, EndsStrays
@@ -15,7 +15,10 @@ log = logs.get(__name__)
 
 
 async def end_strays(
-    drivers: Mapping[str, object], directories: TaskDirectories, known: Container[str]
+    drivers: Mapping[str, object],
+    directories: TaskDirectories,
+    known: Container[str],
+    on_orphan: Callable[[str, str], None] = lambda *_: None,
 ) -> None:
     """Stop the tasks of every allocation directory that is not `known`, leaving the directories in place.
 
@@ -26,29 +29,36 @@ async def end_strays(
         return
     for alloc_id in await directories.known():
         if alloc_id not in known:
-            await stop_orphan(able, directories, alloc_id)
+            await stop_orphan(able, directories, alloc_id, on_orphan)
 
 
 async def stop_orphan(
-    drivers: Mapping[str, object], directories: TaskDirectories, alloc_id: str
+    drivers: Mapping[str, object],
+    directories: TaskDirectories,
+    alloc_id: str,
+    on_orphan: Callable[[str, str], None] = lambda *_: None,
 ) -> bool:
-    """End what runs of one allocation. False when a driver could not tell."""
+    """Stop one allocation's tasks. Returns False if any may still be running.
+
+    on_orphan: gets the allocation ID and a description of what was stopped.
+    """
     sure = True
     for name, driver in drivers.items():
         if not isinstance(driver, EndsStrays):
             continue
         try:
             ended = await driver.end_strays(alloc_id, directories.root(alloc_id))
-        except DriverError as cause:
+        except (DriverError, OSError) as cause:
             log.warning(
                 "tasks of an unknown allocation may still be running",
                 alloc_id=alloc_id,
                 driver=name,
-                error=cause.message,
+                error=str(cause),
             )
             sure = False
             continue
         if ended:
+            on_orphan(alloc_id, "tasks")
             log.warning(
                 "stopped tasks of an unknown allocation",
                 alloc_id=alloc_id,

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.alloc_dir._host_layout import create_traversable
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
 from nomadpy.agent.volumes.host_volume_plugins import (
@@ -375,7 +376,7 @@ def _check(volume_id: str, name: str) -> None:
 def _make_home(volumes_dir: Path) -> None:
     try:
         # Tasks can traverse it to reach their volumes, but cannot list the others.
-        volumes_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
+        create_traversable(volumes_dir)
     except OSError as cause:
         log.error("failed to create host volume directory", path=volumes_dir, error=str(cause))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import re
 import shutil
 import signal
 import socket
@@ -13,6 +12,10 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+from nomadpy.agent._orphans.sweep import OrphanSweep
+from nomadpy.agent.alloc_dir import mounts
+from nomadpy.agent.alloc_dir._mount_table import MountTable
+from nomadpy.agent.alloc_dir.mount_stage import release_stages
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
@@ -66,7 +69,7 @@ def clean_up(config: Config, report: Report, *, force: bool) -> None:
             _remove_networks(network_settings(config), client_state, allocs, report)
             if remove_exceptions(client_state):
                 report("Removed the host firewall's rules for tasks")
-            _unmount_below(os.path.realpath(alloc_dir), report)
+            _unmount_below(os.path.realpath(alloc_dir), allocs, report)
             systemd.stop_tasks_units(alloc_dir)
             _remove_cgroups(allocs)
     report("Cleanup complete.")
@@ -86,6 +89,12 @@ async def _remove_workloads(config: Config, report: Report) -> list[str]:
                 )
     finally:
         await drivers.close()
+    orphans = OrphanSweep(directories, {}, {}, dict, report)
+    await orphans.sweep()
+    if orphans.survivors:
+        raise DefiniteError(
+            f"processes of allocation {min(orphans.survivors).alloc_id} cannot be killed. Retry, or reboot."
+        )
     exiting = []
     for alloc_id in allocs:
         state = os.path.join(directories.root(alloc_id), STATE_DIR)
@@ -143,17 +152,23 @@ def _remove_networks(
             os.rmdir(os.path.dirname(settings.run_dir))
 
 
-def _unmount_below(directory: str, report: Report) -> None:
-    lines = Path("/proc/self/mounts").read_bytes().splitlines()
-    points = [
-        os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda m: bytes([int(m[1], 8)]), line.split(b" ")[1]))
-        for line in reversed(lines)
-    ]
-    ours = [point for point in points if point.startswith(f"{directory}/")]
-    for point in ours:
-        _run("umount", "--lazy", "--no-canonicalize", point)
-    if ours:
-        report(f"Unmounted task directories: {len(ours)}")
+def _unmount_below(directory: str, allocs: list[str], report: Report) -> None:
+    count = len(MountTable().points_below(directory))
+    try:
+        # A plain unmount of a staged volume would propagate to the mounts inside the volume itself.
+        for alloc_id in allocs:
+            release_stages(Path(directory, alloc_id))
+        for point in MountTable().points_below(directory):
+            mounts.unmount(point)
+    except OSError as error:
+        raise DefiniteError(f"cannot unmount {error.filename}: {error.strerror}. Retry.") from error
+    if left := MountTable().points_below(directory):
+        raise DefiniteError(
+            f"{len(left)} task mounts remain, such as {left[0]}. Unmount them or reboot before you"
+            " delete the data directory."
+        )
+    if count:
+        report(f"Unmounted task directories: {count}")
 
 
 def _remove_cgroups(allocs: list[str]) -> None:

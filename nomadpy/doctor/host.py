@@ -7,6 +7,7 @@ import shutil
 import sys
 from pathlib import Path
 
+from nomadpy.agent.alloc_dir._host_layout import is_noexec, noexec_fix
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
 from nomadpy.doctor import firewall, network, runtimes
@@ -27,6 +28,9 @@ def check_host(host: HostNetwork) -> list[Finding]:
     findings = [check_python(sys.version_info[:2])]
     if config.client.enabled:
         findings += runtimes.check_runtimes(config)
+        if is_noexec(alloc_dir := config.client.alloc_dir):
+            message = f"{alloc_dir} is mounted noexec, so tasks cannot run artifacts or templates as programs"
+            findings.append(Finding("mount", "warn", message, noexec_fix(alloc_dir)))
     return [
         *findings,
         network.check_address(host),

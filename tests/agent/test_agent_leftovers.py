@@ -13,6 +13,7 @@ from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.runner.task_machine import TaskRecord
 from nomadpy.agent.state.local_state import MemoryState
+from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from nomadpy.simulator.real_agents.storage import (
@@ -181,3 +182,55 @@ async def test_what_a_full_disk_did_not_take_of_a_task_is_stored_when_there_is_r
         stored = [next(iter(record.tasks.values())) for record in await state.allocs()]
         assert [record.state.state for record in stored] == ["running", "dead"]
         assert stored[0].handle is not None
+
+
+async def test_a_plugins_task_is_killed_if_its_start_raised_after_launching_it(monkeypatch):
+    world, alloc = World(), allocation()
+    start = world.driver.start
+
+    async def start_and_fail(config):
+        await start(config)
+        raise OSError(errno.EBUSY, "Device or resource busy")
+
+    monkeypatch.setattr(world.driver, "start", start_and_fail)
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
+    assert world.driver.started
+    assert not world.driver.processes
+
+
+async def test_a_task_does_not_restart_until_its_previous_attempt_is_confirmed_gone():
+    world, alloc = World(), allocation(task(attempts=20))
+    world.driver.script("task", Script(runs_s=1.0), Script())
+    is_down = True
+
+    async def purge_task(*_):
+        if is_down:
+            raise DriverError("docker is not responding")
+
+    world.driver.purge_task = purge_task
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: "cannot confirm" in str(world.servers.reported))
+        assert len(world.driver.started) == 1
+        is_down = False
+        await world.servers.until(lambda: len(world.driver.started) == 2)
+
+
+@pytest.mark.parametrize(
+    ("access_mode", "overlaps"), [("", False), ("single-node-multi-writer", True)]
+)
+async def test_a_writer_waits_for_a_stopping_writer_unless_they_share(access_mode, overlaps):
+    world = World()
+    volume = VolumeRequest(name="data", type="host", source="data", access_mode=access_mode)
+    group = {"volumes": {"data": volume}}
+    old, new = allocation(task("old"), group=group), allocation(task("new"), number=2, group=group)
+    world.driver.script("old", Script(stop_s=4.0))
+    async with world.running():
+        world.servers.want(old)
+        await world.servers.until(world.driver.live)
+        world.servers.forget(old.id)
+        world.servers.want(new)
+        await world.servers.until(lambda: "new" in world.driver.live())
+        assert ("old" in world.driver.live()) == overlaps

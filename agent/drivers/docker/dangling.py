@@ -1,7 +1,6 @@
-"""Remove containers whose allocation directory no longer exists, for example after the data directory was wiped.
+"""Remove this client's containers whose allocation is terminal or unknown, or has lost its directory.
 
-Servers mark those allocations as lost and reschedule them, but the old containers still hold ports and memory. If
-the directory still exists, agent/state/orphaned_tasks.py stops the containers instead.
+Servers reschedule those allocations, but the old containers still hold ports, memory and volumes.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from nomadpy.agent.drivers._cleanup import ContainerOwner
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
@@ -22,15 +22,25 @@ from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 
+_LABEL = f"{LABEL_PREFIX}alloc_id"
+
 
 class DanglingContainers:
     """Removes dangling containers. Does nothing if `alloc_dir`, the client's allocation directory, is ""."""
 
     def __init__(
-        self, engine: DockerEngine, policy: DanglingPolicy, clock: Clock, alloc_dir: str
+        self,
+        engine: DockerEngine,
+        policy: DanglingPolicy,
+        clock: Clock,
+        alloc_dir: str,
+        *,
+        keep_stopped: bool = True,
     ) -> None:
         """Raises ValueError for an invalid duration."""
         self._engine = engine
+        self._keep_stopped = keep_stopped
+        self._owner: ContainerOwner | None = None
         self._policy = policy
         self._clock = clock
         self._alloc_dir = alloc_dir
@@ -53,33 +63,49 @@ class DanglingContainers:
             await asyncio.wait([self._task])
             self._task = None
 
+    async def sweep(self, owner: ContainerOwner) -> None:
+        """Scan now, if enabled. This and later scans include the allocations that `owner` does not run."""
+        self._owner = owner
+        if self._policy.enabled and self._alloc_dir and not self._engine.is_absent():
+            await self._try_collect()
+
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(self._period_s)
-            try:
-                await self.collect()
-            except DriverError as error:
-                log.info("failed to scan for dangling containers", reason=error.message)
+            await self._try_collect()
+
+    async def _try_collect(self) -> None:
+        try:
+            await self.collect()
+        except DriverError as error:
+            log.info("failed to scan for dangling containers", reason=error.message)
 
     async def collect(self) -> None:
         """Remove the current dangling containers. Raises DriverError."""
-        running = await self._engine.containers_with(f"{LABEL_PREFIX}alloc_id")
+        containers = await self._engine.containers_with(_LABEL, stopped=not self._keep_stopped)
+        owner = self._owner
+        if owner is not None:
+            containers = [row for row in containers if not owner.is_active(row["Labels"][_LABEL])]
         created_before_s = self._clock.now_ns() / 1e9 - self._grace_s
         # Containers mount resolved paths.
         alloc_dir = await asyncio.to_thread(os.path.realpath, self._alloc_dir)
-        found = await asyncio.to_thread(
-            dangling, running, alloc_dir, created_before_s, os.path.exists
-        )
-        for container in found:
+        # Until the allocations are restored, only a missing directory proves that one is gone.
+        exists = os.path.exists if owner is None else lambda _: False
+        orphans = await asyncio.to_thread(dangling, containers, alloc_dir, created_before_s, exists)
+        for container in orphans:
             name = container["Names"][0].lstrip("/")
+            # `docker commit` copies labels, and `--volumes-from` copies mounts, to a user's own container.
+            alloc_id = container["Labels"][_LABEL]
+            if not name.removesuffix(SUFFIX).endswith(alloc_id):
+                continue
             log.warning(
-                "found dangling container",
-                container=name,
-                removed=not self._policy.dry_run,
+                "found dangling container", container=name, removed=not self._policy.dry_run
             )
             if not self._policy.dry_run:
                 await self._engine.remove(container["Id"])
                 await self._engine.remove(f"{name}{SUFFIX}")
+                if owner is not None:
+                    owner.removed(alloc_id, f"container {container['Id'][:12]}")
 
 
 def dangling(

@@ -9,7 +9,9 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.agent.alloc_dir.mount_stage import NETWORK_HELPER, MountStage
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
+from nomadpy.agent.drivers._cleanup import ContainerOwner
 from nomadpy.agent.drivers.base import (
     PROBE_TIMED_OUT,
     BuiltInHealth,
@@ -32,7 +34,7 @@ from nomadpy.agent.drivers.docker import stats as docker_stats
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
 from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
-from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN
+from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN, writable_sources
 from nomadpy.agent.drivers.docker.container_config.request import (
     ContainerSpec,
     container_spec,
@@ -149,7 +151,11 @@ class DockerDriver:
         self._images = Images(self._engine, self._policy, clock, state_dir)
         self._seeder = Seeder(self._engine)
         self._dangling = DanglingContainers(
-            self._engine, self._policy.gc.dangling_containers, clock, alloc_dir
+            self._engine,
+            self._policy.gc.dangling_containers,
+            clock,
+            alloc_dir,
+            keep_stopped=not self._policy.gc.container,
         )
 
     @property
@@ -225,7 +231,7 @@ class DockerDriver:
             started = await self._start(task, config, image)
         except BaseException:
             self._images.release(image)
-            await asyncio.to_thread(release_sources, task)
+            await asyncio.to_thread(MountStage(task.paths.task).try_release)
             raise
         return msgspec.structs.replace(started, warnings=[warning]) if warning else started
 
@@ -401,6 +407,23 @@ class DockerDriver:
         if await asyncio.to_thread(os.path.exists, position):
             await asyncio.to_thread(os.unlink, position)
 
+    async def purge_task(self, task_id: str, paths: TaskPaths) -> None:
+        """See PurgesTasks."""
+        if task_id in self._tasks:
+            await self.destroy(task_id)
+        alloc_id, _, name = task_id.partition("/")
+        await self._remove_named(alloc_id, name, task_too=self._policy.gc.container)
+        for purpose in ("", NETWORK_HELPER):
+            await asyncio.to_thread(MountStage(paths.task, purpose).release)
+
+    async def sweep_containers(self, owner: ContainerOwner) -> None:
+        """See SweepsContainers."""
+        await self._dangling.sweep(owner)
+
+    def writable_sources(self, task: TaskConfig) -> list[str]:
+        """See MountsVolumes."""
+        return writable_sources(decode(task.config, DockerTaskConfig))
+
     async def stats(self, task_id: str) -> ResourceUsage:
         """Return the resource usage of the whole container."""
         task = self._find(task_id)
@@ -487,7 +510,7 @@ class DockerDriver:
                 raise
             if is_of(facts["Config"]["Labels"], alloc_id):
                 ran = ran or (container == name and bool(facts["State"].get("Running")))
-                if container != name or task_too:
+                if container != name or task_too or ran:
                     await self._engine.remove(str(facts["Id"]))
         return ran
 

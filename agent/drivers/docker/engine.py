@@ -129,9 +129,10 @@ class DockerEngine:
         filters = json.dumps({"ancestor": [image]})
         return await self._list("/containers/json", {"all": "1", "filters": filters})
 
-    async def containers_with(self, label: str) -> list[dict[str, Any]]:
-        """The running containers that have a label, whatever its value."""
-        return await self._list("/containers/json", {"filters": json.dumps({"label": [label]})})
+    async def containers_with(self, label: str, *, stopped: bool = False) -> list[dict[str, Any]]:
+        """List the running containers that have a label, whatever its value. stopped: also all others."""
+        params = {"all": str(int(stopped)), "filters": json.dumps({"label": [label]})}
+        return await self._list("/containers/json", params)
 
     async def create(self, name: str, body: dict[str, Any]) -> str:
         """Create a container and return its id."""

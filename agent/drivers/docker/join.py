@@ -19,6 +19,8 @@ import platform
 import struct
 from typing import Any
 
+from nomadpy.agent.alloc_dir._host_layout import is_noexec
+from nomadpy.agent.alloc_dir.mount_stage import NETWORK_HELPER, MountStage
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.container_config.labels import (
     container_labels,
@@ -178,6 +180,8 @@ def _write_program(task: TaskConfig) -> str:
     folder = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), STATE_DIR)
     os.makedirs(folder, exist_ok=True)
     path = os.path.join(folder, f"{task.task}.join")
+    if is_noexec(folder):
+        path = MountStage(task.paths.task, NETWORK_HELPER).new_path()
     if not os.path.exists(path):
         with open(f"{path}.new", "wb") as file:
             file.write(program(platform.machine()))

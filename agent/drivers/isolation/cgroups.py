@@ -211,20 +211,20 @@ def remove_empty(found: Hierarchies, parent: str, alloc_id: str) -> list[str]:
 
     A supervisor that is killed while it starts or ends a task leaves them.
     """
-    tops = {os.path.join(mount, parent.strip("/")) for mount in found.mounts}
+    paths = children(found, parent, f"{alloc_id}.")
+    process.remove_cgroups(paths)
+    return [path for path in paths if not os.path.isdir(path)]
+
+
+def children(hierarchies: Hierarchies, parent: str, prefix: str) -> list[str]:
+    """Return the entries of `parent` whose names start with `prefix`, in every hierarchy. Blocks."""
+    tops = {os.path.join(mount, parent.strip("/")) for mount in hierarchies.mounts}
     tops |= {
-        os.path.dirname(_below_own(found, controller, parent, alloc_id))
-        for controller in found.legacy
+        os.path.dirname(_below_own(hierarchies, name, parent, "")) for name in hierarchies.legacy
     }
-    removed = []
-    for top in sorted(tops):
-        for name in _names(top):
-            if name.startswith(f"{alloc_id}."):
-                folder = os.path.join(top, name)
-                process.remove_cgroups([folder])
-                if not os.path.isdir(folder):
-                    removed.append(folder)
-    return removed
+    return [
+        f"{top}/{name}" for top in sorted(tops) for name in _names(top) if name.startswith(prefix)
+    ]
 
 
 def _names(folder: str) -> list[str]:

@@ -11,6 +11,7 @@ import re
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
+from nomadpy.agent.drivers._cleanup import ContainerOwner
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -24,11 +25,17 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
     TaskPaths,
 )
-from nomadpy.agent.drivers.config_schema import seconds
-from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
+from nomadpy.agent.drivers.config_schema import decode, seconds
+from nomadpy.agent.drivers.docker.container_config.mounts import SEEN, writable_sources
 from nomadpy.agent.drivers.docker.network import port_map
+from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.agent.drivers.podman import translation
-from nomadpy.agent.drivers.podman.config import DEFAULT_SOCKET, PodmanPolicy, Socket
+from nomadpy.agent.drivers.podman.config import (
+    DEFAULT_SOCKET,
+    PodmanPolicy,
+    PodmanTaskConfig,
+    Socket,
+)
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime.clock import Clock
 
@@ -59,6 +66,8 @@ class PodmanDriver:
         self._default = DEFAULT_SOCKET if DEFAULT_SOCKET in self._paths else sockets[0].name
         self._services: dict[str, PodmanService] = {}
         self._socket_of: dict[str, str] = {}
+        # The sockets of tasks that were started or recovered, successfully or not, and not purged since.
+        self._unpurged: dict[str, str] = {}
 
     def seen(self, paths: TaskPaths) -> TaskPaths:  # noqa: ARG002
         """See HasOwnFiles."""
@@ -104,7 +113,7 @@ class PodmanDriver:
 
     async def start(self, task: TaskConfig) -> Started:
         """Create and start the container."""
-        name = self._checked_socket(task)
+        name = self._unpurged[task.id] = self._checked_socket(task)
         started = await self._service(name).start(task)
         self._socket_of[task.id] = name
         started.handle.state["socket"] = name
@@ -115,6 +124,7 @@ class PodmanDriver:
         name = handle.state.get("socket") or self._socket_name(task.config)
         if name not in self._paths:
             raise TaskNotFoundError(f"socket {name!r} of task {task.id} is no longer configured")
+        self._unpurged[task.id] = name
         await self._service(name).recover(handle, task)
         self._socket_of[task.id] = name
 
@@ -135,6 +145,23 @@ class PodmanDriver:
         name = self._socket_of.pop(task_id, None)
         for one in [name] if name else self._present():
             await self._service(one).destroy(task_id)
+
+    async def purge_task(self, task_id: str, paths: TaskPaths) -> None:
+        """See PurgesTasks."""
+        known = self._unpurged.get(task_id)
+        for name in [known] if known else self._present():
+            await self._service(name).purge_task(task_id, paths)
+        self._unpurged.pop(task_id, None)
+
+    async def sweep_containers(self, owner: ContainerOwner) -> None:
+        """See SweepsContainers."""
+        for name in self._present():
+            await self._service(name).sweep_containers(owner)
+
+    def writable_sources(self, task: TaskConfig) -> list[str]:
+        """See MountsVolumes."""
+        config = translation.docker_config(decode(task.config, PodmanTaskConfig), task.alloc_id)
+        return writable_sources(decode(config, DockerTaskConfig))
 
     async def stats(self, task_id: str) -> ResourceUsage:
         """Return the container's resource usage."""

@@ -116,7 +116,8 @@ class SupervisorClient:
         if record["boot_id"] != process.boot_id():
             return 0
         leader = process.Identity(record["pid"], record["start_ticks"])
-        hit = process.kill_family(leader, record["mark"], record["cgroups"])
+        # A container runtime that is still starting the task is outside its cgroups.
+        hit = process.kill_family(leader, record["mark"], record["cgroups"], strayed=leader.lives())
         _remove_rest(record)
         return hit
 

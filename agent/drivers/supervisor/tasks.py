@@ -106,8 +106,9 @@ class Task:
         except BaseException:
             for fd in readers:
                 os.close(fd)
-            self._clean()
-            process.unlink_if_there(record_name(self.key))
+            if self.identity.lives():
+                self.kill()
+            self.forget()
             raise
         finally:
             for fd in (*writers, null):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from nomadpy.agent.agent import Agent
+from nomadpy.agent.alloc_dir._host_layout import create_traversable
 from nomadpy.agent.alloc_dir.task_dir import let_through
 from nomadpy.agent.dns.consul_feed import ConsulFeed
 from nomadpy.agent.dns.feed import NameFeed
@@ -138,8 +139,8 @@ class ClientParts:
         config = self._config
         caller, addresses = self._server_caller()
         settings = agent_config(config, self._http, addresses)
-        for folder in (settings.data_dir, settings.alloc_dir):
-            Path(folder).mkdir(mode=0o711, parents=True, exist_ok=True)
+        create_traversable(Path(settings.alloc_dir))
+        Path(settings.data_dir).mkdir(mode=0o711, parents=True, exist_ok=True)
         let_through(Path(config.data_dir), Path(settings.alloc_dir))
         speed, users = core_mhz(), config.client.users
         drivers = self.drivers = build(

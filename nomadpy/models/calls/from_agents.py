@@ -46,6 +46,15 @@ class NodeAttach(Call, frozen=True, kw_only=True, omit_defaults=True):
     secret_id: str
 
 
+class NodeEventReport(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """An event that a client adds to its node."""
+
+    node_id: str
+    secret_id: str
+    subsystem: str
+    message: str
+
+
 class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     """The reply to a registration or heartbeat.
 

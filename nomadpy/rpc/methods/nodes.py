@@ -46,6 +46,13 @@ UPDATE_ALLOCS = Method(
     roles=AGENTS,
     in_turns=True,
 )
+EMIT_EVENT = Method(
+    name="Node.EmitEvent",
+    request=calls.NodeEventReport,
+    reply=calls.IndexReply,
+    where="leader",
+    roles=AGENTS,
+)
 ATTACH = Method(
     name="Node.Attach",
     request=calls.NodeAttach,

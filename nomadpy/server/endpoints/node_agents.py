@@ -32,6 +32,7 @@ from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.services import mark_of
 
 AGENT_STATUSES = ("initializing", "ready", "down")
+_MAX_EVENT_LENGTH = 1024
 NODE_WRITES_AT_ONCE = 32
 """The concurrency limit for registrations and status changes, which leaves room in the log for user
 writes.
@@ -56,6 +57,7 @@ class NodeAgents:
         register(nodes.HEARTBEAT, self.heartbeat)
         register(nodes.CLIENT_ALLOCS, self.client_allocs)
         register(nodes.UPDATE_ALLOCS, self.update_allocs)
+        register(nodes.EMIT_EVENT, self._emit_event)
         register(nodes.ATTACH, self.attach)
         register(allocs.GET_MANY, self.get_many)
 
@@ -161,6 +163,20 @@ class NodeAgents:
                 node_id=node.id, status=node.status, event=node_event(text, "Pressure", now_ns)
             )
         )
+
+    async def _emit_event(self, _: CallContext, request: calls.NodeEventReport) -> calls.IndexReply:
+        if len(request.subsystem) + len(request.message) > _MAX_EVENT_LENGTH:
+            raise InvalidRequestError(f"a node event is limited to {_MAX_EVENT_LENGTH} characters")
+        event = node_event(request.message, request.subsystem, self._core.clock.now_ns())
+        async with self._writing:
+            node = known_node(self._core.snapshot(), request.node_id, request.secret_id)
+            # The command also sets the status, so it could undo a concurrent change to ready.
+            if node.status != "ready":
+                raise ConflictError(f"node is {node.status}; send the event once it is ready")
+            applied = await self._core.propose(
+                commands.NodeStatus(node_id=node.id, status=node.status, event=event)
+            )
+        return calls.IndexReply(index=applied.index)
 
     async def heartbeat(self, _: CallContext, request: calls.NodeHeartbeat) -> calls.NodeReply:
         """Renew the node's TTL, and record and act on any status change."""

@@ -68,6 +68,7 @@ class FakeServers:
         self.batches: list[int] = []
         self.node: Node | None = None
         self.registrations: list[Node] = []
+        self.node_events: list[str] = []
         self.beats: list[float] = []
         self.statuses: list[str] = []
         self.ttl_ns = 10 * SECOND
@@ -162,6 +163,9 @@ class FakeServers:
                 return calls.NodeReply(index=self.index, ttl_ns=self.ttl_ns, services=self._mark())
             case service_registrations.REPORT:
                 return self._report_services(request)
+            case nodes.EMIT_EVENT:
+                self.node_events.append(request.message)
+                return calls.IndexReply(index=self.index)
             case nodes.CLIENT_ALLOCS:
                 return await self._client_allocs(request)
             case allocs.GET_MANY:

@@ -74,6 +74,22 @@ def container_binds(
     ]
 
 
+def writable_sources(config: DockerTaskConfig) -> list[str]:
+    """Return the absolute host paths and the Docker volume names that a valid config mounts read-write."""
+    sources = [
+        mount.source
+        for mount in (*config.mount, *config.mounts)
+        if not mount.readonly and (mount.type == "volume" or mount.source.startswith("/"))
+    ]
+    for volume in config.volumes:
+        source, _, *mode = volume.split(":")
+        if (config.volume_driver or source.startswith("/")) and "ro" not in ",".join(mode).split(
+            ","
+        ):
+            sources.append(source)
+    return [source for source in sources if source]
+
+
 def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
     """Express a volume as a bind, the only form that supports an SELinux label."""
     target = volume_target(volume, task)

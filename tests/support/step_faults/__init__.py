@@ -1,0 +1,1 @@
+"""Fail each host operation of a real task in turn. `python -m tests.support.step_faults --help` runs it by hand."""
