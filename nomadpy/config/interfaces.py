@@ -7,6 +7,7 @@ takes over the default route, or an upgrade, must not move it.
 from __future__ import annotations
 
 import contextlib
+import errno
 import ipaddress
 import re
 import socket
@@ -27,6 +28,7 @@ from nomadpy.config.addresses import (
     split_host_port,
 )
 from nomadpy.config.model import Config
+from nomadpy.runtime.errors import ConfigError
 
 RECORD_FILE = "advertised-interface"
 MAX_CERTIFICATE_ADDRESSES = 32
@@ -123,6 +125,23 @@ def network_interfaces() -> Interfaces:
         name: [one.address for family in families for one in addresses if one.family == family]
         for name, addresses in psutil.net_if_addrs().items()
     }
+
+
+def require_ipv6_for(addresses: Sequence[str]) -> None:
+    """Raise ConfigError if a listen address cannot work because IPv6 is disabled."""
+    for address in addresses:
+        if not address.startswith("["):
+            continue
+        try:
+            with socket.socket(socket.AF_INET6) as sock:
+                sock.bind((split_host_port(address)[0], 0))
+        except OSError as error:
+            has_ipv6 = any(":" in ip for own in network_interfaces().values() for ip in own)
+            if error.errno == errno.EAFNOSUPPORT or not has_ipv6:
+                raise ConfigError(
+                    f"cannot listen on {address}: IPv6 is disabled on this host. "
+                    "Use an IPv4 address in bind_addr and the addresses block, or enable IPv6"
+                ) from error
 
 
 def host_ip_addresses() -> list[str]:

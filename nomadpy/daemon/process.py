@@ -24,7 +24,7 @@ from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
 from nomadpy.config.integrations.consul import consul_of
-from nomadpy.config.interfaces import host_network
+from nomadpy.config.interfaces import host_network, require_ipv6_for
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
 from nomadpy.config.validation import check_tls
@@ -108,6 +108,9 @@ class Node:
             prepare=self._bind_source if config.chaos.enabled else None,
         )
         self._listen = {service: host.listen(service) for service in SERVICES}
+        require_ipv6_for(self._listen["http"])
+        if config.server.enabled:
+            require_ipv6_for(self._listen["rpc"][:1])
         self._rpc = host.advertise("rpc")
         self._http = host.advertise("http")
         host.record()

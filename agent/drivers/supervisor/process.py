@@ -230,7 +230,13 @@ def _enter(network: Network) -> None:
         libc.mount("none", "/", flags=libc.MS_REC | libc.MS_SLAVE)
     for source, target in network.files.items():
         if os.path.exists(target):
-            libc.mount(source, target, flags=libc.MS_BIND)
+            # Cover a symlink itself. systemd-resolved replaces the file behind it, which detaches mounts.
+            fd = os.open(target, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+            try:
+                libc.mount(source, f"/proc/self/fd/{fd}", flags=libc.MS_BIND)
+            except OSError:
+                libc.mount(source, target, flags=libc.MS_BIND)
+            os.close(fd)
 
 
 def make_cgroups(folders: list[str]) -> None:
