@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import socket
 from collections.abc import Callable
@@ -59,6 +60,7 @@ from nomadpy.models.jobs.resources import NetworkResource, PortMapping
 from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime import logs
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 log = logs.get(__name__)
 
@@ -89,6 +91,7 @@ class NetworkHook(AllocHook):
         consul_port: int = 0,
         membership: Membership | None = None,
         policy: PolicyEnforcer | None = None,
+        firewall_reloads: ChangeNotifier | None = None,
     ) -> None:
         """residents: notified of each network, for the node's proxy.
 
@@ -98,6 +101,7 @@ class NetworkHook(AllocHook):
         self._consul_port = consul_port
         self._membership = membership
         self._policy = policy
+        self._firewall_reloads = firewall_reloads or ChangeNotifier()
         self._settings = settings
         self._networks = networks
         self._node = node
@@ -137,8 +141,12 @@ class NetworkHook(AllocHook):
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:
         """See Hook: the host's firewall and interfaces can be reset at any time, as by a restart of Docker."""
+        reloaded = self._firewall_reloads.upcoming
         while True:
-            await asyncio.sleep(LOOK_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S):
+                    await reloaded.wait()
+            reloaded = self._firewall_reloads.upcoming
             record = decode(state.saved)
             wanted = self._interpolated(subject.alloc)
             if record is None or not record.bridge or wanted is None:

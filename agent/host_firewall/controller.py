@@ -50,6 +50,7 @@ class HostFirewall:
         agent_ports: Collection[Port],
         ingress_http_port: int,
         manage: bool,
+        on_reload: Callable[[], None],
         end_with_agent: bool,
     ) -> None:
         """agent_ports: where the agent itself serves tasks. manage: if False, only remove earlier exceptions."""
@@ -60,6 +61,7 @@ class HostFirewall:
         self._agent_ports = agent_ports
         self._ingress_http_port = ingress_http_port
         self._manage = manage
+        self._on_reload = on_reload
         self._end_with_agent = end_with_agent
         self._access = self._saved = load(state_dir)
         self._needed = asyncio.Event()
@@ -109,7 +111,8 @@ class HostFirewall:
                 while True:
                     await asyncio.sleep(SETTLE_S)
                     self._stale.clear()
-                    await self._reconcile()
+                    if await self._reconcile():
+                        self._on_reload()
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(
                             POLL_S if self._polls or self._error else RESYNC_S
@@ -148,19 +151,21 @@ class HostFirewall:
                 if await _reports_change(events):
                     self._stale.set()
 
-    async def _reconcile(self) -> None:
+    async def _reconcile(self) -> bool:
+        """Return whether any rule had to change."""
         async with self._lock:
             assert self._access is not None
             try:
-                await asyncio.to_thread(self._apply, self._access)
+                updated = await asyncio.to_thread(self._apply, self._access)
             except (OverlayError, OSError) as error:
                 if str(error) != self._error:
                     log.warning("cannot allow task traffic in the host firewall", error=str(error))
                 self._error = str(error)
-            else:
-                self._error = ""
+                return False
+            self._error = ""
+            return updated
 
-    def _apply(self, access: Access) -> None:
+    def _apply(self, access: Access) -> bool:
         from nomadpy.agent.host_firewall.ruleset import Ruleset
 
         self._may_deny = True
@@ -175,12 +180,14 @@ class HostFirewall:
             # A full disk must not cut off the tasks.
             if updated := ruleset.reconcile(owner_id(self._state_dir), access):
                 log.info("updated host firewall rules for tasks", firewalls=", ".join(updated))
+        return bool(updated)
 
     async def _remove(self) -> None:
         from nomadpy.agent.host_firewall.ruleset import remove_exceptions
 
         try:
-            await asyncio.to_thread(remove_exceptions, self._state_dir)
+            async with self._lock:
+                await asyncio.to_thread(remove_exceptions, self._state_dir)
         except (OverlayError, OSError) as error:
             log.warning("cannot remove host firewall rules for tasks", error=str(error))
 

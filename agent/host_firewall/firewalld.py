@@ -6,6 +6,8 @@ which discards the operator's runtime rules. Docker binds its own bridges, and f
 
 from __future__ import annotations
 
+import contextlib
+import ipaddress
 import re
 import socket
 from collections.abc import Sequence
@@ -44,6 +46,25 @@ def unbind(bridges: Sequence[str]) -> bool:
     if flags := [f"--remove-interface={name}" for name in _interfaces(bridges) if name in bound]:
         run(PROGRAM, zone, *flags)
     return bool(flags)
+
+
+def zone_of(interface: str, address: str) -> str:
+    """Return the zone for packets that arrive on an interface from the neighbors of an address."""
+    zone = by_interface = ""
+    for line in run(PROGRAM, "--get-active-zones").splitlines():
+        match line.split():
+            case ["sources:", *sources]:
+                for source in sources:
+                    with contextlib.suppress(ValueError):  # An IP set or a MAC address.
+                        if ipaddress.ip_address(address) in ipaddress.ip_network(
+                            source, strict=False
+                        ):
+                            return zone
+            case ["interfaces:", *names]:
+                by_interface = zone if interface in names else by_interface
+            case [name, *_]:
+                zone = name
+    return by_interface or run(PROGRAM, "--get-default-zone").strip()
 
 
 def _interfaces(bridges: Sequence[str]) -> list[str]:

@@ -240,6 +240,10 @@ class AllocNetworks:
             self._rules = (now, known)
         return known
 
+    def forget_rules(self) -> None:
+        """Make the next `rules` call read them again."""
+        self._rules = (-RULES_AGE_S, frozenset())
+
     def _again(self, record: Record) -> Record:
         """Reconnect the namespace, with the same address if the plugin supports that."""
         if failures := self._disconnect(record):

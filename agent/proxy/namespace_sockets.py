@@ -8,10 +8,10 @@ import socket
 from nomadpy.runtime import libc
 
 
-def socket_in(namespace: str, family: int, kind: int) -> socket.socket:
+def socket_in(namespace: str, family: int, kind: int, protocol: int = 0) -> socket.socket:
     """A socket in the namespace at this path; "" is the caller's own. Takes some microseconds. Raises OSError."""
     if not namespace:
-        return socket.socket(family, kind)
+        return socket.socket(family, kind, protocol)
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         there = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
@@ -20,7 +20,7 @@ def socket_in(namespace: str, family: int, kind: int) -> socket.socket:
         finally:
             os.close(there)
         try:
-            return socket.socket(family, kind)
+            return socket.socket(family, kind, protocol)
         finally:
             try:
                 libc.setns(home, libc.CLONE_NEWNET)

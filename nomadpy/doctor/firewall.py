@@ -1,29 +1,48 @@
-"""Find host firewall rules that block the agent's ports.
+"""Find host firewall rules that block the agent's ports, and suggest the commands that open them.
 
 Rules are read, not evaluated: a port counts as blocked when incoming traffic is dropped by default and no rule accepts the
-port, a whole source network or an external interface. Firewalls outside the host are invisible from here.
+port, a whole source network or an external interface. connectivity.py sends real packets.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
-import shutil
 import socket
-import subprocess
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
 
-from nomadpy.agent.network.plugins import search_path
+import psutil
+
+from nomadpy.agent.host_firewall import access, firewalld
+from nomadpy.agent.host_firewall.ruleset import Ruleset
+from nomadpy.agent.ingress.settings import OFF, ingress_settings
+from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD
+from nomadpy.agent.proxy.listen_addresses import WEB_PORT, is_on, port_of
 from nomadpy.config.addresses import is_loopback, split_host_port
 from nomadpy.config.interfaces import HostNetwork
+from nomadpy.config.model import Config
+from nomadpy.doctor import firewall_commands
 from nomadpy.doctor.findings import Finding
+from nomadpy.doctor.firewall_commands import PortRange
 from nomadpy.doctor.network import listening_services
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT
+from nomadpy.runtime.data_dir_lock import is_locked
 from nomadpy.runtime.errors import ConfigError
 
-COMMAND_TIMEOUT_S = 20.0
-_TUNNEL_PORTS = {WIREGUARD: WIREGUARD_PORT, VXLAN: VXLAN_PORT}
+__all__ = ["blocked_by_iptables", "blocked_by_nftables", "check_firewall"]
 
+COMMAND_TIMEOUT_S = 20.0
+TUNNEL_PORTS = {WIREGUARD: WIREGUARD_PORT, VXLAN: VXLAN_PORT}
+_PLACEHOLDER = "NODE_ADDRESS"
+
+_LOCAL_RULES = re.compile(
+    r'^.*(nomadpy-|(-i |iif(name)? ")(lo|docker0|nomad|nomadpy0|virbr\d+)[ "]).*$', re.MULTILINE
+)
+"""Rules that admit nothing from other hosts, including the agent's own exceptions."""
 _IPTABLES_DROPS = re.compile(r"^(:INPUT DROP|-A INPUT -j (DROP|REJECT))\b", re.MULTILINE)
 _IPTABLES_PORTS = r" .*--dports? ([\d,:]+) .*-j ACCEPT"
 _IPTABLES_TRUSTED = re.compile(
@@ -39,7 +58,13 @@ _NFT_TRUSTED = re.compile(
 
 
 def check_firewall(host: HostNetwork) -> Finding:
-    """Check the nftables and iptables rules of this host."""
+    """Return the first problem with this host's firewall, or else a passing finding."""
+    findings = firewall_findings(host)
+    return next((finding for finding in findings if finding.is_problem), findings[0])
+
+
+def firewall_findings(host: HostNetwork) -> list[Finding]:
+    """Check the cluster's ports, and on a client also the tasks' ports and the agent's exceptions for tasks."""
     try:
         addresses = [
             split_host_port(address)
@@ -47,70 +72,213 @@ def check_firewall(host: HostNetwork) -> Finding:
             for address in host.listen(service)
             if not address.startswith("unix://")
         ]
-    except ConfigError as error:
-        return Finding("firewall", "skip", error.message, "Correct the listen address.")
-    ports = {port for name, port in addresses if not is_loopback(name)}
-    if not ports:
-        return Finding("firewall", "ok", "The agent listens on loopback only")
-    if os.geteuid() != 0:
-        return Finding("firewall", "skip", "Cannot read the firewall rules", "Run this as root.")
-    try:
-        nftables, iptables = (
-            _output("nft", "list", "ruleset"),
-            _output("iptables-save", "-t", "filter"),
-        )
-    except (OSError, subprocess.SubprocessError) as error:
-        fix = f"Make sure that these TCP ports are open: {_listed(ports)}."
-        return Finding("firewall", "skip", f"Cannot read the firewall rules: {error}", fix)
-    if nftables is None and iptables is None:
-        return Finding("firewall", "ok", "Neither nftables nor iptables is installed")
-    finding = _check_ports(nftables or "", iptables or "", ports, "tcp")
-    tunnels = {_TUNNEL_PORTS[name] for _, name in socket.if_nameindex() if name in _TUNNEL_PORTS}
-    if finding.is_problem or not tunnels:
-        return finding
-    for_tunnels = _check_ports(nftables or "", iptables or "", tunnels, "udp")
-    return for_tunnels if for_tunnels.is_problem else finding
+        ports = {("tcp", port) for name, port in addresses if not is_loopback(name)}
+        local_only = Finding("firewall", "ok", "The agent listens on loopback only")
+        if os.geteuid() != 0:
+            message = "Cannot read the firewall rules"
+            return [
+                Finding("firewall", "skip", message, "Run this as root.") if ports else local_only
+            ]
+        ruleset = Ruleset()
+        findings = _check_incoming(host, ruleset, ports) if ports else [local_only]
+        return [*findings, *_check_exceptions(host.config, ruleset)]
+    except (ConfigError, ValueError) as error:
+        return [Finding("firewall", "skip", str(error), "Correct the configuration.")]
+    except (OverlayError, OSError) as error:
+        fix = "Open the ports listed in docs/how-to/operations.md."
+        return [Finding("firewall", "skip", f"Cannot read the firewall rules: {error}", fix)]
 
 
-def _check_ports(nftables: str, iptables: str, ports: set[int], protocol: str) -> Finding:
-    by_iptables = blocked_by_iptables(iptables, ports, protocol)
-    blocked = by_iptables | blocked_by_nftables(nftables, ports, protocol)
-    if not blocked:
-        return Finding(
-            "firewall", "ok", f"No rule found that blocks {protocol.upper()} {_listed(ports)}"
+def _check_incoming(
+    host: HostNetwork, ruleset: Ruleset, agent_ports: set[access.Port]
+) -> list[Finding]:
+    config, client = host.config, host.config.client
+    advertised = host.advertise(listening_services(config)[-1])
+    address = split_host_port(advertised)[0]
+    rules = _IncomingRules(ruleset, host.interface_of(advertised) or host.default_route, address)
+    cluster = _ranges(agent_ports | _client_ports(config))
+    passed = Finding("firewall", "ok", f"No rule found that blocks {_describe(cluster)}")
+    findings = rules.check(cluster, "To let other agents and API users connect") or [passed]
+    if client.enabled:
+        source = _private_subnet(address) or _PLACEHOLDER
+        dynamic = [
+            PortRange(protocol, client.min_dynamic_port, client.max_dynamic_port, source)
+            for protocol in ("tcp", "udp")
+        ]
+        who = f"another node at {source}" if source == _PLACEHOLDER else f"nodes in {source}"
+        findings += rules.check(dynamic, f"To let {who} reach this node's tasks", mapped=True)
+        findings += rules.check(
+            _ranges(_public_ports(config)),
+            "To serve the ingress and published services from this node",
         )
-    rules = f"{iptables}{nftables}"
-    if "ufw-" in rules:
-        commands = [f"ufw allow {port}/{protocol}" for port in sorted(blocked)]
-    elif "firewalld" in rules:
-        commands = [
-            f"firewall-cmd --permanent --add-port={port}/{protocol}" for port in sorted(blocked)
-        ]
-        commands.append("firewall-cmd --reload")
-    elif by_iptables:
-        commands = [
-            f"iptables -I INPUT -p {protocol} --dport {port} -j ACCEPT" for port in sorted(blocked)
-        ]
-    else:
-        commands = [
-            f"nft insert rule inet filter input {protocol} dport {{ {_listed(blocked)} }} accept"
-        ]
-    return Finding(
-        "firewall",
-        "warn",
-        f"The firewall drops incoming connections, and no rule allows {protocol.upper()} {_listed(blocked)}",
-        f"Allow the other hosts of the cluster, for example with `{'; '.join(commands)}`.",
+    return findings
+
+
+def _client_ports(config: Config) -> set[access.Port]:
+    """Return the ports that other clients connect to. Until the agent runs, either tunnel may be needed."""
+    if not config.client.enabled:
+        return set()
+    names = (
+        [name for _, name in socket.if_nameindex()]
+        if is_locked(config.data_dir)
+        else list(TUNNEL_PORTS)
     )
+    tunnels = {("udp", port) for name, port in TUNNEL_PORTS.items() if name in names}
+    return {("tcp", port_of(config.client.options)), *tunnels}
+
+
+def _public_ports(config: Config) -> Iterable[access.Port]:
+    """Return the ports that jobs have published, or the ingress ports if that is not known yet."""
+    if saved := access.load(Path(config.client.state_dir)):
+        return saved.published
+    ingress = ingress_settings(config.client.options)
+    ports = (ingress.http_port, port_of(config.client.options, WEB_PORT))
+    return [("tcp", port) for port in ports if ingress.program != OFF]
+
+
+def _private_subnet(address: str) -> str:
+    """Return the subnet of a local address, or "" if its neighbors may be strangers or there are none."""
+    for entries in psutil.net_if_addrs().values():
+        for entry in entries:
+            if entry.address == address and entry.netmask:
+                length = int(ipaddress.ip_address(entry.netmask)).bit_count()
+                subnet = ipaddress.ip_network((address, length), strict=False)
+                return str(subnet) if subnet.is_private and subnet.num_addresses > 1 else ""
+    return ""
+
+
+def _check_exceptions(config: Config, ruleset: Ruleset) -> Iterator[Finding]:
+    state_dir = Path(config.client.state_dir)
+    if not config.client.enabled or not is_on(config.client.options, access.MANAGE, default=True):
+        return
+    saved = access.load(state_dir)
+    if saved and (
+        stale := [name for name, _ in ruleset.changes(access.owner_id(state_dir), saved)]
+    ):
+        message = (
+            f"The agent's rules for task traffic are missing or outdated in {', '.join(stale)}"
+        )
+        fix = 'Start the agent, which restores them. If it is running, search its log for "host firewall".'
+        yield Finding("firewall", "warn", message, fix)
+
+
+class _IncomingRules:
+    """The rules that other hosts' packets must pass to reach one address."""
+
+    def __init__(self, ruleset: Ruleset, interface: str, address: str) -> None:
+        # Each filter has the text of its accept rules, and builds the commands that add more.
+        self._filters: list[tuple[str, Callable[[Sequence[PortRange]], list[str]]]] = []
+        self._closed_to_mapped_ports: list[tuple[str, str]] = []
+        other_family = ("iptables", "ip ") if ":" in address else ("ip6",)
+        for table in ruleset.iptables:
+            text = _iptables_input(table.listing)
+            if table.name.startswith(other_family) or _IPTABLES_TRUSTED.search(text):
+                continue
+            if table.denying_chains():
+                is_ufw = re.search(r"-j ufw6?-user-input", text)
+                self._filters.append(
+                    (
+                        text,
+                        firewall_commands.ufw
+                        if is_ufw
+                        else partial(firewall_commands.iptables, table.name),
+                    )
+                )
+        for table in ruleset.nftables:
+            if table.name.startswith(other_family) or not table.denying_chains():
+                continue
+            listing = run("nft", "list", "table", *table.name.split())
+            for chain in table.denying_chains():
+                text = _nftables_rules(listing, chain.name)
+                if _NFT_TRUSTED.search(text):
+                    continue
+                if chain.hook == "input":
+                    self._filters.append(
+                        (text, partial(_nftables_commands, table.name, chain.name))
+                    )
+                elif not re.search(r"ct status dnat .*accept", text):
+                    self._closed_to_mapped_ports.append((table.name, chain.name))
+        if ruleset.firewalld:
+            self._add_firewalld(ruleset, interface, address)
+
+    def _add_firewalld(self, ruleset: Ruleset, interface: str, address: str) -> None:
+        zone = firewalld.zone_of(interface, address)
+        if "target: ACCEPT" in run(firewalld.PROGRAM, f"--zone={zone}", "--list-all"):
+            return
+        # The kernel's rules have the ports of services and rich rules in one form.
+        if any(table.name == "inet firewalld" for table in ruleset.firewalld):
+            text = _nftables_rules(
+                run("nft", "list", "table", "inet", "firewalld"), f"filter_IN_{zone}"
+            )
+        else:
+            text = "\n".join(
+                re.findall(rf"-A IN_{re.escape(zone)}_.*", ruleset.firewalld[0].listing)
+            )
+        if not _NFT_TRUSTED.search(text) and not _IPTABLES_TRUSTED.search(text):
+            self._filters.append((text, partial(firewall_commands.firewalld, zone)))
+
+    def check(
+        self, ports: Sequence[PortRange], purpose: str, *, mapped: bool = False
+    ) -> list[Finding]:
+        """Return a warning if any port is blocked. mapped: whether the ports may also be forwarded to containers."""
+        blocked: set[PortRange] = set()
+        commands: list[str] = []
+        for text, build_commands in self._filters:
+            if closed := [port for port in ports if not _is_accepted(port, text)]:
+                blocked.update(closed)
+                commands += build_commands(closed)
+        for table, chain in self._closed_to_mapped_ports if mapped else ():
+            blocked.update(ports)
+            match = f"{firewall_commands.nftables_source(ports[0].source)}ct status dnat"
+            commands += firewall_commands.nftables(table, chain, [match])
+        if not blocked:
+            return []
+        message = (
+            f"The firewall drops incoming connections, and no rule allows {_describe(blocked)}"
+        )
+        fix = f"{purpose}, run as root: `{'; '.join(commands)}`"
+        if not firewall_commands.are_permanent(commands):
+            fix += ". Also add the rules to the firewall's saved configuration."
+        return [Finding("firewall", "warn", message, fix)]
+
+
+def _nftables_commands(table: str, chain: str, ports: Sequence[PortRange]) -> list[str]:
+    return firewall_commands.nftables(table, chain, firewall_commands.nftables_matches(ports))
+
+
+def _nftables_rules(listing: str, chain: str) -> str:
+    """Return the rules of a chain and of those that it leads to, with named sets expanded."""
+    blocks = re.findall(r"^\t(chain|set) (\S+) \{(.*?)^\t\}", listing, re.MULTILINE | re.DOTALL)
+    bodies = {name: _LOCAL_RULES.sub("", body) for kind, name, body in blocks if kind == "chain"}
+    text, pending = "", [chain]
+    while pending:
+        body = bodies.pop(pending.pop(), "")
+        pending += re.findall(r"\b(?:jump|goto) ([^\s,]+)", body)
+        text += body
+    sets = {
+        f"@{name}": " ".join(elements[1].split())
+        for _, name, body in blocks
+        if (elements := re.search(r"elements = (\{[^}]*\})", body))
+    }
+    return re.sub(
+        r"@\S+", lambda name: sets.get(name[0], name[0]), re.sub(r' comment ".*"', "", text)
+    )
+
+
+def _iptables_input(rules: str) -> str:
+    unrelated = r"^-A (OUTPUT|\S*(FORWARD|forward|output|DOCKER|CNI|NOMAD)\S*) .*$"
+    return _LOCAL_RULES.sub("", re.sub(unrelated, "", rules, flags=re.MULTILINE))
+
+
+def _is_accepted(port: PortRange, rules: str) -> bool:
+    accepted = re.findall(f"-p {port.protocol}{_IPTABLES_PORTS}", rules)
+    accepted += re.findall(f"(?:{port.protocol}|th){_NFT_PORTS}", rules)
+    return not _not_listed({port.first, port.last}, accepted)
 
 
 def blocked_by_iptables(rules: str, ports: set[int], protocol: str = "tcp") -> set[int]:
     """Return the ports that the output of `iptables-save -t filter` leaves closed."""
-    rules = re.sub(
-        r"^-A (OUTPUT|\S*(FORWARD|forward|output|DOCKER|CNI|NOMAD)\S*) .*$",
-        "",
-        rules,
-        flags=re.MULTILINE,
-    )
+    rules = _iptables_input(rules)
     if not _IPTABLES_DROPS.search(rules) or _IPTABLES_TRUSTED.search(rules):
         return set()
     return _not_listed(ports, re.findall(f"-p {protocol}{_IPTABLES_PORTS}", rules))
@@ -138,14 +306,12 @@ def _not_listed(ports: set[int], port_lists: list[str]) -> set[int]:
     return {port for port in ports if not any(port in allowed for allowed in ranges)}
 
 
-def _listed(ports: set[int]) -> str:
-    return ", ".join(map(str, sorted(ports)))
+def _ranges(ports: Iterable[access.Port]) -> list[PortRange]:
+    return [PortRange(protocol, port, port) for protocol, port in sorted(ports)]
 
 
-def _output(program: str, *arguments: str) -> str | None:
-    """Return a program's output, or None if it is not installed."""
-    if (found := shutil.which(program, path=search_path(""))) is None:
-        return None
-    return subprocess.run(
-        [found, *arguments], capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True
-    ).stdout
+def _describe(ports: Iterable[PortRange]) -> str:
+    by_protocol: dict[str, list[str]] = {}
+    for port in sorted(ports):
+        by_protocol.setdefault(port.protocol.upper(), []).append(port.text())
+    return " and ".join(f"{name} {', '.join(texts)}" for name, texts in by_protocol.items())

@@ -35,7 +35,7 @@ def check_host(host: HostNetwork) -> list[Finding]:
         *findings,
         network.check_address(host),
         network.check_ports(host),
-        firewall.check_firewall(host),
+        *firewall.firewall_findings(host),
         check_clock(libc.clock_state()),
         *check_disks(config),
     ]

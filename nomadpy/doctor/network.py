@@ -70,21 +70,28 @@ def check_ports(host: HostNetwork) -> Finding:
     return Finding("ports", "ok", f"Available: {', '.join(addresses)}")
 
 
-def check_servers(config: Config) -> list[Finding]:
-    """Open a TCP connection to each server that the configuration lists."""
-    listed = [
+def _listed_servers(config: Config) -> list[str]:
+    return [
         *config.client.servers,
         *config.client.server_join.retry_join,
         *config.server.server_join.retry_join,
     ]
-    if any("=" in address for address in listed):
+
+
+def server_addresses(config: Config) -> list[tuple[str, int]]:
+    """Return the host and RPC port of each configured server, without cloud auto-join entries."""
+    listed = [split_host_port(a) for a in dict.fromkeys(_listed_servers(config)) if "=" not in a]
+    ports = config.ports
+    return [(name, ports.rpc if port in (0, ports.serf) else port) for name, port in listed]
+
+
+def check_servers(config: Config) -> list[Finding]:
+    """Open a TCP connection to each server that the configuration lists."""
+    if any("=" in address for address in _listed_servers(config)):
         # Not quoted, because such an entry can include cloud credentials.
         message = "A server address uses cloud auto-join (provider=...), which is not supported"
         return [Finding("servers", "warn", message, "Replace it with an IP address or a DNS name.")]
-    targets = []
-    for address in dict.fromkeys(listed):
-        name, port = split_host_port(address)
-        targets.append((name, config.ports.rpc if port in (0, config.ports.serf) else port))
+    targets = server_addresses(config)
     if not targets:
         return []
     with ThreadPoolExecutor(8) as pool:

@@ -12,7 +12,11 @@ PROBE = """
 import socket, subprocess, sys
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load
+from nomadpy.doctor import firewall_commands
 from nomadpy.doctor.firewall import check_firewall
+
+# The suggested command must not append to this machine's configuration.
+firewall_commands.NFTABLES_FILES = ()
 
 def shell(line):
     subprocess.run(line, shell=True, check=True)
@@ -54,6 +58,8 @@ OPEN, BLOCKED_THEN_FIXED = "ok True", "warn False ok True"
         (DROP + "iptables -A INPUT -p tcp -m multiport --dports 22,4646:4648 -j ACCEPT", OPEN),
         (DROP + "iptables -A INPUT -s 10.77.0.0/24 -j ACCEPT", OPEN),
         ("iptables -A INPUT -j REJECT", BLOCKED_THEN_FIXED),
+        (DROP + "iptables -A INPUT -i docker0 -j ACCEPT", BLOCKED_THEN_FIXED),
+        (NFT_DROP.replace("inet filter", "ip site"), BLOCKED_THEN_FIXED),
         (NFT_DROP, BLOCKED_THEN_FIXED),
         (NFT_DROP + RULE % "tcp dport 4646-4648 counter accept", OPEN),
         (NFT_DROP + RULE % "ip saddr 10.77.0.0/24 accept", OPEN),

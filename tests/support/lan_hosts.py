@@ -141,7 +141,7 @@ def lan():
         ip("link", "set", "lan", "address", "02:00:00:00:00:01", "up")
         ip("address", "add", "10.88.0.1/24", "dev", "lan")
         try:
-            yield lambda name, number: Host(root, name, number)
+            yield lambda name, number, kind=Host: kind(root, name, number)
         finally:
             end_processes_of(root)
             for log in root.glob("*/agent.log"):

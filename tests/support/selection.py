@@ -60,6 +60,7 @@ EXTENDED = {
     "e2e/test_health_webhook.py": "server/health/test_webhook.py",
     "e2e/test_usage_and_traces.py": "server/endpoints/test_usage.py",
     "e2e/test_scaling.py": "server/leader/autoscaling/test_autoscaler.py",
+    "agent/host_firewall/test_real_firewalls.py": "agent/host_firewall/test_exceptions.py",
 }
 """Files whose real-process tests are too slow for the fixed set, each with a file in that set that covers the same feature.
 

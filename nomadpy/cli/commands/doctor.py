@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 from collections import Counter
@@ -36,6 +37,8 @@ REQUEST_TIMEOUT_S = 15.0
     "which may require root. Cluster checks cover the leader, quorum, and nodes. "
     "Without NOMAD_ADDR or -address, they query the installed agent and use its admin.env file, if there "
     "is one.\n\n"
+    "On a client, it also sends test packets from running tasks to the node's DNS server, and from "
+    "the tasks and the host to other nodes.\n\n"
     "The exit code is 1 if a check fails. Warnings do not affect it.",
     flags=(
         many(
@@ -112,7 +115,18 @@ def _findings(call: Call) -> Iterator[Finding]:
         if not remote:
             with contextlib.suppress(ConfigError):  # The address check already reported this.
                 settings = _local_agent(settings, host, paths)
+        yield from _connectivity(settings, host)
     yield from _cluster(settings, "Check `systemctl status nomadpy` and `journalctl -u nomadpy`.")
+
+
+def _connectivity(settings: Settings, host: HostNetwork) -> list[Finding]:
+    from nomadpy.doctor.connectivity import check_connectivity
+
+    try:
+        client = Client(settings, answer_s=REQUEST_TIMEOUT_S)
+        return check_connectivity(host, lambda path: client.raw("GET", path))
+    except (CliError, json.JSONDecodeError):  # The cluster checks report this.
+        return check_connectivity(host, None)
 
 
 def _local_agent(settings: Settings, host: HostNetwork, paths: Sequence[str]) -> Settings:

@@ -20,6 +20,7 @@ from nomadpy.config.model import Config
 from nomadpy.daemon.setup.client_settings import network_settings
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 
 class NodeNetworks:
@@ -31,6 +32,7 @@ class NodeNetworks:
         self._settings = network_settings(config)
         self._region = config.region
         self.membership = Membership()
+        self._firewall_reloads = ChangeNotifier()
         self._consul = consul_of(config)
         self._plugins = Plugins(self._settings.plugin_dirs)
         self._firewall = Firewall(self._settings.run_dir)
@@ -57,9 +59,15 @@ class NodeNetworks:
             residents=residents,
             membership=self.membership,
             policy=policy,
+            firewall_reloads=self._firewall_reloads,
             resolves_consul=residents.names and bool(self._consul.resolve_dns),
             consul_port=self._consul.dns_port if self._consul.builtin else 0,
         )
+
+    def check_rules(self) -> None:
+        """Have every allocation check its firewall rules now, because a reload may have flushed them."""
+        self._networks.forget_rules()
+        self._firewall_reloads.beat()
 
     def kernel(self) -> Kernel:
         """Return the host's side of the cluster network."""

@@ -296,6 +296,7 @@ class ClientParts:
                 agent_ports=consul_ports(config),
                 ingress_http_port=ingress.http_port,
                 manage=manage_firewall,
+                on_reload=networks.check_rules,
                 end_with_agent=settings.destroy_on_exit,
             ),
         )

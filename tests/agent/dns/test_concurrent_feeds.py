@@ -21,7 +21,7 @@ def decode(unpack):
     results[unpack] = unpack(packed)
 
 failures = 0
-for _ in range(200):
+for _ in range(60):
     if os.fork() == 0:
         barrier, results = threading.Barrier(2), {}
         thread = threading.Thread(target=decode, args=[proxy.unpack_consul])

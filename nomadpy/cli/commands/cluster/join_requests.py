@@ -103,7 +103,8 @@ def _first(join_token: JoinText, ask: Callable[[str], T]) -> T:
     raise CliError(
         "Cannot reach any server of the cluster:\n"
         + "\n".join(reasons or ["  the token lists no servers"])
-        + "\nCheck that this host can reach the servers on port 4646. If their addresses have changed, create a new token: "
+        + "\nCheck that this host can reach the servers on port 4646: `nomadpy doctor` on a server prints the command that opens its firewall.\n"
+        "If their addresses have changed, create a new token: "
         "nomadpy cluster token create"
     )
 
