@@ -62,16 +62,22 @@ async def call(socket: str, method: str, request: Message, timeout_s: float) -> 
     channel = Channel(path=f"/proc/self/fd/{descriptor}")
     # grpclib would send the socket's path, which is not a valid authority for some servers.
     channel._authority = "localhost"
+    loop = asyncio.get_running_loop()
+    # The deadline is rounded down on the wire, so the plugin may give up just before it.
+    deadline_s = loop.time() + 0.98 * timeout_s
     try:
         stub = UnaryUnaryMethod(channel, f"/csi.v1.{method}", request_type, reply_type)
         async with asyncio.timeout(timeout_s):
             reply = await stub(message, timeout=timeout_s)
-    except GRPCError as error:
-        raise StatusError(error.status.name, error.message or "") from error
-    except TimeoutError as error:
-        raise StatusError("DEADLINE_EXCEEDED", f"no response in {timeout_s:g} seconds") from error
-    except (OSError, StreamTerminatedError, ProtocolError, H2Error, DecodeError) as error:
-        raise StatusError("UNAVAILABLE", str(error)) from error
+    except (
+        GRPCError,
+        OSError,
+        StreamTerminatedError,
+        ProtocolError,
+        H2Error,
+        DecodeError,
+    ) as error:
+        raise _status_error(error, timeout_s, expired=loop.time() >= deadline_s) from error
     finally:
         channel.close()
         os.close(descriptor)
@@ -81,6 +87,18 @@ async def call(socket: str, method: str, request: Message, timeout_s: float) -> 
         return to_dict(reply)
     except (json_format.Error, ValueError) as error:
         raise StatusError("INTERNAL", f"invalid response: {error}") from error
+
+
+def _status_error(error: Exception, timeout_s: float, *, expired: bool) -> StatusError:
+    """At the deadline, plugins reset the stream or return a status without a message."""
+    if isinstance(error, GRPCError) and (error.message or not expired):
+        return StatusError(
+            error.status.name, error.message or "no details; check the plugin's logs"
+        )
+    if expired:
+        reason = f"no response in {timeout_s:g} seconds; check the plugin's logs"
+        return StatusError("DEADLINE_EXCEEDED", reason)
+    return StatusError("UNAVAILABLE", str(error) or type(error).__name__)
 
 
 def _open_socket(path: str) -> int:

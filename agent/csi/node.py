@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import posixpath
 import weakref
 from collections.abc import Callable
@@ -16,6 +17,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import csi
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import UnsupportedError
 
 SERVER_TIMEOUT_S = 15.0
 CHECK_TIMEOUT_S = 5.0
@@ -70,6 +72,14 @@ class NodeCSI:
             await self._caller.call(csi.CHECK_STEP, request.step, timeout_s=CHECK_TIMEOUT_S)
             reply = await self.plugins.call(plugin, method, request.payload)
         return calls.CSIControllerReply(payload=reply)
+
+    async def check_plugin(self, alloc_id: str) -> None:
+        """Raise ConflictError if the allocation must not act as a plugin, or another NomadError if that is unknown."""
+        node_id, secret_id = self._credentials()
+        request = calls.CSIPluginCheck(node_id=node_id, secret_id=secret_id, alloc_id=alloc_id)
+        # Older servers activate every plugin.
+        with contextlib.suppress(UnsupportedError):
+            await self._caller.call(csi.CHECK_PLUGIN, request, timeout_s=SERVER_TIMEOUT_S)
 
     async def _claim(
         self, alloc_id: str, name: str, mounted_by: list[str], known_reason: str

@@ -15,10 +15,11 @@ from nomadpy.models.csi.capability import Message
 from nomadpy.models.csi.plugin import PROVIDER_ATTRIBUTE, VERSION_ATTRIBUTE, PluginRef
 from nomadpy.models.csi.volume import REDACTED
 from nomadpy.models.nodes.node import CSIControllerInfo, CSIInfo, CSINodeInfo, CSITopology
+from nomadpy.rpc.methods.csi import PLUGIN_TIMEOUT_S
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NomadError
 
-CALL_TIMEOUT_S = 60.0
+CALL_TIMEOUT_S = PLUGIN_TIMEOUT_S
 PROBE_TIMEOUT_S = 10.0
 REPORT_INTERVAL_NS = 10 * 10**9
 MAX_TEXT = 256

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
+import weakref
 from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
 
 from nomadpy.agent.csi.mounts import HOOK_NAME
 from nomadpy.agent.csi.node import NodeCSI
@@ -19,14 +23,18 @@ from nomadpy.agent.hooks.base import (
     SetupError,
     TaskHook,
 )
-from nomadpy.models.csi.plugin import PluginRef
+from nomadpy.agent.task_env import TaskEnvironment
+from nomadpy.models.csi.plugin import HEALTHY_EVENT, PluginRef
+from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import TaskCSIPluginConfig
 from nomadpy.models.nodes.node import CSIInfo
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import ConflictError, NomadError
 
 SOCKET = "csi.sock"
 STARTING_INTERVAL_S = 0.25
 PROBE_INTERVAL_S = 5.0
+_CHECK_RETRY_S = 1.0
 
 
 class CSIPluginHook(TaskHook):
@@ -38,11 +46,13 @@ class CSIPluginHook(TaskHook):
         self._csi = csi
         self._drivers = drivers
         self._clock = clock
+        self._active: weakref.WeakSet[HookedTask] = weakref.WeakSet()
+        """Tasks that have run as plugins, and so can restart without the servers."""
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook."""
         config = subject.task.csi_plugin_config
-        if config is None:
+        if config is None or not (state.saved or await self._may_activate(subject)):
             return Prepared()
         plugin, host = self._plugin(subject, config), self._csi.plugins.host
         directory = posixpath.dirname(plugin.socket)
@@ -54,12 +64,18 @@ class CSIPluginHook(TaskHook):
         except OSError as error:
             message = f"failed to create the plugin's directories: {error}"
             raise SetupError(message, recoverable=True) from error
-        return await self.restore(subject, state)
+        prepared = await self.restore(subject, state)
+        if self._is_isolated(subject) and _needs_host_devices(
+            subject.task, await subject.environment()
+        ):
+            devices = TaskMount(host_path="/dev", task_path="/dev")
+            return replace(prepared, mounts=[*prepared.mounts, devices])
+        return prepared
 
-    async def restore(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
+    async def restore(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook."""
         config = subject.task.csi_plugin_config
-        if config is None:
+        if config is None or not state.saved:
             return Prepared()
         plugin = self._plugin(subject, config)
         if not self._is_isolated(subject):
@@ -76,11 +92,12 @@ class CSIPluginHook(TaskHook):
     async def run(self, subject: HookedTask, state: HookState) -> None:
         """Probe the plugin, and restart it if it does not become healthy within `health_timeout`."""
         config = subject.task.csi_plugin_config
-        # Without state, the task was started by a version that ignored the block.
+        # Without state, the block was ignored when the task started.
         if config is None or not state.saved:
             return
         plugin, plugins = self._plugin(subject, config), self._csi.plugins
         deadline_s = self._clock.monotonic() + config.health_timeout / 1e9
+        self._active.add(subject)
         plugins.add(plugin)
         try:
             await plugins.probe(plugin)
@@ -104,11 +121,27 @@ class CSIPluginHook(TaskHook):
             except OSError as error:
                 raise SetupError(f"failed to remove the plugin's socket: {error}") from error
 
+    async def _may_activate(self, subject: HookedTask) -> bool:
+        is_waiting = False
+        while subject not in self._active:
+            try:
+                await self._csi.check_plugin(subject.alloc.id)
+                break
+            except ConflictError as error:
+                subject.say(error.message)
+                return False
+            except NomadError as error:
+                if not is_waiting:
+                    subject.say(f"Waiting for the servers to confirm the plugin: {error.message}")
+                is_waiting = True
+                await asyncio.sleep(_CHECK_RETRY_S)
+        return True
+
     async def _watch(self, subject: HookedTask, plugin: Plugin) -> None:
         was_healthy = False
         while True:
             if plugin.info.healthy and not was_healthy:
-                subject.say(f"plugin: {plugin.ref.id}", kind="Plugin became healthy")
+                subject.say(f"plugin: {plugin.ref.id}", kind=HEALTHY_EVENT)
             elif was_healthy and not plugin.info.healthy:
                 subject.say(plugin.info.health_description, kind="Plugin became unhealthy")
             was_healthy = plugin.info.healthy
@@ -131,6 +164,26 @@ class CSIPluginHook(TaskHook):
 
     def _is_isolated(self, subject: HookedTask) -> bool:
         return isinstance(self._drivers.get(subject.task.driver), HasOwnFiles)
+
+
+def _needs_host_devices(task: Task, environment: TaskEnvironment) -> bool:
+    """Whether to mount the host's /dev, where disks appear after the container has started.
+
+    Only a privileged container can use them, and runtimes reject a second mount at the same path.
+    """
+    config: Any = environment.resolve_all(task.config or {})
+    if str(config.get("privileged")).lower() not in ("true", "1"):
+        return False
+    targets = [environment.resolve(mount.destination or "") for mount in task.volume_mounts or ()]
+    # The driver has not validated the configuration yet.
+    for key in ("volumes", "mount", "mounts"):
+        entries = config.get(key)
+        for entry in entries if isinstance(entries, list) else [entries]:
+            if isinstance(entry, dict):
+                targets.append(str(entry.get("target")))
+            else:
+                targets += str(entry).split(":")[1:2]
+    return all(posixpath.normpath(target).strip("/") != "dev" for target in targets)
 
 
 class CSIVolumesHook(AllocHook):

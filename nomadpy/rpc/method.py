@@ -54,7 +54,8 @@ class AnyMethod(msgspec.Struct, Generic[Q], frozen=True, kw_only=True, eq=False)
 
 
 class Method(AnyMethod[Q], Generic[Q, R], frozen=True, kw_only=True, eq=False):
-    """A method with one reply. `slow` means that the leader waits for a client.
+    """A method with one reply. `slow` means that the leader waits for a client. `node_wait_s` overrides how long
+    servers wait for that client.
 
     With `in_turns`, calls are throttled before decoding (turns.py), because thousands of clients can make them simultaneously.
     """
@@ -64,6 +65,7 @@ class Method(AnyMethod[Q], Generic[Q, R], frozen=True, kw_only=True, eq=False):
     reply: type[R]
     slow: bool = False
     in_turns: bool = False
+    node_wait_s: float = 0.0
 
 
 class StreamMethod(AnyMethod[Q], Generic[Q], frozen=True, kw_only=True, eq=False):
@@ -95,6 +97,7 @@ def write(
     *needs: Capability,
     slow: bool = False,
     authorize: Rule[Q] | None = None,
+    node_wait_s: float = 0.0,
 ) -> Method[Q, Answer]:
     """A write of the HTTP API."""
     return Method(
@@ -104,6 +107,7 @@ def write(
         where="leader",
         needs=needs,
         slow=slow,
+        node_wait_s=node_wait_s,
         authorize=authorize,
     )
 

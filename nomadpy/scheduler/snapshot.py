@@ -123,6 +123,10 @@ class Snapshot(Protocol):
         """A CSI volume's attachments."""
         ...
 
+    def csi_plugin_jobs(self) -> Iterable[Job]:
+        """The jobs that have a `csi_plugin` block."""
+        ...
+
     def csi_controller_nodes(self) -> Iterable[Node]:
         """The nodes that report a CSI controller plugin."""
         ...

@@ -210,7 +210,7 @@ class Router:
     # -- the leader -------------------------------------------------------------------------------------
 
     def _on_leader(self, method: Method[Q, R], handler: Handler[Q, R]) -> Handler[Q, R]:
-        answer_s = CALL_TIMEOUT_S + (NODE_TIMEOUT_S if method.slow else 0.0)
+        answer_s = CALL_TIMEOUT_S + ((method.node_wait_s or NODE_TIMEOUT_S) if method.slow else 0.0)
 
         async def routed(context: CallContext, request: Q) -> R:
             request = self._named(request)
@@ -292,19 +292,21 @@ class Router:
             log.debug("not caught up with the leader", error=error.message)
 
     def _call_to_node(self, method: Method[Q, R]) -> Handler[Q, R]:
+        timeout_s = method.node_wait_s or NODE_TIMEOUT_S
+
         async def routed(context: CallContext, request: Q) -> R:
             node_id = await self._node_of(request)
             link = self._nodes.get(node_id)
             if link is not None:
-                return await link.call(method, request, timeout_s=NODE_TIMEOUT_S)
+                return await link.call(method, request, timeout_s=timeout_s)
             self._stop_at_second_hop(context, node_id)
             for address in self._other_servers():
                 try:
-                    return await self._pool.call(address, method, request, timeout_s=NODE_TIMEOUT_S)
+                    return await self._pool.call(address, method, request, timeout_s=timeout_s)
                 except (UnreachableError, _NotConnectedError):
                     continue
             link = await self._soon(node_id)
-            return await link.call(method, request, timeout_s=NODE_TIMEOUT_S)
+            return await link.call(method, request, timeout_s=timeout_s)
 
         return routed
 

@@ -31,6 +31,16 @@ def own_network() -> Iterator[None]:
         os.close(before)
 
 
+@contextlib.contextmanager
+def own_host() -> Iterator[None]:
+    """Like `own_network`, with an address and a default route that leads nowhere."""
+    with own_network():
+        ip("link", "add", "eth0", "up", "type", "bridge")
+        ip("address", "add", "192.168.77.2/24", "dev", "eth0")
+        ip("route", "add", "default", "dev", "eth0")
+        yield
+
+
 class Neighbour:
     """Another machine: a namespace connected to the present one. Closing it takes the connection away."""
 

@@ -27,8 +27,9 @@ from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
 from tests.support.csi_cluster import WRITER, with_volume
+from tests.support.network_namespaces import own_host
 from tests.support.real_cluster import job, shell
-from tests.support.upgrade.one_node import TOKEN, own_host, run_csi_plugin, running, told
+from tests.support.upgrade.one_node import TOKEN, run_csi_plugin, running, told
 
 RECORDED = Path(__file__).parent / "recorded"
 SECOND = 1_000_000_000

@@ -18,8 +18,9 @@ from nomadpy.fsm.formats import HIGHEST
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
 from tests.support.csi_cluster import with_volume
+from tests.support.network_namespaces import own_host
 from tests.support.real_cluster import job, shell
-from tests.support.upgrade.one_node import TOKEN, own_host, run_csi_plugin, running, told
+from tests.support.upgrade.one_node import TOKEN, run_csi_plugin, running, told
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
 # What a node says of itself anew at each start, and what follows from it.

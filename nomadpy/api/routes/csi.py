@@ -18,8 +18,8 @@ from nomadpy.rpc.methods import csi
 from nomadpy.runtime.errors import InvalidRequestError
 
 SECRETS_HEADER = "X-Nomad-CSI-Secrets"
-PLUGIN_WAIT_S = 90.0
-"""The plugin's 60-second timeout, plus RPC forwarding."""
+PLUGIN_WAIT_S = csi.TWO_CALLS_S + 20.0
+"""The leader's wait for the plugin, plus RPC forwarding."""
 
 
 async def list_plugins(api: Api, request: Request) -> Reply:

@@ -63,6 +63,7 @@ def task(raw: Block, job: Block, group: Block) -> Block:
     if "CSIPluginConfig" in one:
         # Go clients send "" and 0 for what is not set.
         given = {key: value for key, value in one["CSIPluginConfig"].items() if value}
+        given.pop("Ignored", None)
         one["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, given)
     if "Services" in one:
         one["Services"] = services(one["Services"], job, group, one)

@@ -33,6 +33,14 @@ class CSISecretRead(Read, frozen=True, kw_only=True, omit_defaults=True):
     secrets: dict[str, str] = {}
 
 
+class CSIPluginCheck(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A node checks whether an allocation's `csi_plugin` blocks may become active."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+
+
 class CSIClaimRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """A node claims the volume of an allocation's `volume` block, and waits briefly for the grant.
 

@@ -13,6 +13,7 @@ from nomadpy.models.jobs.task_blocks import TaskCSIPluginConfig
 from nomadpy.models.nodes.node import CSIInfo, Node
 
 PLUGIN_TYPES = ("controller", "node", "monolith")
+HEALTHY_EVENT = "Plugin became healthy"
 PROVIDER_ATTRIBUTE = "plugins.csi.{}.provider"
 VERSION_ATTRIBUTE = "plugins.csi.{}.version"
 """The node attributes with the name and version that a plugin reports, by plugin ID."""
@@ -87,11 +88,24 @@ def healthy_controllers(reads: PluginReads, plugin: PluginRef) -> list[Instance]
     return [one for one in controllers(reads, plugin) if one.healthy]
 
 
+def has_controller_job(jobs: Iterable[Job], plugin: PluginRef) -> bool:
+    """Whether a job, even a stopped one, declares a controller for the plugin.
+
+    Node tasks advertise the controller service of the plugin as a whole, even where it is deployed without a controller.
+    """
+    return any(
+        block.id == plugin.id and block.type != "node"
+        for job in jobs
+        if job.namespace == plugin.namespace
+        for _, block in plugin_blocks(job)
+    )
+
+
 def plugin_blocks(job: Job | None) -> Iterator[tuple[TaskGroup, TaskCSIPluginConfig]]:
-    """Yield the job's `csi_plugin` blocks with their groups."""
+    """Yield the job's `csi_plugin` blocks with their groups, except for ignored ones."""
     for group in (job.task_groups if job is not None else None) or ():
         for task in group.tasks or ():
-            if task.csi_plugin_config is not None:
+            if task.csi_plugin_config is not None and not task.csi_plugin_config.ignored:
                 yield group, task.csi_plugin_config
 
 
@@ -111,6 +125,9 @@ def _instance(
     info = (infos or {}).get(plugin.id)
     alloc = reads.alloc(info.alloc_id) if info is not None else None
     if info is None or alloc is None or client_terminal(alloc):
+        return None
+    # An older client also activates ignored blocks.
+    if alloc.job is not None and not any(plugin_blocks(alloc.job)):
         return None
     owned = (alloc.namespace, alloc.node_id) == (plugin.namespace, node.id)
     return Instance(node, info) if owned else None

@@ -16,6 +16,7 @@ from nomadpy.models.nodes.node import CSITopology
 from nomadpy.models.replies import CSISnapshot
 
 SINCE_FORMAT = 10
+NODE_ONLY_FORMAT = 11
 
 ACCESS_MODES = (
     "single-node-reader-only",
@@ -67,13 +68,15 @@ class StoredVolume(VolumeSpec, frozen=True, kw_only=True):
 
     plugin_namespace: only plugin tasks in this namespace serve the volume and receive its secrets. sealed: the
     encrypted `Credentials`. expand_on_node: the controller expanded the volume, and nodes must grow its file system.
-    deleting: the storage is being deleted, so the volume cannot be claimed.
+    deleting: the storage is being deleted, so the volume cannot be claimed. node_only: it was registered while the plugin
+    had no controller job. Any other volume waits for a missing controller, which may have to attach it.
     """
 
     plugin_namespace: str = ""
     sealed: Sealed | None = None
     expand_on_node: bool = False
     deleting: bool = False
+    node_only: bool = False
 
     @property
     def key(self) -> tuple[str, str]:

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.models.base import Duration, Wire
+from nomadpy.models.base import Duration, Wire, always
 
 CONSUL_IDENTITY = "consul_default"
 """The identity with which a task logs in to an external Consul."""
@@ -112,12 +112,15 @@ class WorkloadIdentity(Wire, frozen=True, kw_only=True):
     extra_claims: list[str] | None = None
 
 
-class TaskCSIPluginConfig(Wire, frozen=True, kw_only=True):
-    id: str = ""
-    type: str = ""
-    mount_dir: str = ""
-    stage_publish_base_dir: str = ""
-    health_timeout: Duration = 0
+class TaskCSIPluginConfig(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """`ignored` is an extension that servers set on blocks that a version without CSI stored."""
+
+    id: str = always(lambda: "")
+    type: str = always(lambda: "")
+    mount_dir: str = always(lambda: "")
+    stage_publish_base_dir: str = always(lambda: "")
+    health_timeout: Duration = always(lambda: 0)
+    ignored: bool | None = None
 
 
 class Action(Wire, frozen=True, kw_only=True):

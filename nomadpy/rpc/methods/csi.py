@@ -5,7 +5,13 @@ from __future__ import annotations
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import Needs, in_listed_namespaces, with_plugins
-from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, Q, read, write
+
+PLUGIN_TIMEOUT_S = 120.0
+"""The deadline of one call to a plugin, as on Nomad."""
+ONE_CALL_S = PLUGIN_TIMEOUT_S + 10.0
+TWO_CALLS_S = 2 * ONE_CALL_S
+"""How long servers wait for operations such as unpublish and unstage, or validate and expand."""
 
 _LIST: Needs = (
     "namespace:csi-list-volume",
@@ -14,6 +20,11 @@ _LIST: Needs = (
     "namespace:list-jobs",
 )
 _WRITE: Needs = ("namespace:csi-write-volume",)
+
+
+def _plugin_write(name: str, request: type[Q]) -> Method[Q, Answer]:
+    return write(name, request, *_WRITE, slow=True, authorize=with_plugins, node_wait_s=TWO_CALLS_S)
+
 
 LIST = read("CSIVolume.List", *_LIST, authorize=in_listed_namespaces)
 LIST_EXTERNAL = read("CSIVolume.ListExternal", *_LIST, authorize=with_plugins)
@@ -31,12 +42,10 @@ GET = read(
     "namespace:csi-mount-volume",
     "namespace:read-job",
 )
-REGISTER = write(
-    "CSIVolume.Register", calls.CSIVolumeWrite, *_WRITE, slow=True, authorize=with_plugins
-)
-CREATE = write("CSIVolume.Create", calls.CSIVolumeWrite, *_WRITE, slow=True, authorize=with_plugins)
+REGISTER = _plugin_write("CSIVolume.Register", calls.CSIVolumeWrite)
+CREATE = _plugin_write("CSIVolume.Create", calls.CSIVolumeWrite)
 DEREGISTER = write("CSIVolume.Deregister", calls.Write, *_WRITE)
-DELETE = write("CSIVolume.Delete", calls.CSISecretWrite, *_WRITE, slow=True, authorize=with_plugins)
+DELETE = _plugin_write("CSIVolume.Delete", calls.CSISecretWrite)
 UNPUBLISH = write(
     "CSIVolume.Unpublish",
     calls.Write,
@@ -44,12 +53,8 @@ UNPUBLISH = write(
     slow=True,
     authorize=with_plugins,
 )
-CREATE_SNAPSHOT = write(
-    "CSIVolume.CreateSnapshot", calls.CSISnapshotWrite, *_WRITE, slow=True, authorize=with_plugins
-)
-DELETE_SNAPSHOT = write(
-    "CSIVolume.DeleteSnapshot", calls.CSISecretWrite, *_WRITE, slow=True, authorize=with_plugins
-)
+CREATE_SNAPSHOT = _plugin_write("CSIVolume.CreateSnapshot", calls.CSISnapshotWrite)
+DELETE_SNAPSHOT = _plugin_write("CSIVolume.DeleteSnapshot", calls.CSISecretWrite)
 
 LIST_PLUGINS = read("CSIPlugin.List", "plugin:list")
 GET_PLUGIN = read("CSIPlugin.Get", "plugin:read")
@@ -69,6 +74,13 @@ CHECK_STEP = Method(
     where="leader",
     roles=AGENTS,
 )
+CHECK_PLUGIN = Method(
+    name="CSIPlugin.Check",
+    request=calls.CSIPluginCheck,
+    reply=calls.Empty,
+    where="leader",
+    roles=AGENTS,
+)
 
 # From servers.
 CONTROLLER = Method(
@@ -77,6 +89,7 @@ CONTROLLER = Method(
     reply=calls.CSIControllerReply,
     where="node",
     roles=SERVERS,
+    node_wait_s=ONE_CALL_S,
 )
 UNMOUNT = Method(
     name="ClientCSI.Unmount",
@@ -84,6 +97,7 @@ UNMOUNT = Method(
     reply=calls.Empty,
     where="node",
     roles=SERVERS,
+    node_wait_s=TWO_CALLS_S,
 )
 EXPAND = Method(
     name="ClientCSI.Expand",
@@ -91,4 +105,5 @@ EXPAND = Method(
     reply=calls.Empty,
     where="node",
     roles=SERVERS,
+    node_wait_s=ONE_CALL_S,
 )

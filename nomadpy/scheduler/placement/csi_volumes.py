@@ -11,7 +11,12 @@ from collections.abc import Iterable
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.attachment import Claim, conflict
-from nomadpy.models.csi.plugin import PluginRef, healthy_controllers, node_instance
+from nomadpy.models.csi.plugin import (
+    PluginRef,
+    has_controller_job,
+    healthy_controllers,
+    node_instance,
+)
 from nomadpy.models.csi.volume import StoredVolume, csi_requests, is_accessible, unsupported_mode
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest, find_group
 from nomadpy.models.nodes.host_volume import index_of, source_of
@@ -53,7 +58,8 @@ class CSIRules:
         if volume is None or volume.deleting:
             return f"missing CSI Volume {source}"
         plugin = PluginRef(volume.plugin_namespace, volume.plugin_id)
-        if not healthy_controllers(snapshot, plugin):
+        is_expected = not volume.node_only or has_controller_job(snapshot.csi_plugin_jobs(), plugin)
+        if is_expected and not healthy_controllers(snapshot, plugin):
             self._no_controller.add(plugin)
         holders = [
             (row.node_id, held)

@@ -12,7 +12,7 @@ from nomadpy.fsm.commands import CSIAttachmentSet
 from nomadpy.models import calls
 from nomadpy.models.csi.attachment import Attachment, AttachmentKey
 from nomadpy.models.csi.capability import Message
-from nomadpy.models.csi.plugin import plugin_health
+from nomadpy.models.csi.plugin import plugin_blocks, plugin_health
 from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.methods import csi
@@ -46,7 +46,7 @@ class Attacher(Duty):
     """Runs one task for each attachment that has work to do, so that a slow plugin delays no other volume."""
 
     name = "csi-attacher"
-    tables = (CSI_ATTACHMENTS.name, CSI_VOLUMES.name, "allocs", "nodes")
+    tables = (CSI_ATTACHMENTS.name, CSI_VOLUMES.name, "allocs", "jobs", "nodes")
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -80,6 +80,8 @@ class Attacher(Duty):
             elif change.table == "allocs":
                 if after is None or after.client_status in CLIENT_TERMINAL:
                     nodes.add((after or before).node_id)
+            elif change.table == "jobs" and any(plugin_blocks(before)):
+                self._dirty |= self._waiting
             elif change.table == "nodes":
                 nodes.add(change.key)
                 if plugin_health(before) != plugin_health(after):
@@ -178,7 +180,7 @@ class Attacher(Duty):
         if step.action == "expand":
             await self._router.call(csi.EXPAND, call, timeout_s=CALL_TIMEOUT_S)
             return lambda now: replace(now, capacity=volume.capacity, error="")
-        await self._router.call(csi.UNMOUNT, call, timeout_s=CALL_TIMEOUT_S)
+        await self._router.call(csi.UNMOUNT, call, timeout_s=csi.TWO_CALLS_S)
         return lambda now: decide.unmounted(now, claim)
 
     async def _call_controller(

@@ -1,4 +1,4 @@
-"""CSIVolume.Claim, CheckStep and Unpublish: nodes claim volumes, and operators detach them."""
+"""Nodes claim volumes and check whether their plugins may act, and operators detach volumes."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.csi.attachment import Attachment, AttachmentKey, Claim
 from nomadpy.models.csi.capability import volume_capability
+from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import Credentials, StoredVolume, unsupported_mode
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import CSIMountOptions, VolumeRequest, find_group
@@ -35,6 +36,7 @@ from nomadpy.server.endpoints.base import Services, appears
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CSI_ATTACHMENTS
+from nomadpy.state.tables._unchecked_plugins import is_unchecked
 from nomadpy.state.tables.csi import is_finished
 
 log = logs.get(__name__)
@@ -54,6 +56,7 @@ class Claims:
         self._secrets = VolumeSecrets(services.core, services.keyring)
         services.router.register(csi.CLAIM, self.claim)
         services.router.register(csi.CHECK_STEP, self.check_step)
+        services.router.register(csi.CHECK_PLUGIN, self._check_plugin)
         services.router.register(csi.UNPUBLISH, self.detach)
 
     async def claim(self, _: CallContext, request: calls.CSIClaimRequest) -> calls.CSIClaimReply:
@@ -107,6 +110,25 @@ class Claims:
         row = self._core.snapshot().csi_attachment(request.key)
         if row is None or (row.state, row.generation) != (request.state, request.generation):
             raise ConflictError("the operation is no longer current")
+        return calls.Empty()
+
+    async def _check_plugin(self, _: CallContext, request: calls.CSIPluginCheck) -> calls.Empty:
+        """Raise ConflictError, with the text of a task event, if the allocation must not act as a plugin."""
+        await self._queries.consistent()
+        snapshot = self._core.snapshot()
+        known_node(snapshot, request.node_id, request.secret_id)
+        alloc = snapshot.alloc(request.alloc_id)
+        if alloc is None or alloc.job is None or alloc.node_id != request.node_id:
+            raise NotFoundError(f"allocation {request.alloc_id[:8]} is not on this node")
+        # A plan from before the finalization can place a copy of the job that lacks the mark.
+        job = snapshot.job_version(alloc.namespace, alloc.job_id, alloc.job.version) or alloc.job
+        is_marked = not any(plugin_blocks(job))
+        if is_marked or is_unchecked(snapshot, job):
+            first = "" if is_marked else "run `nomadpy cluster finalize`, then "
+            raise ConflictError(
+                "The csi_plugin block is ignored, because the job may predate the csi-register-plugin "
+                f"capability. To activate it, {first}submit the job again with that capability"
+            )
         return calls.Empty()
 
     async def detach(self, context: CallContext, request: calls.Write) -> Answer:

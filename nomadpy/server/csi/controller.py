@@ -8,7 +8,7 @@ import msgspec
 
 from nomadpy.models import calls
 from nomadpy.models.csi.capability import Message, volume_capability
-from nomadpy.models.csi.plugin import PluginRef, healthy_controllers
+from nomadpy.models.csi.plugin import PluginRef, has_controller_job, healthy_controllers
 from nomadpy.models.csi.volume import Credentials, VolumeSpec
 from nomadpy.models.nodes.node import CSIControllerInfo, CSITopology
 from nomadpy.rpc.methods import csi
@@ -18,8 +18,7 @@ from nomadpy.server.forward import Router
 
 T = TypeVar("T")
 
-CALL_TIMEOUT_S = 70.0
-"""The plugin's 60-second timeout, plus RPC forwarding."""
+CALL_TIMEOUT_S = csi.ONE_CALL_S
 
 
 class Topology(msgspec.Struct, frozen=True):
@@ -57,7 +56,7 @@ class Controllers:
         """Return what the plugin's controller supports. Raises DefiniteError if none is healthy."""
         available = healthy_controllers(self._core.snapshot(), plugin)
         if not available:
-            raise _unavailable(plugin)
+            raise _unavailable(self._core, plugin)
         return available[0].info.controller_info or CSIControllerInfo()
 
     async def call(
@@ -77,7 +76,7 @@ class Controllers:
         """
         available = healthy_controllers(self._core.snapshot(), plugin)
         if not available:
-            raise _unavailable(plugin)
+            raise _unavailable(self._core, plugin)
         call = calls.CSIControllerCall(
             node_id=available[attempt % len(available)].node.id,
             plugin_namespace=plugin.namespace,
@@ -116,7 +115,13 @@ def topology_messages(topologies: list[CSITopology] | None) -> list[Message]:
     return [{"segments": one.segments or {}} for one in topologies or ()]
 
 
-def _unavailable(plugin: PluginRef) -> DefiniteError:
+def _unavailable(core: Core, plugin: PluginRef) -> DefiniteError:
+    if not has_controller_job(core.snapshot().csi_plugin_jobs(), plugin):
+        return DefiniteError(
+            f'plugin "{plugin.id}" has no controller: run its controller job, or manage the storage '
+            "with the provider's tools and use `nomadpy volume register` and `deregister`",
+            status=503,
+        )
     return DefiniteError(
         f'plugin "{plugin.id}" has no healthy controller: check `nomadpy plugin status {plugin.id}`',
         status=503,

@@ -12,7 +12,12 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.models.csi.attachment import Attachment, Claim, conflict
-from nomadpy.models.csi.plugin import PluginRef, healthy_controllers, node_instance
+from nomadpy.models.csi.plugin import (
+    PluginRef,
+    has_controller_job,
+    healthy_controllers,
+    node_instance,
+)
 from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.csi import blocker, is_finished
@@ -144,7 +149,8 @@ def _begin(snapshot: Snapshot, volume: StoredVolume, row: Attachment) -> Step:
     if instance is None or not instance.healthy or instance.info.node_info is None:
         return _wait(f'a healthy node plugin "{plugin.id}" on the node', _check_plugin(plugin))
     info, uses_controller = instance.info.node_info, False
-    if instance.info.requires_controller_plugin:
+    is_expected = not volume.node_only or has_controller_job(snapshot.csi_plugin_jobs(), plugin)
+    if is_expected and instance.info.requires_controller_plugin:
         available = healthy_controllers(snapshot, plugin)
         if not available:
             return _no_controller(plugin)

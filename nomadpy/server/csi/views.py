@@ -16,6 +16,7 @@ from nomadpy.models.csi.plugin import (
     Instance,
     PluginRef,
     controllers,
+    has_controller_job,
     node_instance,
     plugin_blocks,
 )
@@ -78,7 +79,8 @@ def plugin_view(snapshot: Snapshot, plugin: PluginRef) -> CSIPlugin:
         namespace=plugin.namespace,
         provider=_attribute(every, PROVIDER_ATTRIBUTE.format(plugin.id)),
         version=_attribute(every, VERSION_ATTRIBUTE.format(plugin.id)),
-        controller_required=any(one.info.requires_controller_plugin for one in every),
+        controller_required=has_controller_job(jobs, plugin)
+        and any(one.info.requires_controller_plugin for one in every),
         controllers=_by_node(control),
         nodes=_by_node(nodes),
         controllers_healthy=sum(one.healthy for one in control),
@@ -128,13 +130,19 @@ def volume_view(snapshot: Snapshot, volume: StoredVolume, plugin: CSIPlugin) -> 
         status_description=problem,
         provider=plugin.provider,
         provider_version=plugin.version,
-        controller_required=plugin.controller_required,
+        controller_required=needs_controller(volume, plugin),
         controllers_healthy=plugin.controllers_healthy,
         controllers_expected=plugin.controllers_expected,
         nodes_healthy=plugin.nodes_healthy,
         nodes_expected=plugin.nodes_expected,
         attachments=[attachment_status(snapshot, row) for row in rows],
     )
+
+
+def needs_controller(volume: StoredVolume, plugin: CSIPlugin) -> bool:
+    """Whether the volume is unusable without a healthy controller."""
+    is_advertised = any(info.requires_controller_plugin for info in (plugin.nodes or {}).values())
+    return plugin.controller_required or (is_advertised and not volume.node_only)
 
 
 def volume_stub(volume: CSIVolume) -> CSIVolumeListStub:
@@ -150,7 +158,7 @@ def volume_stub(volume: CSIVolume) -> CSIVolumeListStub:
 def _unschedulable(volume: StoredVolume, plugin: CSIPlugin) -> str:
     if volume.deleting:
         return "its deletion has not finished: run `nomadpy volume delete` again"
-    if plugin.controller_required and not plugin.controllers_healthy:
+    if needs_controller(volume, plugin) and not plugin.controllers_healthy:
         return f'plugin "{plugin.id}" has no healthy controller'
     return "" if plugin.nodes_healthy else f'plugin "{plugin.id}" has no healthy node'
 

@@ -13,10 +13,13 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import CSIVolumeDelete, CSIVolumeSet
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.capability import Message
+from nomadpy.models.csi.plugin import has_controller_job
 from nomadpy.models.csi.volume import (
+    NODE_ONLY_FORMAT,
     REDACTED,
     Credentials,
     CSIVolume,
@@ -129,7 +132,7 @@ class CSIVolumes:
             )
         namespace = request.options.namespace
         for wanted in request.payload:
-            rules.check_volume(wanted, registering=registering)
+            rules.check_volume(_with_external_id(wanted), registering=registering)
         await self._queries.consistent()
         if self._core.snapshot().namespace(namespace) is None:
             raise InvalidRequestError(f'namespace "{namespace}" does not exist')
@@ -161,6 +164,8 @@ class CSIVolumes:
             plugin = views.find_plugin(snapshot, wanted.plugin_id)
             volume = replace(volume, plugin_namespace=plugin.namespace)
             if registering:
+                volume = replace(volume, external_id=_with_external_id(wanted).external_id)
+                volume = replace(volume, node_only=_is_node_only(snapshot, volume))
                 check_unique(snapshot, volume)
                 await self._validate(volume, credentials)
             else:
@@ -234,7 +239,7 @@ class CSIVolumes:
     async def _validate(self, volume: StoredVolume, credentials: Credentials) -> None:
         plugin = plugin_of(volume)
         view = views.plugin_view(self._core.snapshot(), plugin)
-        if not view.controller_required:
+        if not views.needs_controller(volume, view):
             return
         message = {
             "volume_id": volume.external_id,
@@ -269,6 +274,24 @@ class CSIVolumes:
             capacity=reply.capacity_bytes or volume.requested_capacity_min,
             expand_on_node=volume.expand_on_node or reply.node_expansion_required,
         )
+
+
+def _is_node_only(snapshot: Snapshot, volume: StoredVolume) -> bool:
+    """Raises InvalidRequestError if the answer matters and the log format cannot record it."""
+    plugin, log_format = plugin_of(volume), snapshot.log_format()
+    if has_controller_job(snapshot.csi_plugin_jobs(), plugin):
+        return False
+    if log_format >= NODE_ONLY_FORMAT:
+        return True
+    if views.needs_controller(volume, views.plugin_view(snapshot, plugin)):
+        feature = f'using plugin "{plugin.id}" without its controller'
+        raise InvalidRequestError(needs_finalization(feature, NODE_ONLY_FORMAT, log_format))
+    return False
+
+
+def _with_external_id(wanted: CSIVolume) -> CSIVolume:
+    """Plugins that locate storage by `context` or `parameters` are often registered without an external ID."""
+    return replace(wanted, external_id=wanted.external_id or wanted.id)
 
 
 def _stored(wanted: CSIVolume, credentials: Credentials) -> StoredVolume:

@@ -39,6 +39,8 @@ class Storage:
     busy: set[str] = field(default_factory=set)
     calls: list[tuple[str, str, Message]] = field(default_factory=list)
     violations: list[str] = field(default_factory=list)
+    delays_s: dict[str, float] = field(default_factory=dict)
+    """How long each method takes. The caller's deadline cancels it."""
 
     def create(self, request: Message) -> Message:
         """CreateVolume."""
@@ -77,7 +79,7 @@ class SimPluginHost(PluginHost):
         self.mounts: dict[str, str] = {}
         """The volume at each staging or target path."""
 
-    async def call(self, socket: str, method: str, request: Message, timeout_s: float) -> Message:  # noqa: ARG002
+    async def call(self, socket: str, method: str, request: Message, timeout_s: float) -> Message:
         """See PluginHost. A call takes effect even if the agent dies while it waits."""
         endpoint, name = f"unix://{socket}", method.partition("/")[2]
         task = next((t for t in self._running() if t.env.get("CSI_ENDPOINT") == endpoint), None)
@@ -85,6 +87,10 @@ class SimPluginHost(PluginHost):
             raise StatusError("UNAVAILABLE", "connection refused")
         storage, volume = self._storage, request.get("volume_id", "")
         storage.calls.append((self._name, name, request))
+        if delay_s := storage.delays_s.get(name):
+            await asyncio.sleep(min(delay_s, timeout_s))
+            if delay_s > timeout_s:
+                raise StatusError("DEADLINE_EXCEEDED", "context deadline exceeded")
         if name in storage.failing and name not in storage.effective:
             raise StatusError(storage.failing[name], f"cannot do {request}")
         if not volume:

@@ -6,7 +6,10 @@ import subprocess
 import sys
 
 import pytest
+from grpclib.const import Cardinality, Handler
+from grpclib.server import Server
 
+from nomadpy.agent.csi.grpc_client import message_types
 from nomadpy.agent.csi.host import PluginHost, StatusError, directory_name
 from tests.support.csi_cluster import PLUGIN
 
@@ -35,6 +38,20 @@ async def test_a_plugin_is_called_through_its_own_socket_only(tmp_path):
             plugin.terminate()
     with pytest.raises(StatusError, match="UNAVAILABLE"):
         await host.call(socket, "Identity/Probe", {}, 5)
+
+
+async def test_a_call_that_times_out_reports_the_timeout(tmp_path, monkeypatch):
+    class Stuck:
+        def __mapping__(self):
+            types = message_types("Identity/Probe")
+            handler = Handler(lambda _: asyncio.Event().wait(), Cardinality.UNARY_UNARY, *types)
+            return {"/csi.v1.Identity/Probe": handler}
+
+    monkeypatch.chdir(tmp_path)
+    async with Server([Stuck()]) as server:
+        await server.start(path="csi.sock")
+        with pytest.raises(StatusError, match=r"DEADLINE_EXCEEDED: no response in 0\.5 seconds"):
+            await PluginHost().call("csi.sock", "Identity/Probe", {}, 0.5)
 
 
 async def test_symlinks_from_a_plugin_are_not_followed_and_data_is_never_deleted(tmp_path):

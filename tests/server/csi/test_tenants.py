@@ -88,7 +88,6 @@ async def test_invalid_volumes_are_rejected_by_name():
             ({"requested_capabilities": []}, "at least one capability"),
             ({"requested_capacity_min": 2, "requested_capacity_max": 1}, "exceeds capacity_max"),
             ({"parameters": {"x": "y" * 70_000}}, "larger than 64 KiB"),
-            ({"method": csi.REGISTER}, "missing external_id"),
             ({"plugin_id": "none"}, 'no CSI plugin named "none"'),
             ({"snapshot_id": "s"}, "does not support snapshots"),
             ({"namespace": "none"}, "does not exist"),

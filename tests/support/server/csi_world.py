@@ -22,13 +22,19 @@ from nomadpy.simulator.csi.storage import BLOCK, CSIClient, Storage
 from tests.support.server.server_world import World, body, running
 
 
+def plugin_job_of_type(plugin_id: str, kind: str) -> dict[str, Any]:
+    job = plugin_job(plugin_id)
+    job["TaskGroups"][0]["Tasks"][0]["CSIPluginConfig"]["Type"] = kind
+    return job
+
+
 class CSIWorld:
     def __init__(self, world: World, storage: Storage, clients: list[CSIClient]) -> None:
         self.world, self.storage, self.clients = world, storage, clients
         self.until = world.until
 
-    async def plugin(self, plugin_id: str) -> None:
-        await self.world.register(plugin_job(plugin_id))
+    async def plugin(self, plugin_id: str, kind: str = "monolith") -> None:
+        await self.world.register(plugin_job_of_type(plugin_id, kind))
         await self.until(
             lambda: (
                 views.plugin_view(
@@ -103,11 +109,14 @@ class CSIWorld:
 
 @asynccontextmanager
 async def csi_world(
-    clients: int = 2, *, plugin: str = BLOCK, max_volumes: int = 0
+    clients: int = 2, *, plugin: str = BLOCK, max_volumes: int = 0, **settings: Any
 ) -> AsyncIterator[CSIWorld]:
     """Fails the test at the end if the storage saw anything unsafe."""
     async with running(
-        heartbeat_min_ttl_s=2.0, heartbeat_failover_ttl_s=10.0, state_check_interval_s=3600.0
+        heartbeat_min_ttl_s=2.0,
+        heartbeat_failover_ttl_s=10.0,
+        state_check_interval_s=3600.0,
+        **settings,
     ) as world:
         storage = Storage(SeededEntropy("storage"), max_volumes=max_volumes)
         hosts = [CSIClient(world.cluster, number, storage) for number in range(clients)]
@@ -116,6 +125,7 @@ async def csi_world(
             host.start()
         await world.until(lambda: sum(n.status == "ready" for n in world.state.nodes()) == clients)
         found = CSIWorld(world, storage, hosts)
-        await found.plugin(plugin)
+        if plugin:
+            await found.plugin(plugin)
         yield found
         assert not storage.violations

@@ -12,7 +12,6 @@ from typing import Any
 
 from nomadpy.demo.client import ApiClient, ApiError, until
 from tests.support.csi_cluster import PLUGIN
-from tests.support.network_namespaces import ip, own_network
 from tests.support.real_cluster import group, job, shell
 
 HOST = "127.0.0.77"
@@ -43,16 +42,6 @@ plugin "raw_exec" {{
 
 TOKEN = "0f5e7d3c-2b1a-4c9d-8e7f-6a5b4c3d2e1f"
 """The management token of every recording with access control."""
-
-
-@contextlib.contextmanager
-def own_host() -> Iterator[None]:
-    """Enter a network namespace in which the node can set up the cluster network."""
-    with own_network():
-        ip("link", "add", "eth0", "up", "type", "bridge")
-        ip("address", "add", "192.168.77.2/24", "dev", "eth0")
-        ip("route", "add", "default", "dev", "eth0")
-        yield
 
 
 def run_csi_plugin(api: ApiClient, directory: Path) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from nomadpy.fsm.commands import EvalUpsert
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.csi.plugin import plugin_health
+from nomadpy.models.csi.plugin import plugin_blocks, plugin_health
 from nomadpy.models.nodes.host_volume import READY
 from nomadpy.models.nodes.node import Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -138,6 +138,9 @@ class EvalQueue(Duty):
             gone = after or before
             self.blocked.untrack(gone.namespace, gone.id)
             self.job_waits.forget(gone.namespace, gone.id)
+            if after is None and any(plugin_blocks(gone)):
+                # Its plugin may no longer need a controller.
+                self._wake_all(index)
 
     def _take_evaluation(self, evaluation: Evaluation) -> None:
         if evaluation.status == "pending":
