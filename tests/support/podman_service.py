@@ -45,9 +45,15 @@ def private_podman(*, rootless: bool = False) -> Iterator[PrivatePodman]:
     home.mkdir()
     podman.shared.mkdir()
     subprocess.run(["mount", "--bind", "--make-shared", podman.shared, podman.shared], check=True)
+    # An unpacked Podman has its helpers next to it.
+    programs = Path(shutil.which("podman")).parent
+    helpers = f'helper_binaries_dir = ["{programs}"]\nconmon_path = ["{programs}/conmon"]\n'
+    if not (programs / "netavark").exists():
+        helpers = ""
     (home / "containers.conf").write_text(
-        f'[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\n'
+        f'[engine]\n{helpers}cgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\n'
         f'tmp_dir = "{home}/tmp"\nlock_type = "file"\nexit_command_delay = 20\n'
+        f'[engine.runtimes]\nrunc = ["{shutil.which("runc")}"]\n'
         f'[network]\nnetwork_config_dir = "{home}/networks"\n'
         f'default_subnet = "10.89.{os.getpid() % 250}.0/24"\n'
         # Podman's default limits may be above what a sandboxed test host allows.

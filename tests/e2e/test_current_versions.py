@@ -1,0 +1,68 @@
+"""The current Docker, HAProxy and Podman, from Debian unstable."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.debian_sid import current_docker, current_programs
+from tests.support.selection import TESTS
+
+__all__ = ["current_docker", "current_programs"]
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+# A private copy of /dev, and shared mounts as on a systemd host.
+PRIVATE_DEVICES = """
+mount -t tmpfs tmpfs /run
+mkdir /run/dev
+mount -t tmpfs tmpfs /run/dev
+cp -ax /dev/. /run/dev
+mount --rbind /dev/pts /run/dev/pts
+mount --rbind /run/dev /dev
+mount --make-rshared /
+exec "$@"
+"""
+
+
+def check_version(program, oldest):
+    output = subprocess.check_output([program, "-v"], text=True)
+    assert tuple(map(int, re.search(r"(\d+)\.(\d+)", output).groups())) >= oldest, output
+
+
+def run_tests(*arguments, wrapper=(), **env):
+    command = [
+        *wrapper,
+        sys.executable,
+        "-m",
+        "pytest",
+        "--tb=short",
+        "-m",
+        "real_time",
+        *arguments,
+    ]
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("PYTEST_")}
+    env = inherited | {"NOMADPY_LONG": "1"} | env
+    assert subprocess.run(command, cwd=TESTS.parent, env=env).returncode == 0
+
+
+def test_the_docker_driver_passes_its_tests_on_docker_28(current_docker):
+    check_version("dockerd", (28, 0))
+    run_tests("tests/agent/drivers/docker", DOCKER_HOST=current_docker.endpoint)
+
+
+def test_csi_plugins_work_in_privileged_containers(current_programs):
+    wrapper = ["unshare", "--mount", "sh", "-ec", PRIVATE_DEVICES, "sh"]
+    run_tests("tests/e2e/csi_container_checks.py", wrapper=wrapper)
+
+
+def test_the_ingress_passes_its_tests_on_haproxy_3_2(current_programs):
+    check_version("haproxy", (3, 2))
+    run_tests("tests/agent/ingress")
+
+
+def test_the_podman_driver_passes_its_tests_on_podman_5(current_programs):
+    check_version("podman", (5, 0))
+    run_tests("tests/agent/drivers/runtimes", "-k", "podman or rootless")
