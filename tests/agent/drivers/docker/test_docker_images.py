@@ -193,7 +193,9 @@ async def test_a_container_of_the_same_name_left_by_a_stopped_daemon_is_replaced
     await engine.kill(driver._tasks[task.id].container, "SIGKILL")
     private_docker.kill()
     await asyncio.to_thread(private_docker.start)
-    assert (await driver.wait(task.id)).signal == 9
+    result = await driver.wait(task.id)
+    # Docker reports 255 if it was killed before it stored the exit status.
+    assert result.signal == 9 or result.exit_code == 255
     # The restart policy starts it again, although nobody removed the old container.
     driver._tasks.clear()
     await driver.start(task)

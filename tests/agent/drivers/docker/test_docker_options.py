@@ -56,8 +56,10 @@ async def test_a_capability_that_is_dropped_beside_all_is_missing(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = make_driver(docker_host, allow_caps=["all"])
-    # Some virtual machines withhold the second one, so nobody can have all.
-    for drop, may in ((["chown", "sys_resource"], "no"), (["sys_resource"], "yes")):
+    # Some virtual machines withhold sys_resource. Docker 20.10 needs it dropped there, and later versions reject that.
+    version = (await driver._engine._json("GET", "/version"))["Version"]
+    withheld = ["sys_resource"] if version.startswith("20.") else []
+    for drop, may in ((["chown", *withheld], "no"), (withheld, "yes")):
         script = "echo > /tmp/f; busybox chown 5 /tmp/f 2>/dev/null && echo yes || echo no"
         task = make_task(tmp_path / may, script, more={"cap_add": ["all"], "cap_drop": drop})
         await driver.start(task)
