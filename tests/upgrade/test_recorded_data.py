@@ -143,7 +143,9 @@ def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -
         finally:
             api.delete("/v1/job/plugin")
             until(
-                lambda: not api.get("/v1/plugins", type="csi"),
+                lambda: all(
+                    a["ClientStatus"] != "running" for a in api.get("/v1/job/plugin/allocations")
+                ),
                 seconds=60,
                 what="the plugin to stop",
             )
