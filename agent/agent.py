@@ -224,6 +224,7 @@ class Agent:
         self._vaults = TaskVaults(config.vault, sessions, self.say, connect_vault)
         self._templates = TemplateParts(
             vault=self._vaults.reader,
+            has_builtin_vault=lambda task: bool(self._vaults.cluster_of(task).builtin),
             consul=consul.reader if consul else None,
             settings=config.templates,
             watches=Watches(config.templates, entropy),

@@ -13,6 +13,7 @@ from nomadpy.agent.variable_access import explain_denial
 from nomadpy.agent.vault.secret_blocks import read_items
 from nomadpy.models import calls
 from nomadpy.models.access.variable import Variable
+from nomadpy.models.allocations.template_inputs import MODE
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.task_blocks import Secret
 from nomadpy.rpc.methods import variables
@@ -36,9 +37,10 @@ class SecretsHook(TaskHook):
     def __init__(self, parts: TemplateParts) -> None:
         self._parts = parts
 
-    async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
+    async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook."""
         found: dict[str, str] = {}
+        watched: dict[str, dict[str, str]] = {}
         for secret in subject.task.secrets or []:
             if secret.provider == "vault":
                 read = self._parts.reads(subject).vault()
@@ -46,7 +48,20 @@ class SecretsHook(TaskHook):
             else:
                 items = await _read(subject, secret)
             found |= {f"secret.{secret.name}.{key}": value for key, value in items.items()}
+            if secret.change_mode == MODE:
+                watched[secret.name] = items
+        if watched:
+            from nomadpy.agent.hooks._secret_changes import remember
+
+            await remember(self._parts, subject, state, watched)
         return Prepared(names=found)
+
+    async def run(self, subject: HookedTask, state: HookState) -> None:
+        """See Hook."""
+        if state.saved:
+            from nomadpy.agent.hooks._secret_changes import report_changes
+
+            await report_changes(self._parts, subject, state)
 
 
 async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -25,7 +25,7 @@ from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
 from nomadpy.agent.template.worker_client import Renderer
 from nomadpy.jobspec.template import limits
-from nomadpy.jobspec.template.inputs import CURRENT_TOKEN, Input
+from nomadpy.jobspec.template.inputs import CURRENT_TOKEN, VAULT_KINDS, Input
 from nomadpy.models.allocations.template_inputs import KIND, MODE, VERSION
 from nomadpy.models.jobs.task_blocks import ChangeScript
 from nomadpy.runtime import logs
@@ -57,6 +57,7 @@ class TemplateParts:
     entropy: Entropy
     vault: VaultReader
     consul: ConsulReader | None = None
+    has_builtin_vault: Callable[[HookedTask], bool] = lambda _: False
     seen: dict[tuple[str, str], dict[Input, Any]] = field(default_factory=dict)
     """Inputs by allocation and task, so that a task can start again while servers are away."""
 
@@ -146,7 +147,7 @@ class TaskTemplates:
             for number, (one, result) in enumerate(zip(defined, rendered, strict=True)):
                 if result.error:
                     raise SetupError(f"template {one.name!r} cannot be rendered: {result.error}")
-                _check_deployed(one, result)
+                _check_deployed(one, result, lambda: self._parts.has_builtin_vault(self._subject))
                 if result.missing and self._all_read([result]) and one.name in earlier:
                     rendered[number] = await self._from_file(one, result)
                 elif not result.missing and written.get(one.name) != result.output:
@@ -420,16 +421,20 @@ class TaskTemplates:
             self._subject.say(message)
 
 
-def _check_deployed(one: Definition, result: Rendered) -> None:
-    """Each deployment changes services and files, so their changes would never end. Raises SetupError."""
+def _check_deployed(
+    one: Definition, result: Rendered, has_builtin_vault: Callable[[], bool]
+) -> None:
+    """Each deployment changes services, files and leased secrets, so their changes would never end. Raises SetupError."""
     if one.change_mode != MODE:
         return
     for needed in result.used:
+        if needed.kind in VAULT_KINDS and has_builtin_vault():
+            continue
         if needed.kind not in ("variable", "variables", "key", "tree"):
             raise SetupError(
                 f'template {one.name!r} with change_mode "deploy" reads {needed}, but can only read '
-                "variables and keys, because other inputs can change with every deployment. Read them in a "
-                "template with a different change_mode"
+                "variables, keys and the built-in Vault, because other inputs can change with every deployment. "
+                "Read them in a template with a different change_mode"
             )
 
 

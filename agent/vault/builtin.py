@@ -66,7 +66,7 @@ class BuiltinSecrets:
         hint = (
             f"a secrets engine other than KV {_NEEDS_VAULT}"
             if vault_paths.is_other_engine(wanted.name)
-            else "create it with `nomadpy var put`"
+            else "create it with `nomadpy var set`"
         )
         self._subject.say(
             f"Secret {wanted.name} is read from variable {place.variable}, which does not exist; {hint}"

@@ -39,12 +39,17 @@ async def read_items(
         raise SetupError(f"{label}: {cause.message}", recoverable=True) from cause
     if text is None:
         raise SetupError(f"{label}: no secret exists at {wanted.name!r}", recoverable=True)
+    return parse_items(secret, text, wanted.name)
+
+
+def parse_items(secret: Secret, text: str, path: str = "") -> dict[str, str]:
+    """Return the values in Vault's response. path: the interpolated path, for errors. Raises SetupError."""
     data = Response(text).data
     if data.keys() == {"data", "metadata"} and isinstance(data["data"], dict):
         data = data["data"]
-    elif engine == "kv_v2":
+    elif (secret.config or {}).get("engine") == "kv_v2":
         raise SetupError(
-            f'{label}: {wanted.name!r} is not a KV version 2 secret; use engine = "kv"'
+            f'secret "{secret.name}": {path or secret.path!r} is not a KV version 2 secret; use engine = "kv"'
         )
     return {k: value if isinstance(value, str) else json.dumps(value) for k, value in data.items()}
 

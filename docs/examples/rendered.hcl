@@ -1,4 +1,4 @@
-# A task whose configuration comes from a variable: nomadpy var put nomad/jobs/rendered color=blue
+# A task whose configuration comes from a variable: nomadpy var set nomad/jobs/rendered color=blue
 job "rendered" {
   type = "service"
 
@@ -16,7 +16,7 @@ job "rendered" {
         data = <<-EOF
           {{- with nomadVar "nomad/jobs/rendered" }}{{ .color }}{{ end -}}
         EOF
-        splay = "1s"
+        change_mode = "deploy"
 
         wait {
           min = "1s"

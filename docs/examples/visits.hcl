@@ -36,8 +36,9 @@ job "web" {
       driver = "exec"
 
       secret "db" {
-        provider = "nomad"
-        path     = "shop/db"
+        provider    = "nomad"
+        path        = "shop/db"
+        change_mode = "deploy"
       }
 
       env {
@@ -49,6 +50,7 @@ job "web" {
 
       template {
         destination = "secrets/tls.pem"
+        change_mode = "deploy"
         data        = "{{ with nomadVar \"nomad/jobs/web\" }}{{ .cert }}{{ .key }}{{ end }}"
       }
 

@@ -81,6 +81,11 @@ class JobRevertRequest(Wire, frozen=True, kw_only=True):
     namespace: str = ""
 
 
+class JobRollbackRequest(Wire, frozen=True, kw_only=True):
+    enforce_prior_version: int | None = None
+    namespace: str = ""
+
+
 class JobStabilityRequest(Wire, frozen=True, kw_only=True):
     job_id: str = ""
     job_version: int = 0

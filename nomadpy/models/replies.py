@@ -59,6 +59,15 @@ class JobValidateResponse(Wire, frozen=True, kw_only=True):
     warnings: str = ""
 
 
+class JobRollbackPlan(Wire, frozen=True, kw_only=True):
+    """What a rollback would do. TargetVersion and Diff are null if there is no earlier good release."""
+
+    current_version: int = 0
+    current_release_stable: bool = False
+    target_version: int | None = None
+    diff: JobDiff | None = None
+
+
 class JobVersionsResponse(Wire, frozen=True, kw_only=True):
     versions: list[Job] | None = None
     diffs: list[JobDiff] | None = None

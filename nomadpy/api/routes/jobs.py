@@ -46,6 +46,7 @@ _READS: dict[str, tuple[Method[calls.Read, Answer], tuple[str, ...], tuple[str, 
     "deployments": (jobs.DEPLOYMENTS, ("all",), ()),
     "deployment": (jobs.LATEST_DEPLOYMENT, (), ()),
     "health": (jobs.HEALTH, (), ()),
+    "rollback": (jobs.ROLLBACK_PLAN, (), ()),
     "summary": (jobs.SUMMARY, (), ()),
     "versions": (jobs.VERSIONS, ("diffs",), ("diff_tag", "diff_version")),
     "services": (jobs.SERVICES, (), ()),
@@ -264,6 +265,16 @@ async def _revert(api: Api, request: Request, job_id: str) -> Reply:
     return response
 
 
+async def _rollback(api: Api, request: Request, job_id: str) -> Reply:
+    body = await body_of(api, request, bodies.JobRollbackRequest, optional=True)
+    call = calls.JobRollback(
+        job_id=job_id,
+        options=write_options(api, request, body_namespace=body.namespace),
+        enforce_prior_version=body.enforce_prior_version,
+    )
+    return await write_response(request, await api.caller.call(jobs.ROLLBACK, call))
+
+
 async def _stability(api: Api, request: Request, job_id: str) -> Reply:
     body = await body_of(api, request, bodies.JobStabilityRequest)
     if not body.job_id:
@@ -312,6 +323,7 @@ _WRITES: dict[str, dict[str, _JobHandler]] = {
     "/plan": _both(_plan),
     "/scale": _both(_scale),
     "/revert": _both(_revert),
+    "/rollback": _both(_rollback),
     "/stable": _both(_stability),
     "/periodic/force": _both(force),
     "/dispatch": _both(dispatch),

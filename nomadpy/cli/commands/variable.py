@@ -18,7 +18,7 @@ from nomadpy.cli.core.output import say, stamp, table, warn
 from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.variable_spec import EXAMPLE, as_hcl, as_json, as_table, form_of, read_spec
 from nomadpy.hcl.text_files import read_text
-from nomadpy.runtime.printable import printable
+from nomadpy.runtime.printable import one_line, printable
 
 _CHECK_INDEX = number(
     "check-index",
@@ -94,7 +94,7 @@ def get(call: Call) -> int:
 
 @command(
     "var put [options] <path|@file|-> [@file|-] [<key>=<value>...]",
-    "Create or update a variable.\n\n"
+    "Create a variable, or replace all of its items. To change only some, use `nomadpy var set`.\n\n"
     "Pass items as key=value, or in a specification from a file (@file) or stdin (-, with -in). "
     "To read a value from a file, use key=@file, and to read it from stdin, use key=-. "
     "Escape a leading @ or - in a value as \\@ or \\-.\n\n"
@@ -132,12 +132,17 @@ def put(call: Call) -> int:
     if options.on("verbose"):
         warn(f'Writing to path "{variable["Path"]}"')
     path = path_of(variable["Path"])
+    before = _item_names(call, variable) if query.get("cas") != 0 else set()
     answer = _send(call, "PUT", path, variable, query)
     if answer.status == 409:
         _explain_conflict(answer, query.get("cas"), force=True)
     written = decoded(call.client, answer, "storing variable")
     open_page(call, _page(written))
     new = written["CreateIndex"] == written["ModifyIndex"]
+    if not new and before is None:
+        warn("Replaced all of the variable's items. This token cannot read which it had before.")
+    elif dropped := sorted((before or set()) - set(variable.get("Items") or ())):
+        warn(one_line(f"Deleted the variable's other items: {', '.join(dropped)}"))
     message = f'{"Created" if new else "Updated"} variable "{written["Path"]}" with modify index {written["ModifyIndex"]}'
     if form == "none":
         say(message)
@@ -261,6 +266,15 @@ def decoded(client: Client, answer: Answered, doing: str) -> Any:
     return json.loads(answer.body) if answer.body else None
 
 
+def _item_names(call: Call, variable: dict[str, Any]) -> set[str] | None:
+    """Return the keys of a stored variable, or None if it cannot be read."""
+    query = {"namespace": variable["Namespace"]} if variable.get("Namespace") else {}
+    response = call.client.raw("GET", path_of(variable["Path"]), query=query)
+    if response.status != 200:
+        return None
+    return set(decoded(call.client, response, "reading variable").get("Items") or ())
+
+
 def _page(variable: dict[str, Any]) -> str:
     return f"variables/var/{quote(variable['Path'])}@{quote(variable['Namespace'])}"
 
@@ -350,12 +364,16 @@ def _explain_conflict(answer: Answered, check: int | None, *, force: bool) -> No
         raise CliError(
             f"Check index {check} does not match: the variable does not exist or is locked"
         )
-    ways = f"-check-index={there}" + (" or -force" if force else "")
+    advice = f"To proceed anyway, add -check-index={there}."
+    if force:
+        advice = (
+            "To change some items and keep the others, use `var set` instead of `var put`.\n"
+            f"To replace all of its items, add -check-index={there} or -force."
+        )
     problem = "already exists" if check == 0 else f"does not match check index {check}"
     raise CliError(
         f'Variable "{other["Path"]}" {problem} '
-        f"(modify index {there}, last updated {stamp(other['ModifyTime'])}).\n"
-        f"To proceed anyway, add {ways}."
+        f"(modify index {there}, last updated {stamp(other['ModifyTime'])}).\n{advice}"
     )
 
 

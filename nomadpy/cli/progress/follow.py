@@ -185,7 +185,19 @@ class Follower:
             self._event(f"For details, run: {why}", keep=True)
         if ROLLED_BACK in found["StatusDescription"]:
             self._rollback(found)
+        elif found["Status"] == "failed":
+            self._suggest_rollback(found["JobID"], found["Namespace"])
         return 0 if successful else 1
+
+    def _suggest_rollback(self, job_id: str, namespace: str) -> None:
+        try:
+            plan = self._client.get(f"/v1/job/{escaped(job_id)}/rollback", {"namespace": namespace})
+        except CliError:
+            # Earlier servers have no such route.
+            return
+        if plan["TargetVersion"] is not None and not plan["CurrentReleaseStable"]:
+            hint = proposed(self._client.settings, "job rollback", [job_id], namespace=namespace)
+            self._event(f"To return to version {plan['TargetVersion']}, run: {hint}", keep=True)
 
     def _rollback(self, failed: dict[str, Any]) -> None:
         """Monitor the rollback to the last stable version. Its result does not affect the exit code."""

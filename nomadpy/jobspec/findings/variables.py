@@ -85,5 +85,5 @@ def unreadable(
             "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
         )
     if required and cluster.variable_exists(namespace, path) is False:
-        return f"variable {shown} does not exist, and the task needs it; create it with `nomadpy var put`"
+        return f"variable {shown} does not exist, and the task needs it; create it with `nomadpy var set`"
     return ""

@@ -121,6 +121,7 @@ BLOCKS = {
         path Path string
         config Config map any
         env Env map string
+        change_mode ChangeMode string? omitted
     """,
     "WorkloadIdentity": """
         name Name string

@@ -190,10 +190,11 @@ def _deployed_templates(group: TaskGroup, job_type: str) -> list[str]:
     if job_type in ("service", "system") and update is not None and update.max_parallel > 0:
         return []
     return [
-        f'Task {task.name}: template change_mode "deploy" requires a service or '
+        f'Task {task.name}: {kind} change_mode "deploy" requires a service or '
         "system job with max_parallel greater than 0 in its update block"
         for task in group.tasks or []
-        if any(template.change_mode == "deploy" for template in task.templates or [])
+        for kind, blocks in (("template", task.templates), ("secret", task.secrets))
+        if any(block.change_mode == "deploy" for block in blocks or ())
     ]
 
 

@@ -239,6 +239,11 @@ def _blocks(task: Task) -> list[str]:
         for secret in task.secrets or []
         if not (secret.provider and secret.path)
     ]
+    problems += [
+        f'Secret {go_quote(secret.name)}: change_mode must be "noop" or "deploy", not {go_quote(secret.change_mode)}'
+        for secret in task.secrets or []
+        if secret.change_mode and secret.change_mode not in ("noop", "deploy")
+    ]
     names: set[str] = set()
     for action in task.actions or []:
         if not action.name or not action.command:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.task import Task
 
 KIND = "Template Inputs Changed"
 VERSION = "job_version"
@@ -14,12 +15,14 @@ SINCE_FORMAT = 7
 
 
 def deploys_inputs(job: Job) -> bool:
-    """Whether the job has a template whose changes are deployed."""
-    return any(
-        template.change_mode == MODE
-        for group in job.task_groups or []
-        for task in group.tasks or []
-        for template in task.templates or []
+    """Whether the job has a template or a secret block whose changes are deployed."""
+    return any(is_deployed(task) for group in job.task_groups or [] for task in group.tasks or [])
+
+
+def is_deployed(task: Task) -> bool:
+    """Whether a change to one of the task's templates or secret blocks starts a deployment."""
+    return any(template.change_mode == MODE for template in task.templates or []) or any(
+        secret.change_mode == MODE for secret in task.secrets or []
     )
 
 

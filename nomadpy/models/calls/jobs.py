@@ -76,6 +76,12 @@ class JobRevert(Call, frozen=True, kw_only=True, omit_defaults=True):
     enforce_prior_version: int | None = None
 
 
+class JobRollback(Call, frozen=True, kw_only=True, omit_defaults=True):
+    job_id: str
+    options: WriteOptions = WriteOptions()
+    enforce_prior_version: int | None = None
+
+
 class JobStability(Call, frozen=True, kw_only=True, omit_defaults=True):
     job_id: str
     version: int

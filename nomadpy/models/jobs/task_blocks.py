@@ -135,6 +135,8 @@ class Secret(Wire, frozen=True, kw_only=True):
     path: str = ""
     config: dict[str, Any] | None = None
     env: dict[str, str] | None = None
+    # An extension to Nomad, since log format 11.
+    change_mode: str | None = None
 
 
 class TaskScheduleCron(Wire, frozen=True, kw_only=True):

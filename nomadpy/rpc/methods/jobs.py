@@ -21,6 +21,7 @@ ALLOCATIONS = read("Job.Allocations", "namespace:read-job")
 EVALUATIONS = read("Job.Evaluations", "namespace:read-job")
 DEPLOYMENTS = read("Job.Deployments", "namespace:read-job")
 LATEST_DEPLOYMENT = read("Job.LatestDeployment", "namespace:read-job")
+ROLLBACK_PLAN = read("Job.RollbackPlan", "namespace:read-job")
 VERSIONS = read("Job.Versions", "namespace:read-job")
 SUBMISSION = read("Job.Submission", "namespace:read-job")
 SCALE_STATUS = read("Job.ScaleStatus", "namespace:read-job", "namespace:read-job-scaling")
@@ -66,6 +67,7 @@ EVALUATE = write(
     "Job.Evaluate", calls.JobEvaluate, "namespace:submit-job", "namespace:evaluate-job"
 )
 SCALE = write("Job.Scale", calls.JobScale, "namespace:submit-job", "namespace:scale-job")
+ROLLBACK = write("Job.Rollback", calls.JobRollback, "namespace:submit-job", "namespace:revert-job")
 REVERT = write("Job.Revert", calls.JobRevert, "namespace:submit-job", "namespace:revert-job")
 STABILITY = write(
     "Job.Stability", calls.JobStability, "namespace:submit-job", "namespace:stable-job"

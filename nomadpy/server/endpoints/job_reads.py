@@ -8,13 +8,14 @@ from typing import Any
 import msgspec
 
 from nomadpy.hcl.durations import go_quote
+from nomadpy.jobspec import _releases
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
 from nomadpy.models.jobs.job import Job, TaskGroupScaleStatus
-from nomadpy.models.replies import JobScaleStatusResponse, JobVersionsResponse
+from nomadpy.models.replies import JobRollbackPlan, JobScaleStatusResponse, JobVersionsResponse
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.rpc.dispatch import CallContext
@@ -72,6 +73,7 @@ class JobReads:
         register(jobs.DEPLOYMENTS, self.deployments)
         register(jobs.LATEST_DEPLOYMENT, self.latest_deployment)
         register(jobs.VERSIONS, self.versions)
+        register(jobs.ROLLBACK_PLAN, self._rollback_plan)
         register(jobs.SUBMISSION, self.submission)
         register(jobs.SCALE_STATUS, self.scale_status)
         register(jobs.SERVICES, self.services)
@@ -227,6 +229,26 @@ class JobReads:
                     versions=versions, diffs=diffs, index=index, known_leader=True
                 ),
             )
+
+        return await self._queries.answer(
+            request.options, [("by", "job_versions", "job", job_key(request))], read
+        )
+
+    async def _rollback_plan(self, _: CallContext, request: Read) -> Answer:
+        def read(snapshot: Snapshot) -> Found:
+            versions = snapshot.job_versions(request.options.namespace, request.id)
+            if not versions:
+                return Found(index=snapshot.table_index("job_versions"), missing="job not found")
+            history, current = _releases.releases(versions), versions[0]
+            target = _releases.rollback_target(history)
+            restored = _releases.with_current_counts(target, current)[0] if target else None
+            plan = JobRollbackPlan(
+                current_version=current.version,
+                current_release_stable=any(job.stable for job in history[0]),
+                target_version=target.version if target else None,
+                diff=diff_jobs(current, restored) if restored else None,
+            )
+            return Found(index=max(job.modify_index for job in versions), value=plan)
 
         return await self._queries.answer(
             request.options, [("by", "job_versions", "job", job_key(request))], read

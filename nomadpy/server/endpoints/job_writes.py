@@ -8,6 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.fsm import commands
+from nomadpy.jobspec import _releases
 from nomadpy.jobspec.findings.report import has_templates
 from nomadpy.jobspec.schedules.periodic import is_periodic
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
@@ -25,7 +26,8 @@ from nomadpy.models.replies import (
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
-from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, ValidationError
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
 from nomadpy.server.count_changes import scale_group
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
@@ -40,6 +42,8 @@ from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
+
+log = logs.get(__name__)
 
 
 class JobWrites:
@@ -58,6 +62,7 @@ class JobWrites:
         register(jobs.EVALUATE, self.evaluate)
         register(jobs.SCALE, self.scale)
         register(jobs.REVERT, self.revert)
+        register(jobs.ROLLBACK, self._rollback)
         register(jobs.STABILITY, self.stability)
         register(jobs.TAG, self.tag)
 
@@ -305,22 +310,8 @@ class JobWrites:
                 f'job "{job.id}" in namespace "{job.namespace}" at version {version} not found'
             )
         prior = request.enforce_prior_version
-        if prior is not None and prior != job.version:
-            raise ValidationError(
-                f"Current job has version {job.version}; enforcing version {prior}"
-            )
-        revived = msgspec.structs.replace(
-            earlier,
-            stop=False,
-            stable=False,
-            version_tag=None,
-            status="pending",
-            submit_time=core.clock.now_ns(),
-        )
-        namespace = snapshot.namespace(job.namespace)
-        restrict = core.settings.restrict_privileged_ports
-        if namespace and (broken := rule_errors(revived, namespace, restrict_privileged=restrict)):
-            raise ValidationError(format_errors(broken))
+        _require_version(job, prior)
+        revived = self._revive(earlier, snapshot)
         remember = core.log_format() >= SCALED_COUNTS
         revived = reverted(revived, job, snapshot, remember=remember)
         unmet = await self._enforcement.check(snapshot, revived, context.principal)
@@ -333,6 +324,61 @@ class JobWrites:
             warnings=format_warnings(unmet),
             enforce_index=job.job_modify_index if prior is not None else None,
         )
+
+    async def _rollback(self, context: CallContext, request: calls.JobRollback) -> Answer:
+        job, snapshot = self._job(request.options, request.job_id), self._core.snapshot()
+        _require_version(job, request.enforce_prior_version)
+        versions = snapshot.job_versions(job.namespace, job.id)
+        target = _releases.rollback_target(_releases.releases(versions))
+        if target is None:
+            raise InvalidRequestError(
+                f'job "{job.id}" has no earlier release that deployed successfully; revert to a version instead'
+            )
+        restored, warnings = _releases.with_current_counts(target, job)
+        restored = self._revive(restored, snapshot)
+        warnings += await self._enforcement.check(snapshot, restored, context.principal)
+        response = await self._put(
+            restored,
+            request.options,
+            submission=snapshot.job_submission(job.namespace, job.id, target.version),
+            warnings=format_warnings(warnings),
+            enforce_index=job.job_modify_index,
+        )
+        # A retried request returns the index of its first attempt, and has not left this release.
+        if response.index > snapshot.index:
+            await self._withdraw(_releases.copies_of(job, versions))
+        return response
+
+    async def _withdraw(self, release: list[Job]) -> None:
+        """Keep later rollbacks, including automatic ones, from returning to a release."""
+        for job in (job for job in release if job.stable):
+            command = commands.JobStability(
+                namespace=job.namespace, job_id=job.id, version=job.version, stable=False
+            )
+            try:
+                await self._core.propose(command)
+            except NotFoundError:
+                continue
+            except NomadError as error:
+                log.warning(
+                    "rolled-back release is still stable", job_id=job.id, error=error.message
+                )
+
+    def _revive(self, earlier: Job, snapshot: Snapshot) -> Job:
+        """Prepare a stored version for registration. Raises ValidationError if its namespace forbids it now."""
+        revived = msgspec.structs.replace(
+            earlier,
+            stop=False,
+            stable=False,
+            version_tag=None,
+            status="pending",
+            submit_time=self._core.clock.now_ns(),
+        )
+        namespace = snapshot.namespace(earlier.namespace)
+        restrict = self._core.settings.restrict_privileged_ports
+        if namespace and (broken := rule_errors(revived, namespace, restrict_privileged=restrict)):
+            raise ValidationError(format_errors(broken))
+        return revived
 
     async def stability(self, _: CallContext, request: calls.JobStability) -> Answer:
         """Mark a version stable or not."""
@@ -391,3 +437,8 @@ def single(options: WriteOptions) -> str:
     if options.namespace == ALL_NAMESPACES:
         raise InvalidRequestError("writes require a specific namespace, not the wildcard")
     return options.namespace
+
+
+def _require_version(job: Job, version: int | None) -> None:
+    if version is not None and version != job.version:
+        raise ValidationError(f"Current job has version {job.version}; enforcing version {version}")

@@ -39,7 +39,7 @@ from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.images.rules import image_errors
 from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
-from nomadpy.server.job_admission._check_settings import without_newer_check_settings
+from nomadpy.server.job_admission._newer_settings import without_newer_settings
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
@@ -133,7 +133,7 @@ def admit(
     if clashes:
         raise ValidationError(format_errors(clashes))
     log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
-    job, dropped = without_newer_check_settings(job, log_format)
+    job, dropped = without_newer_settings(job, log_format)
     notes = (
         *dropped,
         *warnings(job),

@@ -10,8 +10,9 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.jobspec import _releases
 from nomadpy.jobspec.dependencies import cycle_error
-from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.jobs.job import Job, JobSubmission, JobVersionTag
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.errors import (
@@ -26,7 +27,7 @@ from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import evals, host_volumes, periodic, port_claims, recommendations
 
 TRACKED_VERSIONS = 6
-"""Untagged versions that are kept of each job, and the most texts."""
+"""How many of a job's newest untagged versions and source files are kept, in addition to its releases."""
 
 SCALING_EVENTS_KEPT = 20
 """Of each group."""
@@ -88,32 +89,7 @@ def register(
 
 def same_spec(stored: Job, proposed: Job) -> bool:
     """Whether two jobs differ only in what the server keeps of them."""
-    return _bare(stored) == _bare(proposed)
-
-
-def _bare(job: Job) -> Job:
-    return msgspec.structs.replace(
-        job,
-        status="",
-        status_description="",
-        stable=False,
-        version=0,
-        submit_time=0,
-        create_index=0,
-        modify_index=0,
-        job_modify_index=0,
-        version_tag=None,
-        task_groups=[
-            msgspec.structs.replace(group, scaling=_bare_policy(group.scaling))
-            if group.scaling is not None
-            else group
-            for group in job.task_groups or []
-        ],
-    )
-
-
-def _bare_policy(policy: ScalingPolicy) -> ScalingPolicy:
-    return msgspec.structs.replace(policy, id="", create_index=0, modify_index=0)
+    return _releases.without_bookkeeping(stored) == _releases.without_bookkeeping(proposed)
 
 
 def deregister(
@@ -312,6 +288,10 @@ def _update_version(tx: Transaction, version: Job) -> None:
 
 def _forget_old_versions(tx: Transaction, namespace: str, job_id: str) -> None:
     versions = tx.job_versions(namespace, job_id)
+    if len(versions) <= TRACKED_VERSIONS:
+        return
+    keeps_releases = tx.log_format() >= _releases.SINCE_FORMAT
+    released = _releases.retained_versions(versions) if keeps_releases else set()
     untagged = [job for job in versions if job.version_tag is None]
     kept = untagged[:TRACKED_VERSIONS]
     old = untagged[TRACKED_VERSIONS:]
@@ -321,6 +301,8 @@ def _forget_old_versions(tx: Transaction, namespace: str, job_id: str) -> None:
         old.remove(stable)
         old.append(kept.pop())
     for job in old:
+        if job.version in released:
+            continue
         tx.delete(schema.JOB_VERSIONS, (namespace, job_id, job.version))
         tx.delete(schema.JOB_SUBMISSIONS, (namespace, job_id, job.version))
     texts = [
@@ -329,4 +311,5 @@ def _forget_old_versions(tx: Transaction, namespace: str, job_id: str) -> None:
         if tx.job_submission(namespace, job_id, job.version) is not None
     ]
     for number in texts[TRACKED_VERSIONS:]:
-        tx.delete(schema.JOB_SUBMISSIONS, (namespace, job_id, number))
+        if number not in released:
+            tx.delete(schema.JOB_SUBMISSIONS, (namespace, job_id, number))

@@ -492,3 +492,41 @@ def test_keys_are_rotated_and_removed(
         assert agent.of(remove)[0][0] == {"force": "true"}
         status, _, err = run(capsys, "operator", "root", "keyring", "remove", "ffff")
         assert (status, 'matches the ID prefix "ffff"' in err) == (1, True)
+
+
+# -- single items ---------------------------------------------------------------------------------------
+
+
+def test_set_keeps_the_other_items_including_one_that_was_added_concurrently(capsys, monkeypatch):
+    newer = {**VARIABLE, "ModifyIndex": 10, "Items": {**VARIABLE["Items"], "port": "5432"}}
+    reads = iter([VARIABLE, newer])
+    routes = {
+        "GET /v1/var/app/config": lambda *_: next(reads),
+        ROUTE: lambda query, body: (
+            echo(query, body) if query["cas"] == "10" else (409, json.dumps(newer))
+        ),
+    }
+    with answering(routes, monkeypatch) as agent:
+        status, out, err = run(capsys, "var", "set", "app/config", "user=bob")
+        assert (status, out + err) == (0, 'Set user in variable "app/config"\n')
+        assert agent.of(ROUTE)[-1][1]["Items"] == {
+            "user": "bob",
+            "password": "s3cret",
+            "port": "5432",
+        }
+
+
+def test_unset_writes_nothing_for_a_typo_or_the_last_item(capsys, monkeypatch):
+    with answering({"GET /v1/var/app/config": VARIABLE, ROUTE: echo}, monkeypatch) as agent:
+        assert (
+            "Its items are: user, password" in run(capsys, "var", "unset", "app/config", "usr")[2]
+        )
+        assert "var purge" in run(capsys, "var", "unset", "app/config", "user", "password")[2]
+        assert run(capsys, "var", "unset", "app/config", "user")[0] == 0
+        assert [body["Items"] for _, body in agent.of(ROUTE)] == [{"password": "s3cret"}]
+
+
+def test_put_force_names_the_items_that_it_deletes(capsys, monkeypatch):
+    with answering({"GET /v1/var/app/config": VARIABLE, ROUTE: VARIABLE}, monkeypatch):
+        status, _, err = run(capsys, "var", "put", "-out=none", "-force", "app/config", "user=bob")
+    assert (status, err) == (0, "Deleted the variable's other items: password\n")

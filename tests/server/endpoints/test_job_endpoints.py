@@ -365,7 +365,7 @@ async def test_a_tagged_version_is_kept_and_can_be_reverted_to_by_name() -> None
         for number in range(2, 12):
             await world.register(job(Meta={"v": str(number)}))
         kept = [v.version for v in world.state.job_versions("default", "web")]
-        assert kept == [11, 10, 9, 8, 7, 6, 0]
+        assert kept == [11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 0]
         with pytest.raises(InvalidRequestError, match='tag "golden" already exists'):
             await world.call(jobs.TAG, calls.JobTag(job_id="web", name="golden", version=9))
         await revert(world, 0, tag_name="golden")

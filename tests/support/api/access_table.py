@@ -115,6 +115,15 @@ ROWS = [
         body={"JobID": "{job}"},
         writes=True,
     ),
+    Row("GET", "/v1/job/{job}/rollback", "namespace:read-job", missing=404),
+    Row(
+        "PUT POST",
+        "/v1/job/{job}/rollback",
+        f"{_SUBMIT}|namespace:revert-job",
+        missing=404,
+        body={},
+        writes=True,
+    ),
     Row(
         "PUT POST",
         "/v1/job/{job}/stable",

@@ -229,7 +229,8 @@ def scale(call: Call) -> int:
     "job revert [options] <job> [<version>]",
     "Revert a job by resubmitting an earlier version, given by number or tag, as a new version. "
     "The default is the last stable version before the current one. "
-    "To list versions, run `nomadpy job history`.",
+    "To list versions, run `nomadpy job history`.\n\n"
+    "Scaling also creates versions. To undo a release and keep the current counts, use `nomadpy job rollback`.",
     flags=(DETACH, VERBOSE),
     operands=(1, 2),
     examples=("nomadpy job revert web", "nomadpy job revert web 3"),
@@ -254,6 +255,12 @@ def revert(call: Call) -> int:
             )
         body |= {"JobVersion": stable["Version"], "EnforcePriorVersion": current["Version"]}
         warn(f"Reverting to version {stable['Version']}, the last stable version")
+        rollback = proposed(
+            call.client.settings, "job rollback", [stub["ID"]], namespace=stub["Namespace"]
+        )
+        warn(
+            f"This can undo a scaling step instead of a release. To undo a release, use: {rollback}"
+        )
     elif version.isdecimal():
         body["JobVersion"] = int(version)
     else:

@@ -69,18 +69,23 @@ export function HealthBanner({ job, health, deployment }: { job: Job; health: Jo
   );
 }
 
+interface RollbackPlan {
+  CurrentVersion: number;
+  CurrentReleaseStable: boolean;
+  TargetVersion: number | null;
+}
+
 function RollBack({ job }: { job: Job }) {
-  const { ID: id, Namespace: namespace } = job;
-  const live = useLive<{ Versions: Job[] }>(withQuery(path`/v1/job/${id}/versions`, { namespace }), [topicOf("Job", id)]);
-  const stable = live.data?.Versions.find((one) => one.Stable && !one.Stop && one.Version < job.Version);
-  if (!stable) return null;
+  const url = withQuery(path`/v1/job/${job.ID}/rollback`, { namespace: job.Namespace });
+  const plan = useLive<RollbackPlan>(url, [topicOf("Job", job.ID)]).data;
+  // If this release has worked before, the cause is more likely a count or a variable.
+  if (!plan || plan.TargetVersion === null || plan.CurrentReleaseStable) return null;
   const run = async () => {
     // Enforce the version that the user sees, so that a concurrent change is not overwritten.
-    const body = { JobID: id, JobVersion: stable.Version, EnforcePriorVersion: job.Version };
-    await put(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
-    return `Rolling back ${job.Name} to version ${stable.Version}`;
+    await put(url, { EnforcePriorVersion: plan.CurrentVersion });
+    return `Rolling back ${job.Name} to version ${plan.TargetVersion}`;
   };
-  return <Action primary label={`Roll back to version ${stable.Version}`} run={run} />;
+  return <Action primary label={`Roll back to version ${plan.TargetVersion}`} run={run} />;
 }
 
 function ErrorOutput({ health }: { health: JobHealth }) {

@@ -1,4 +1,4 @@
-"""Keep the check settings that older servers cannot store out of the log until the upgrade is finalized."""
+"""Keep the job settings that older servers cannot store out of the log until the upgrade is finalized."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SETTINGS = {
 }
 
 
-def without_newer_check_settings(job: Job, log_format: int) -> tuple[Job, list[str]]:
+def without_newer_settings(job: Job, log_format: int) -> tuple[Job, list[str]]:
     """Return the job as this log format can store it, and a warning for each dropped setting.
 
     Importers add these settings, so rejecting them would block `nomadpy up` during an upgrade.
@@ -32,15 +32,22 @@ def without_newer_check_settings(job: Job, log_format: int) -> tuple[Job, list[s
         for check in service["Checks"] or ()
     ]
     dropped = {
-        name
+        f"check setting {name}"
         for check in checks
         for key, name in _SETTINGS.items()
         if check.pop(key, None) is not None
     }
+    dropped |= {
+        "secret setting change_mode"
+        for group in raw["TaskGroups"] or ()
+        for task in group["Tasks"] or ()
+        for secret in task.get("Secrets") or ()
+        if secret.pop("ChangeMode", None) is not None
+    }
     if not dropped:
         return job, []
     return msgspec.convert(raw, Job), [
-        needs_finalization(f"the check setting {name} is ignored: it", _SINCE_FORMAT, log_format)
+        needs_finalization(f"the {name} is ignored: it", _SINCE_FORMAT, log_format)
         + " and deploy the job again"
         for name in sorted(dropped)
     ]
