@@ -16,6 +16,9 @@ from nomadpy.models.base import Wire
 from nomadpy.models.jobs.job import Job, TaskGroup
 
 IMAGES_FORMAT = 10
+IMAGE_MOUNTS_FORMAT = 11
+DATA_DIRECTORY = "/data"
+"""The directory of an image that `image_mount` mounts."""
 
 PREFIX = "nomadpy.internal/"
 """Starts every reference. The `.internal` domain is reserved, so no public registry has this name."""
@@ -149,3 +152,13 @@ def images_of_group(group: TaskGroup) -> Iterator[str]:
         image = (task.config or {}).get("image")
         if isinstance(image, str) and (bare := image.removeprefix("docker://")).startswith(PREFIX):
             yield bare
+    yield from mounted_images(group)
+
+
+def mounted_images(group: TaskGroup) -> Iterator[str]:
+    """Yield the images in the `image_mount` blocks of a group's Docker tasks."""
+    for task in group.tasks or ():
+        blocks = (task.config or {}).get("image_mount") if task.driver == "docker" else None
+        for block in blocks if isinstance(blocks, list) else [blocks]:
+            if isinstance(block, dict) and isinstance(block.get("image"), str):
+                yield block["image"]

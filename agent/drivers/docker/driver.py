@@ -52,6 +52,7 @@ from nomadpy.agent.drivers.docker.exec import run_command
 from nomadpy.agent.drivers.docker.exit_status import end_of, is_stop_signal
 from nomadpy.agent.drivers.docker.health import Health, health_of
 from nomadpy.agent.drivers.docker.image.images import Images
+from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
@@ -210,6 +211,7 @@ class DockerDriver:
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
         """See MakesReady: pull or load the image."""
         _, config = await self._checked(task)
+        await unpack_images(self._engine, self._images, task, config, preparing)
         image = await self._images.have(task, config, preparing)
         self._images.keep_for_start(image.id)
         fetched = {"image": image.id, "warning": image.warning}
@@ -289,6 +291,9 @@ class DockerDriver:
         sources = self._sources(task)
         body = await asyncio.to_thread(sources.secure, spec.body)
         await self._seeder.seed(task, config.seed_volumes, body)
+        if config.image_mount:
+            label = self._policy.volumes.selinuxlabel
+            await asyncio.to_thread(add_image_binds, body, task, config, label)
         container = await self._create(task, config, body)
         follows = self._collects(task)
         try:

@@ -134,9 +134,13 @@ class DockerEngine:
         params = {"all": str(int(stopped)), "filters": json.dumps({"label": [label]})}
         return await self._list("/containers/json", params)
 
-    async def create(self, name: str, body: dict[str, Any]) -> str:
+    async def create(
+        self, name: str, body: dict[str, Any], *, timeout_s: float = CALL_TIMEOUT_S
+    ) -> str:
         """Create a container and return its id."""
-        answer = await self._json("POST", "/containers/create", {"name": name}, body)
+        answer = await self._json(
+            "POST", "/containers/create", {"name": name}, body, timeout_s=timeout_s
+        )
         return str(answer["Id"])
 
     async def start(self, container: str) -> None:

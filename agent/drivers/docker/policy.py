@@ -198,6 +198,14 @@ class Mount(_Block, frozen=True, kw_only=True):
     volume_options: VolumeOptions = VolumeOptions()
 
 
+class ImageMount(_Block, frozen=True, kw_only=True):
+    """`image_mount`: the /data directory of a cluster image, or one file in it."""
+
+    image: str
+    target: str
+    file: str = ""
+
+
 class Healthchecks(_Block, frozen=True, kw_only=True):
     """`healthchecks`: settings for the image's built-in health check."""
 
@@ -230,6 +238,7 @@ class DockerTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     group_add: list[str] = []
     healthchecks: Healthchecks = Healthchecks()
     hostname: str = ""
+    image_mount: list[ImageMount] = []
     image_pull_timeout: str = ""
     init: bool = False
     interactive: bool = False

@@ -16,6 +16,10 @@ from nomadpy.agent.drivers.docker.container_config.labels import container_label
 from nomadpy.agent.drivers.docker.container_config.mounts import volume_target
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 
+__all__ = ["Seeder"]
+
+_COPY_TIMEOUT_S = 3600.0
+
 
 class Seeder:
     """Seeds one volume at a time per path, so that no task starts with another's unfinished copy."""
@@ -47,15 +51,22 @@ class Seeder:
                 return
         except OSError as cause:
             raise DriverError(f"cannot seed the volume at {target}: {cause}") from cause
-        bind = {"Name": "local", "Options": {"type": "none", "o": "bind", "device": source}}
-        mount = {"Type": "volume", "Target": target, "VolumeOptions": {"DriverConfig": bind}}
-        request = {
-            "Image": image,
-            "Entrypoint": ["/never-started"],
-            "Labels": container_labels(task, []),
-            "HostConfig": {"NetworkMode": "none", "Mounts": [mount]},
-        }
-        await self._engine.remove(await self._engine.create("", request))
+        await copy_from_image(self._engine, task, image, target, source)
+
+
+async def copy_from_image(
+    engine: DockerEngine, task: TaskConfig, image: str, path: str, directory: str
+) -> None:
+    """Copy the image's files at `path` into an empty host directory. Raises DriverError."""
+    bind = {"Name": "local", "Options": {"type": "none", "o": "bind", "device": directory}}
+    mount = {"Type": "volume", "Target": path, "VolumeOptions": {"DriverConfig": bind}}
+    request = {
+        "Image": image,
+        "Entrypoint": ["/never-started"],
+        "Labels": container_labels(task, []),
+        "HostConfig": {"NetworkMode": "none", "Mounts": [mount]},
+    }
+    await engine.remove(await engine.create("", request, timeout_s=_COPY_TIMEOUT_S))
 
 
 def _source_of(target: str, body: dict[str, Any]) -> str:

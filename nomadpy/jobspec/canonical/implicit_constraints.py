@@ -8,13 +8,18 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec import vault_paths
-from nomadpy.models.images import images_of_group
+from nomadpy.models.images import images_of_group, mounted_images
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE
-from nomadpy.models.nodes.node import CLUSTER_IMAGES, CONNECT_LISTENERS, FEATURES_ATTRIBUTE
+from nomadpy.models.nodes.node import (
+    CLUSTER_IMAGES,
+    CONNECT_LISTENERS,
+    FEATURES_ATTRIBUTE,
+    IMAGE_MOUNTS,
+)
 
 SERVICE_DISCOVERY = Constraint(
     l_target="${attr.nomad.service_discovery}", r_target="true", operand="="
@@ -25,6 +30,9 @@ LISTENERS = Constraint(
 )
 IMAGES = Constraint(
     l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=CLUSTER_IMAGES, operand="set_contains"
+)
+_IMAGE_MOUNTS = Constraint(
+    l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=IMAGE_MOUNTS, operand="set_contains"
 )
 VIRTUAL_NAMES = Constraint(l_target="${attr.consul.resolve_dns}", r_target="true", operand="=")
 CLUSTER_NETWORK = Constraint(l_target=f"${{attr.{BACKEND_ATTRIBUTE}}}", operand="is_set")
@@ -93,6 +101,8 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         require(LISTENERS)
     if any(images_of_group(group)):
         require(IMAGES)
+    if any(mounted_images(group)):
+        require(_IMAGE_MOUNTS)
     if any(service.transparent_proxy for service in _services(group)):
         require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):

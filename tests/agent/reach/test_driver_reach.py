@@ -119,6 +119,8 @@ DOCKER = [
     Confined({"tmpfs": ["/x"]}, "Tmpfs"),
     # It writes only to volumes that the task may write to.
     Confined({"seed_volumes": ["/x"]}),
+    # Only images of the task's namespace. test_image_mounts.py covers symlinks in them.
+    Confined({"image_mount": [{"image": f"nomadpy.internal/x@sha256:{0:064}", "target": "/x", "file": "f"}]}),
     # The shared image cache. test_docker_images.py covers private_images against a registry.
     Denied({"load": "image.tar"}, "allow_image_load", by_default=False),
     Confined({"image": "other", "force_pull": True, "image_pull_timeout": "1s"}),

@@ -332,3 +332,18 @@ async def test_an_invalid_manifest_is_rejected(tmp_path, change, error):
         image.manifest = msgspec.structs.replace(image.manifest, **change)
         with pytest.raises(InvalidRequestError, match=error):
             await cluster.begin(image)
+
+
+async def test_a_mounted_image_must_exist_and_is_kept_like_a_tasks_own(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        files = Built(b"files")
+        spec = job(
+            config={"image": "web", "image_mount": [{"image": files.reference, "target": "/x"}]}
+        )
+        spec["TaskGroups"][0]["Tasks"][0]["Driver"] = "docker"
+        with pytest.raises(ValidationError, match="not found in namespace"):
+            await cluster.call(jobs.REGISTER, calls.JobWrite(job=spec))
+        await cluster.push(files)
+        await cluster.call(jobs.REGISTER, calls.JobWrite(job=spec))
+        await asyncio.sleep(UNUSED_S + 60)
+        assert cluster.files() == set(files.data.values())

@@ -8,6 +8,7 @@ from nomadpy.agent.drivers.config_schema import decode, problems, seconds
 from nomadpy.agent.drivers.docker.policy import (
     DockerTaskConfig,
 )
+from nomadpy.models.images import parse_reference
 
 
 def config_errors(config: dict[str, Any]) -> list[str]:
@@ -38,6 +39,17 @@ def config_errors(config: dict[str, Any]) -> list[str]:
             found.append(f"mount {mount.target}: a tmpfs mount cannot have a source")
         if mount.type == "bind" and not mount.source:
             found.append(f"mount {mount.target}: a bind mount requires a source")
+    for files in parsed.image_mount:
+        if parse_reference(files.image) is None:
+            found.append(
+                f"image_mount {files.target}: image must be a reference that `nomadpy image push` prints"
+            )
+        if not files.target.startswith("/") or ":" in files.target:
+            found.append(f"image_mount {files.target}: target must be absolute and have no colon")
+        if files.file == ".." or {"/", ":", "\0"} & set(files.file):
+            found.append(
+                f"image_mount {files.target}: file must be a name without a slash or colon"
+            )
     for volume in parsed.volumes:
         if not 2 <= len(volume.split(":")) <= 3:
             found.append(f"volume {volume!r} must be HOST:CONTAINER or HOST:CONTAINER:MODE")
