@@ -6,6 +6,8 @@ attached policy has a rule for.
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from nomadpy.acl.compiled import CompiledRights, KeyRules
@@ -13,6 +15,8 @@ from nomadpy.acl.permissions import Rights
 from nomadpy.models.access.acl import JobACL
 
 OF_JOBS = "nomad/jobs"
+RELEASE_SUFFIX = re.compile(r"/~[0-9a-f]{12}\Z")
+"""Follows a group's path in the variable that holds the files and secrets of one release."""
 _OPERATIONS = ("list", "read")
 
 
@@ -48,6 +52,7 @@ class WorkloadRights:
         # What all jobs share, then the job's own path, its group's and its task's.
         job = f"{OF_JOBS}/{workload.job_id}"
         group = f"{job}/{workload.group}"
+        self._group_path = group
         self._paths = {OF_JOBS, job, group, f"{group}/{workload.task}"}
 
     def allows(self, capability: str, place: str = "") -> bool:
@@ -60,7 +65,8 @@ class WorkloadRights:
 
     def allows_variable(self, namespace: str, path: str, operation: str) -> bool:
         """See Rights."""
-        own = namespace == self.namespace and path in self._paths and operation in _OPERATIONS
+        is_own_path = path in self._paths or RELEASE_SUFFIX.sub("", path) == self._group_path
+        own = namespace == self.namespace and is_own_path and operation in _OPERATIONS
         return own or self._policies.allows_variable(namespace, path, operation)
 
     def lists_variables(self, namespace: str) -> bool:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nomadpy.hcl.text_files import read_text
 from nomadpy.importers.source import Field, field_of
+from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import Cluster, ImageSource
 from nomadpy.jobspec.parsing.document import read_yaml_documents
 from nomadpy.jobspec.parsing.parse import checked_json
@@ -41,6 +42,16 @@ class Inputs:
     list_files: Callable[[str], list[str] | None] = lambda _: None
     """Returns the files below a directory, relative to it: none if it is missing, None if they cannot be copied."""
     _opened: int = 0
+    is_file: Callable[[str], bool] = lambda _: False
+    """Returns whether a path exists and is not a directory, without opening it."""
+    storage: Callable[[str], StackStorage] = lambda _: StackStorage()
+    """Returns what is known about the data of the project with this name."""
+    env_files: Sequence[str] = ()
+    """Replace a Compose project's `.env` file."""
+    profiles: Sequence[str] = ()
+    """Replace COMPOSE_PROFILES."""
+    services: Sequence[str] = ()
+    """Compose services that are active whatever their profiles are."""
 
     def content(self, path: str, named_by: Field | None = None) -> bytes:
         """The bytes of a file. Raises InvalidRequestError."""

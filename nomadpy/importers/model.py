@@ -78,18 +78,22 @@ class Mount(NamedTuple):
     """A directory mounted in a container.
 
     kind: `volume` (a host volume that the import creates), `member` (one such volume per instance), `external` (an
-    existing volume), `host` (a host path), `sandbox` (a path in the task's directory), or `scratch` (a directory that
-    lasts as long as the allocation).
+    existing volume), `host` (a host path), `sandbox` (a path in the task's directory), `scratch` (a directory that
+    lasts as long as the allocation), or `image` (read-only files in a cluster image).
     original: its name in the source files, if `source` is normalized. A volume without a target is not mounted.
     """
 
-    kind: Literal["volume", "member", "external", "host", "scratch", "sandbox"]
+    kind: Literal["volume", "member", "external", "host", "scratch", "sandbox", "image"]
     source: str
     target: str
     read_only: bool = False
     original: str = ""
     seeded: bool = False
     """Whether an empty volume starts with the image's files."""
+    file: str = ""
+    """The one file to mount from an `image`."""
+    size_bytes: int = 0
+    """The disk space that an `image` takes in the allocation."""
 
 
 class CsiVolume(NamedTuple):

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.volumes import wait_until_offered
-from nomadpy.importers.jobs.csi_volumes import NeededVolume
+from nomadpy.importers.jobs.csi_volumes import MAX_MEMBERS, NeededVolume
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, STACK_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet
+from nomadpy.importers.model import Rule
+from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes
+from nomadpy.stacks.release_files import release_variables
+from nomadpy.stacks.requests import create_namespace, find, host_volumes, job_versions
 
 Row = dict[str, Any]
 Report = Callable[[str], None]
@@ -53,13 +57,31 @@ class Applied(NamedTuple):
 
 
 def apply_stack(
-    client: Client, stack: Stack, *, prune: bool, report: Report, preview: Preview | None = None
+    client: Client,
+    stack: Stack,
+    *,
+    prune: bool,
+    report: Report,
+    preview: Preview | None = None,
+    before_register: Callable[[], None] | None = None,
+    keep: Collection[str] = (),
+    namespace: str = "",
 ) -> Applied:
-    """Create or update a stack. Raises CliError."""
-    namespaces = sorted({job.namespace for job in stack.jobs})
-    new = [one for one in namespaces if _find(client, f"/v1/namespace/{escaped(one)}", one) is None]
+    """Create or update a stack. Raises CliError.
+
+    before_register: runs once the volumes exist. keep: the IDs of jobs that `stack` omits but that are not obsolete.
+    namespace: where to prune if `stack` has no jobs.
+    """
+    namespaces = sorted({job.namespace for job in stack.jobs} or {namespace} - {""})
+    new = [
+        candidate
+        for candidate in namespaces
+        if find(client, f"/v1/namespace/{escaped(candidate)}", candidate) is None
+    ]
     present = [job for one in namespaces if one not in new for job in listed_jobs(client, one)]
-    left = _left_over(stack, present)
+    left = [
+        job for job in _left_over(stack, present) if (job.get("ParentID") or job["ID"]) not in keep
+    ]
     pruned = left if prune else []
     _check_secrets(client, stack, new)
     check_nodes(client, stack, report)
@@ -70,6 +92,8 @@ def apply_stack(
         preview(plans)
     try:
         _prepare(client, stack, new, report)
+        if before_register is not None:
+            before_register()
         remove(client, pruned, report)
         registered = [(job, _register(client, job, report)) for job in stack.jobs]
     except CliError as error:
@@ -83,24 +107,52 @@ def remove(client: Client, jobs: list[Row], report: Report) -> None:
     """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
     for stub in sorted(jobs, key=lambda one: bool(one.get("ParentID"))):
         path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
-        job = None if stub.get("ParentID") else _find(client, path, stub["Namespace"])
+        imported = not stub.get("ParentID") and JOB_FILE_KEY not in (stub.get("Meta") or {})
+        variables = _imported_variables(client, stub) if imported else []
         client.delete(path, {**where, "purge": True}, doing="removing job")
-        imported = JOB_FILE_KEY not in (stub.get("Meta") or {})
-        for group in job["TaskGroups"] if job and imported else ():
-            variable = Variables(stub["Namespace"], stub["ID"], group["Name"]).imported_path
-            if variable in str(group["Tasks"]):
-                client.delete(f"/v1/var/{variable}", where, doing="removing secrets")
+        for variable in variables:
+            client.delete(f"/v1/var/{variable}", where, doing="removing secrets")
         report(f'Removed job "{one_line(stub["ID"])}"')
 
 
-def _find(client: Client, path: str, namespace: str) -> Row | None:
-    try:
-        found: Row = client.get(path, {"namespace": namespace}, doing=f"reading {path}")
-    except ApiError as error:
-        if error.code != 404:
-            raise
-        return None
-    return found
+def add_instance_volumes(client: Client, job: Row, group_name: str, report: Report) -> None:
+    """Create the per-instance volumes that an imported job lacks after scaling up. Raises CliError."""
+    if not stack_name(job) or JOB_FILE_KEY in job["Meta"]:
+        return
+    for group in (group for group in job["TaskGroups"] if group["Name"] == group_name):
+        requests = [
+            request
+            for request in (group.get("Volumes") or {}).values()
+            if request["Type"] == "host"
+        ]
+        own = [request["Source"] for request in requests if request["PerAlloc"]]
+        if not own:
+            return
+        existing = {volume["Name"] for volume in host_volumes(client, job["Namespace"])}
+        shared = existing & {request["Source"] for request in requests}
+        rules = frozenset(
+            Rule(rule["LTarget"][2:-1], rule["Operand"], rule["RTarget"])
+            for rule in group.get("Constraints") or ()
+            if rule["LTarget"].startswith("${") and "distinct" not in rule["Operand"]
+        ) | {Rule(f"attr.driver.{task['Driver']}", "is_set") for task in group["Tasks"]}
+        # A gap is a lost volume, which must not silently become an empty one.
+        indexes = [index_of(name) for name in existing if name.partition("[")[0] in own]
+        first_new = max(indexes, default=-1) + 1
+        for index in range(first_new, min(group["Count"], MAX_MEMBERS)):
+            names = frozenset({*shared, *(f"{name}[{index}]" for name in own)})
+            _create_volumes(client, VolumeSet(job["Namespace"], names, rules, False), report)
+
+
+def _imported_variables(client: Client, stub: Row) -> list[str]:
+    versions = job_versions(client, stub["Namespace"], stub["ID"])
+    paths = {
+        variable["Path"] for job in versions[:1] for variable in release_variables(client, job)
+    }
+    for group in (group for job in versions for group in job["TaskGroups"]):
+        path = Variables(stub["Namespace"], stub["ID"], group["Name"]).imported_path
+        if path in str(group["Tasks"]):
+            paths.add(path)
+    return sorted(paths)
 
 
 def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
@@ -126,7 +178,7 @@ def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
 def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
     commands = []
     for one in (one for one in stack.variables if one.supplied):
-        stored = _find(client, f"/v1/var/{one.supplied_path}", one.namespace)
+        stored = find(client, f"/v1/var/{one.supplied_path}", one.namespace)
         if stored is None or not one.supplied <= set(stored["Items"]):
             if one.namespace in new_namespaces:
                 commands.append(f"nomadpy namespace apply {shlex.quote(one.namespace)}")
@@ -157,8 +209,8 @@ def _plan(client: Client, job: JobText, pruned: list[Row]) -> Row:
 
 def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Report) -> None:
     for name in new_namespaces:
-        client.put(f"/v1/namespace/{escaped(name)}", {"Name": name}, doing="creating namespace")
-        report(f'Created namespace "{name}"')
+        if create_namespace(client, name):
+            report(f'Created namespace "{name}"')
     for together in stack.volumes:
         _create_volumes(client, together, report)
     for needed in stack.csi_volumes:
@@ -202,7 +254,7 @@ def _create_volumes(client: Client, together: VolumeSet, report: Report) -> None
 
 def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> None:
     path = f"/v1/volume/csi/{escaped(needed.id)}"
-    if _find(client, path, needed.namespace) is None:
+    if find(client, path, needed.namespace) is None:
         client.put(
             path if needed.volume.external_id else f"{path}/create",
             {"Volumes": [needed.request()]},
@@ -214,12 +266,13 @@ def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> 
 
 def _pool_of(client: Client, namespace: str) -> str:
     """Return the node pool for imported jobs, which do not specify one."""
-    found = _find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
+    found = find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
     return str((found.get("NodePoolConfiguration") or {}).get("Default") or "default")
 
 
 def _register(client: Client, job: JobText, report: Report) -> Row:
-    body = {"Job": job.job, "Submission": job.submission or {"Source": job.text, "Format": "hcl2"}}
+    generated = {"Source": job.text, "Format": "hcl2"} if job.text else None
+    body = {"Job": job.job, "Submission": job.submission or generated}
     answer = client.put(
         "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
     )
@@ -230,7 +283,7 @@ def _register(client: Client, job: JobText, report: Report) -> Row:
 def deployment_after(client: Client, job: JobText, response: Row) -> str:
     """Return the deployment that a job with dependencies gained after its first evaluation, which only waits, or ""."""
     if any(group.get("DependsOn") for group in job.job["TaskGroups"]):
-        latest = _find(client, f"/v1/job/{job.id}/deployment", job.namespace)
+        latest = find(client, f"/v1/job/{job.id}/deployment", job.namespace)
         if latest and latest["CreateIndex"] > response["EvalCreateIndex"]:
             return str(latest["ID"])
     return ""

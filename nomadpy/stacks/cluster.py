@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS
@@ -12,14 +12,16 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.importers.docker_needs import CAPS, PRIVILEGED, VOLUMES, Need, needs_of
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import Cluster
+from nomadpy.models.images import PREFIX
 from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.requests import readable
 
 Row = dict[str, Any]
 
 
 def has_network(client: Client) -> bool | None:
     """Return whether new allocations can join the cluster network, or None if the token cannot tell. Raises CliError."""
-    status = _readable(client, "/v1/network/status")
+    status = readable(client, "/v1/network/status")
     if status is None:
         return None
     # Nodes keep their tunnels after `network disable`, for the allocations that still use them.
@@ -41,13 +43,55 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
             f"{cause}, so services connect through upstreams: only on known TCP ports, "
             "and without network isolation."
         )
-    found = _readable(client, f"/v1/namespace/{escaped(namespace)}")
+    found = readable(client, f"/v1/namespace/{escaped(namespace)}")
     sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in _docker_nodes(client) or ()]
     # Quotas do not count borrowed memory.
     if found is None or found.get("Quota") or not sizes:
         return Cluster(bool(network))
     # A power of two, so that small differences between nodes do not change the jobs.
     return Cluster(bool(network), borrow_mb=1 << max(0, min(sizes).bit_length() - 2))
+
+
+def supports_release_files(client: Client, namespace: str) -> bool:
+    """Whether the cluster has log format 11, which brings `image_mount` and per-release variables.
+
+    Tokens that deploy often cannot read the format, but they can validate a job that needs it.
+    """
+    image = f"{PREFIX}probe@sha256:{'0' * 64}"
+    config = {"image": "probe", "image_mount": [{"image": image, "target": "/probe"}]}
+    group = {"Name": "probe", "Tasks": [{"Name": "probe", "Driver": "docker", "Config": config}]}
+    if readable(client, f"/v1/namespace/{escaped(namespace)}") is None:
+        namespace = "default"
+    job = {"ID": "nomadpy-probe", "Namespace": namespace, "TaskGroups": [group]}
+    try:
+        result = client.put("/v1/validate/job", {"Job": job}, {"namespace": namespace})
+    except ApiError as error:
+        if error.code != 403:
+            raise
+        return False
+    return f"{image} not found" in (result.get("Error") or "")
+
+
+def may_mount(client: Client, namespace: str, volumes: Collection[str]) -> bool:
+    """Whether the token may mount these host volumes.
+
+    Only a registration checks that, so this submits a job without tasks, which the servers always reject.
+    """
+    requests = {name: {"Name": name, "Type": "host", "Source": name} for name in sorted(volumes)}
+    groups = [{"Name": "probe", "Volumes": requests}]
+    job = {"ID": "nomadpy-probe", "Namespace": namespace, "TaskGroups": groups}
+    try:
+        client.put("/v1/jobs", {"Job": job}, {"namespace": namespace})
+    except ApiError as error:
+        return error.code != 403
+    return True
+
+
+def node_architecture(client: Client) -> str:
+    """Return the CPU architecture of a node that runs Docker, or amd64 if the token cannot tell."""
+    nodes = _docker_nodes(client)
+    node = readable(client, f"/v1/node/{nodes[0]['ID']}") if nodes else None
+    return str(((node or {}).get("Attributes") or {}).get("cpu.arch", "amd64"))
 
 
 def check_nodes(client: Client, stack: Stack, report: Callable[[str], None]) -> None:
@@ -103,7 +147,7 @@ def _needs(group: Row) -> list[Need]:
 
 
 def _docker_nodes(client: Client) -> list[Row] | None:
-    nodes = _readable(client, "/v1/nodes", resources=True)
+    nodes = readable(client, "/v1/nodes", resources=True)
     if nodes is None:
         return None
     return [
@@ -112,12 +156,3 @@ def _docker_nodes(client: Client) -> list[Row] | None:
         if node["Status"] == "ready"
         and ((node["Drivers"] or {}).get("docker") or {}).get("Healthy")
     ]
-
-
-def _readable(client: Client, path: str, **query: Any) -> Any:
-    try:
-        return client.get(path, query, doing=f"reading {path}")
-    except ApiError as error:
-        if error.code not in (403, 404):
-            raise
-        return None

@@ -23,7 +23,7 @@ WITH_COMMANDS = [
 LONG = ("vault.md", "web-app.md")
 # Only what runs all tests, these included, or needs files outside the repository.
 NOT_RUN = {
-    "docs/how-to/compose.md": 1,
+    "docs/how-to/compose.md": 2,
     "docs/how-to/volume-backups.md": 1,
     "README.md": 2,
     "CONTRIBUTING.md": 1,

@@ -183,7 +183,7 @@ def test_a_stack_is_updated_and_pruned_and_keeps_its_data(
     wait_for_lines(cluster, cli, "kept", ["12"])
     cli("stack", "deploy", "--prune", "-c", compose_file(tmp_path, "b", "3"), "kept")
     wait_for_lines(cluster, cli, "kept", ["123"])
-    assert cli("stack", "ls").split()[3:] == ["kept", "default", "kept-b"]
+    assert cli("stack", "ls").split()[4:7] == ["kept", "default", "kept-b"]
 
 
 def test_a_stack_that_is_refused_changes_nothing(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import shlex
@@ -14,22 +15,33 @@ from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, now_ns, say, warn
 from nomadpy.cli.progress.follow import Follower
+from nomadpy.cli.stacks.conversion import Conversion
+from nomadpy.cli.stacks.plan import ALLOW_DATA_LOSS, Plan
+from nomadpy.cli.stacks.release import StackRelease
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
-from nomadpy.importers.registry import FORMATS, convert
+from nomadpy.importers.registry import ALIASES, FORMATS, convert
 from nomadpy.importers.report import NOT_TAKEN, Finding
+from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import Cluster
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, Row, apply_stack, deployment_after, supply_command
 from nomadpy.stacks.cluster import describe, has_network
+from nomadpy.stacks.deployed import read_stack
 
 MAX_COPIED_ENTRIES = 100
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
 APPLYING = (
     Flag("detach", "Exit after registering the jobs instead of monitoring them."),
     Flag("prune", "Remove jobs in the stack that are no longer defined in the files."),
+    Flag(
+        "map-host-dirs",
+        "Replace the absolute host data directories in a Compose file with volumes. Sockets, devices, "
+        "single files and system directories stay host paths.",
+    ),
+    ALLOW_DATA_LOSS,
     STRICT,
 )
 
@@ -62,7 +74,9 @@ def import_(call: Call) -> int:
     options = call.options
     if not options.on("apply") and (options.on("prune") or options.on("detach")):
         raise UsageError("-prune and -detach require -apply")
-    stack = converted(call, call.operand(), call.operands[1:], options.text("name"))
+    stack = converted(
+        call, call.operand(), call.operands[1:], options.text("name"), live=options.on("apply")
+    )
     if options.text("out"):
         _write(stack, options.text("out"))
     if options.on("apply"):
@@ -87,8 +101,10 @@ def import_(call: Call) -> int:
     return 0
 
 
-def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
-    """Convert the files and print the report. Raises CliError."""
+def converted(
+    call: Call, format_: str, paths: list[str], name: str, *, live: bool = False
+) -> Stack:
+    """Convert the files and print the report. live: keep the deployed stack's mounts. Raises CliError."""
     inputs = import_inputs(call, paths, name)
     semantics = call.options.text("semantics")
     if semantics and (semantics not in ("compose", "swarm") or format_.lower() != "compose"):
@@ -105,6 +121,14 @@ def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
                 "so the jobs get no network_policy blocks."
             )
         inputs.cluster = Cluster(bool(network))
+    is_compose = ALIASES.get(format_.lower(), format_.lower()) == "compose"
+    if call.options.on("map-host-dirs") and not is_compose:
+        raise UsageError("-map-host-dirs applies only to the compose format")
+    if live and is_compose:
+        conversion = Conversion(call, inputs)
+        draft, report = conversion.draft()
+        show_report(call, report)
+        return conversion.finish(draft)
     try:
         stack, report = convert(format_, inputs)
     except NomadError as error:
@@ -115,10 +139,28 @@ def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
 
 def import_inputs(call: Call, paths: list[str], name: str) -> Inputs:
     """Return the inputs for importing local files. Raises UsageError."""
+    return Inputs(
+        paths,
+        # The files may be converted several times, and a pipe can be read only once.
+        functools.cache(_load),
+        now_ns(),
+        name,
+        single_namespace(call),
+        os.environ,
+        list_files=_list_files,
+        is_file=lambda path: os.path.exists(path) and not os.path.isdir(path),
+        storage=lambda _: StackStorage(map_host_dirs=call.options.on("map-host-dirs")),
+        env_files=call.options.many("env-file"),
+        profiles=call.options.many("profile"),
+    )
+
+
+def single_namespace(call: Call) -> str:
+    """Return the command's namespace, or "" if it has none. Raises UsageError."""
     namespace = settings_from(call.options).namespace
     if namespace == "*":
         raise UsageError("Specify a single namespace instead of *")
-    return Inputs(paths, _load, now_ns(), name, namespace, os.environ, list_files=_list_files)
+    return namespace
 
 
 def show_report(call: Call, report: list[Finding]) -> None:
@@ -209,16 +251,29 @@ def _write(stack: Stack, folder: str) -> None:
 
 def apply(call: Call, stack: Stack) -> int:
     """Apply a stack and monitor its jobs. Returns the exit code of `job run`."""
-    applied = apply_stack(call.client, stack, prune=call.options.on("prune"), report=say)
+    namespaces, release = sorted({job.namespace for job in stack.jobs}), None
+    if len(namespaces) == 1:
+        release = StackRelease(call, read_stack(call.client, namespaces[0], stack.name), stack)
+        applied = release.apply(_review)
+    else:
+        applied = apply_stack(call.client, stack, prune=call.options.on("prune"), report=say)
     warn_about(applied)
     followed = [] if call.options.on("detach") else applied.registered
     statuses = {
         _follow(call, job, response) for job, response in followed if response.get("EvalID")
     }
-    for namespace in sorted({job.namespace for job in stack.jobs}):
+    status = 1 if 1 in statuses else max(statuses, default=0)
+    if release is not None:
+        release.conclude(status)
+    for namespace in namespaces:
         hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's allocations, run: {hint}")
-    return 1 if 1 in statuses else max(statuses, default=0)
+    return status
+
+
+def _review(plan: Plan) -> None:
+    plan.check()
+    plan.show_losses()
 
 
 def warn_about(applied: Applied) -> None:

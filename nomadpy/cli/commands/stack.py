@@ -9,10 +9,15 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.importing import APPLYING, apply, converted
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
-from nomadpy.cli.core.output import age, say, short, table
+from nomadpy.cli.core.output import age, say, section, short, table
 from nomadpy.cli.files.application import COMPOSE_FILES
+from nomadpy.cli.stacks.release import read_history, services_table
+from nomadpy.cli.stacks.removal import close_record
 from nomadpy.importers.model import slug
 from nomadpy.stacks.apply import Row, listed_jobs, remove, stack_name
+from nomadpy.stacks.deployed import StackState, read_stack
+
+_WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
 
 
 @command(
@@ -40,28 +45,31 @@ def deploy(call: Call) -> int:
     paths = paths or [one for one in COMPOSE_FILES if os.path.exists(one)][:1]
     if not paths:
         raise UsageError("No compose.yaml in the current directory. Specify a file with -c.")
-    return apply(call, converted(call, "compose", paths, name))
+    return apply(call, converted(call, "compose", paths, name, live=True))
 
 
-@command("stack ls [options]", "List stacks and their jobs.", flags=(JSON,))
+@command("stack ls [options]", "List stacks with their jobs and health.", flags=(JSON,))
 def list_(call: Call) -> int:
     """List stacks."""
-    stacks: dict[tuple[str, str], list[str]] = {}
+    stacks: dict[tuple[str, str], list[Row]] = {}
     for job in listed_jobs(call.client):
         if stack_name(job) and not job.get("ParentID"):
-            stacks.setdefault((stack_name(job), job["Namespace"]), []).append(job["ID"])
-    rows = [(*key, jobs) for key, jobs in sorted(stacks.items())]
-    if not call.formatted(
-        [dict(zip(("Name", "Namespace", "Jobs"), row, strict=True)) for row in rows]
-    ):
-        shown = [(name, namespace, ", ".join(jobs)) for name, namespace, jobs in rows]
-        say(table("Name|Namespace|Jobs", shown) if rows else "No stacks")
+            stacks.setdefault((stack_name(job), job["Namespace"]), []).append(job)
+    rows = [
+        (*key, [job["ID"] for job in jobs], _health(jobs)) for key, jobs in sorted(stacks.items())
+    ]
+    columns = ("Name", "Namespace", "Jobs", "Health")
+    if not call.formatted([dict(zip(columns, row, strict=True)) for row in rows]):
+        shown = [
+            (name, namespace, ", ".join(jobs), health) for name, namespace, jobs, health in rows
+        ]
+        say(table("|".join(columns), shown) if rows else "No stacks")
     return 0
 
 
 @command(
     "stack ps [options] <stack>",
-    "List a stack's allocations.",
+    "List a stack's allocations, and each service's release and health.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
 )
@@ -69,7 +77,8 @@ def ps(call: Call) -> int:
     """List a stack's allocations, including a row for each job that has none."""
     found: list[Row] = []
     rows: list[tuple[object, ...]] = []
-    for job in _jobs_of(call, call.operand()):
+    jobs = _jobs_of(call, call.operand())
+    for job in jobs:
         path = f"/v1/job/{escaped(job['ID'])}/allocations"
         allocs = (
             call.client.get(path, {"namespace": job["Namespace"]}, doing="listing allocations")
@@ -87,6 +96,10 @@ def ps(call: Call) -> int:
             rows.append(("-", job["ID"], "-", "-", "-", status, age(job["SubmitTime"])))
     if not call.formatted(found):
         say(table("ID|Name|Node|Version|Desired|Status|Created", rows))
+        for state in _states(call, jobs):
+            section(
+                "Services", services_table(call.client, state, read_history(call.client, state))
+            )
     return 0
 
 
@@ -98,12 +111,33 @@ def ps(call: Call) -> int:
 )
 def rm(call: Call) -> int:
     """Remove stacks, looking them all up before removing any."""
-    remove(
-        call.client,
-        [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)],
-        say,
-    )
+    jobs = [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)]
+    states = _states(call, jobs)
+    remove(call.client, jobs, say)
+    for state in states:
+        if kept := close_record(call.client, state):
+            say(f"Volumes are kept: {', '.join(kept)}")
     return 0
+
+
+def _health(jobs: list[Row]) -> str:
+    """Return the worst health among the jobs. A job that is scaled to zero has a reason, and is not a problem."""
+    healths = [job.get("Health") or {"State": "unknown"} for job in jobs]
+    states = {
+        health["State"]
+        for health in healths
+        if not (health["State"] == "stopped" and health["Reason"])
+    }
+    if "stopped" in states and len(states) > 1:
+        states.add("degraded")
+    return next(
+        (state for state in _WORST_FIRST if state in states), min(states, default="stopped")
+    )
+
+
+def _states(call: Call, jobs: list[Row]) -> list[StackState]:
+    stacks = sorted({(job["Namespace"], stack_name(job)) for job in jobs})
+    return [read_stack(call.client, namespace, name) for namespace, name in stacks]
 
 
 def _jobs_of(call: Call, name: str) -> list[Row]:

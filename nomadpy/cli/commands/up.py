@@ -5,15 +5,17 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable
-from functools import partial
-from typing import Any
 
-from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.importing import APPLYING, import_inputs, show_report, warn_about
-from nomadpy.cli.commands.job.diff import diff_lines
+from nomadpy.cli.commands.importing import (
+    APPLYING,
+    import_inputs,
+    show_report,
+    single_namespace,
+    warn_about,
+)
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import UsageError, many, text
+from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, say, table, warn
 from nomadpy.cli.files import job_file
@@ -21,20 +23,27 @@ from nomadpy.cli.files.application import application_files, is_compose
 from nomadpy.cli.files.hcl_job import VARIABLES, variables
 from nomadpy.cli.local_images import LocalImages
 from nomadpy.cli.progress.stack_rollout import follow_stack, stop_jobs
+from nomadpy.cli.stacks.conversion import Conversion
+from nomadpy.cli.stacks.plan import Plan
+from nomadpy.cli.stacks.release import StackRelease, rerun_exited
+from nomadpy.cli.stacks.removal import ActiveServices, close_record, delete_volumes
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.compose.storage import named_volumes
+from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.model import slug
-from nomadpy.importers.registry import convert
-from nomadpy.importers.report import Finding
-from nomadpy.importers.target import Cluster, ImageSource
+from nomadpy.importers.target import ImageSource
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.addresses import addresses_of
-from nomadpy.stacks.apply import Row, apply_stack, listed_jobs, remove, stack_name
+from nomadpy.stacks.apply import listed_jobs, remove, stack_name
 from nomadpy.stacks.cluster import check_nodes, describe
+from nomadpy.stacks.data_changes import discarded
+from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.job_files import stack_job
+from nomadpy.stacks.requests import tasks_of
+from nomadpy.stacks.selection import only, selected_jobs
 
 _Provide = Callable[[ImageSource], str]
-_HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")
+_COMPOSE_FLAGS = ("env-file", "profile", "reseed", "copy-volumes", "map-host-dirs")
 _WHICH = (
     many(
         "f",
@@ -43,57 +52,68 @@ _WHICH = (
         "path",
     ),
     text("name", "The stack name. Defaults to the Compose project or the directory name.", "stack"),
+    many(
+        "env-file",
+        "Read Compose variables from this file instead of .env. Can be repeated.",
+        "path",
+    ),
+    many(
+        "profile", "Enable a Compose profile, instead of COMPOSE_PROFILES. Can be repeated.", "name"
+    ),
     *VARIABLES,
 )
 
 
 @command(
-    "up [options]",
+    "up [options] [<service>...]",
     "Build the images of the application in the current directory with the local Docker, upload them to the "
-    "cluster, deploy the application as a stack, and print its URLs. No registry is needed.\n\n"
+    "cluster, deploy the application as a stack, and print its URLs. No registry is needed. With service names, "
+    "only those services and their dependencies are deployed.\n\n"
     "Compose files behave as they do in Docker Compose. In a job file, set a docker task's image to a "
     'directory, such as "." or "./web", to build it.',
-    flags=(*_WHICH, *APPLYING, VERBOSE),
+    flags=(
+        *_WHICH,
+        *APPLYING,
+        Flag("no-deps", "Do not deploy the dependencies of the named services."),
+        many(
+            "reseed",
+            "Start a mounted directory over from the local files, or a volume over from the image. "
+            "The previous volume is detached and kept. Can be repeated.",
+            "path or volume",
+        ),
+        Flag(
+            "copy-volumes",
+            "Copy in the Docker volumes of this machine's Compose project of the same name.",
+        ),
+        VERBOSE,
+    ),
+    operands=(0, None),
     examples=("nomadpy up", "nomadpy up -f compose.yaml -f compose.prod.yaml"),
 )
 def up(call: Call) -> int:
     """Build and deploy the application in the current directory."""
-    paths = application_files(call.options.many("f"))
-    if is_compose(paths):
-        namespace = import_inputs(call, paths, "").namespace or "default"
-        read = partial(_compose_stack, call, paths, describe(call.client, namespace, warn))
-    else:
-        read = partial(_job_stack, call, paths)
-    sources: list[ImageSource] = []
-
-    def collect(source: ImageSource) -> str:
-        sources.append(source)
-        return source.tag
-
-    # Find every problem in the files before spending minutes on a build.
-    draft, report = read(collect)
-    show_report(call, report)
-    check_nodes(call.client, draft, lambda _: None)
-    namespaces = sorted({job.namespace for job in draft.jobs})
-    if len(namespaces) > 1:
-        raise CliError(
-            f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
+    if call.operands and (call.options.many("reseed") or call.options.on("copy-volumes")):
+        raise UsageError(
+            "-reseed and -copy-volumes take no service names, because services can share a volume."
         )
-    _check_types(call, draft)
-    images = LocalImages(call, namespaces[0])
-    images.build_all(sources)
-    stack, _ = read(images.provide)
-    preview = partial(_prepare, call, stack)
-    applied = apply_stack(
-        call.client, stack, prune=call.options.on("prune"), report=say, preview=preview
-    )
+    paths = application_files(call.options.many("f"))
+    stack, defined = (_build_compose if is_compose(paths) else _build_jobs)(call, paths)
+    namespace = stack.jobs[0].namespace
+
+    def review(plan: Plan) -> None:
+        plan.show()
+        plan.check()
+        rerun_exited(call.client, plan)
+
+    release = StackRelease(call, read_stack(call.client, namespace, stack.name), stack, defined)
+    applied = release.apply(review)
     warn_about(applied)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
-    hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespaces[0])
+    release.conclude(status)
+    hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
     if status:
-        warn(
-            f'\nStack "{stack.name}" did not deploy; services that were rolled back keep running. To list its allocations, run: {hint}'
-        )
+        what = f" release {release.number}" if release.number else ""
+        warn(f'\nStack "{stack.name}" did not deploy{what}. To list its allocations, run: {hint}')
         return status
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
     if addresses := addresses_of(call.client, stack):
@@ -104,53 +124,136 @@ def up(call: Call) -> int:
 
 @command(
     "down [options]",
-    "Remove the application in the current directory from the cluster. Its volumes are kept.",
-    flags=_WHICH,
+    "Remove the application in the current directory from the cluster. Its volumes are kept unless you add -v.",
+    flags=(
+        *_WHICH,
+        Flag(
+            "v",
+            "Also delete the Compose project's named and anonymous volumes. External volumes and the "
+            "data of mounted directories are kept.",
+        ),
+        Flag("volumes", "An alias for -v."),
+    ),
     examples=("nomadpy down",),
 )
 def down(call: Call) -> int:
     """Remove the application in the current directory."""
-    name, namespaces = call.options.text("name"), {""}
-    if not name or call.options.many("f"):
-        paths = application_files(call.options.many("f"))
-        if is_compose(paths):
-            try:
-                name = Project(import_inputs(call, paths, name)).inputs.name
-            except NomadError as error:
-                raise CliError(f"{error.message}\nTo skip the files, use -name STACK.") from error
-        else:
-            stack, _ = _job_stack(call, paths, lambda source: source.tag)
-            name, namespaces = stack.name, {job.namespace for job in stack.jobs}
-    name = slug(name)
+    with_volumes = call.options.on("v") or call.options.on("volumes")
+    name, namespaces, active = _identify(call, with_volumes=with_volumes)
     listed = (job for one in sorted(namespaces) for job in listed_jobs(call.client, one))
     jobs = [job for job in listed if stack_name(job) == name]
-    if not jobs:
+    if not jobs and not with_volumes:
         say(f'Stack "{name}" is not running in this namespace.')
         return 0
+    namespaces = {job["Namespace"] for job in jobs} or {single_namespace(call) or "default"}
+    states = [read_stack(call.client, namespace, name) for namespace in sorted(namespaces)]
+    for state in states:
+        for job in state.jobs.values():
+            for loss in discarded(call.client, state, job, None):
+                warn(each_line([f"{loss.job}: {loss}"]))
     # A new instance must not start on a volume that an old one still writes to.
     stop_jobs(call, jobs)
     remove(call.client, jobs, say)
-    hint = proposed(call.client.settings, "volume status", [], namespace=jobs[0]["Namespace"])
-    say(f'Stack "{name}" is down. Volumes are kept; to list them, run: {hint}')
+    kept = []
+    for state in states:
+        try:
+            if with_volumes:
+                delete_volumes(call.client, state, active)
+        finally:
+            kept += close_record(call.client, state)
+    say(f'Stack "{name}" is down.')
+    if kept:
+        hint = proposed(call.client.settings, "volume delete", ["NAME"], namespace=min(namespaces))
+        say(f"Volumes are kept: {', '.join(kept)}. To delete one, run: {hint}")
     return 0
 
 
-def _compose_stack(
-    call: Call, paths: list[str], cluster: Cluster, provide: _Provide
-) -> tuple[Stack, list[Finding]]:
+def _identify(call: Call, *, with_volumes: bool) -> tuple[str, set[str], ActiveServices | None]:
+    """Return the stack's name, its namespaces, and the services whose volumes -v deletes."""
+    name = call.options.text("name")
+    if name and not call.options.many("f"):
+        return slug(name), {""}, None
+    paths = application_files(call.options.many("f"))
+    if not is_compose(paths):
+        stack = _job_stack(call, paths, lambda source: source.tag)
+        return stack.name, {job.namespace for job in stack.jobs}, ActiveServices(set(), set())
+    try:
+        project = Project(import_inputs(call, paths, name))
+        volumes = named_volumes(project) if with_volumes else set()
+        active = ActiveServices(set(map(slug, project.services)), volumes)
+        return slug(project.inputs.name), {""}, active
+    except NomadError as error:
+        raise CliError(f"{error.message}\nTo skip the files, use -name STACK.") from error
+
+
+def _build_compose(call: Call, paths: list[str]) -> tuple[Stack, set[str]]:
+    """Return the jobs to deploy, and the IDs of all jobs that the files define."""
     if call.options.many("var") or call.options.many("var-file"):
         raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
     inputs = import_inputs(call, paths, call.options.text("name"))
-    inputs.compose_semantics, inputs.cluster, inputs.provide_image = True, cluster, provide
-    try:
-        return convert("compose", inputs)
-    except CliError:
-        raise
-    except NomadError as error:
-        raise CliError(f"Error: {error.message}") from error
+    inputs.compose_semantics, inputs.services = True, call.operands
+    inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
+    conversion, sources = Conversion(call, inputs), _ImageSources()
+    whole, report = conversion.draft(sources.collect)
+    draft = _selected(call, whole)
+    if not call.options.on("prune") and conversion.state.jobs.keys() - {
+        job.id for job in whole.jobs
+    }:
+        # Running services of other profiles are left alone, but must stay in their peers' network policies.
+        inputs.services = [*call.operands, *conversion.state.deployed().mounts]
+        try:
+            whole, _ = conversion.draft(sources.collect)
+        except CliError as error:
+            inputs.services = call.operands
+            warn(f"{error}\nRunning services of other profiles may be cut off from the rest.")
+    show_report(call, report)
+    return conversion.finish(draft, sources.build(call, draft)), {job.id for job in whole.jobs}
 
 
-def _job_stack(call: Call, paths: list[str], provide: _Provide) -> tuple[Stack, list[Finding]]:
+def _build_jobs(call: Call, paths: list[str]) -> tuple[Stack, set[str]]:
+    """The same for job files."""
+    if given := [name for name in _COMPOSE_FLAGS if call.options.given.get(name)]:
+        raise UsageError(f"-{given[0]} applies only to Compose files.")
+    sources = _ImageSources()
+    whole = _job_stack(call, paths, sources.collect)
+    provide = sources.build(call, _selected(call, whole))
+    return _selected(call, _job_stack(call, paths, provide)), {job.id for job in whole.jobs}
+
+
+def _selected(call: Call, stack: Stack) -> Stack:
+    if not call.operands:
+        return stack
+    with_dependencies = not call.options.on("no-deps")
+    return only(stack, selected_jobs(stack, call.operands, with_dependencies=with_dependencies))
+
+
+class _ImageSources:
+    """Defers builds, so that every problem in the files is found before minutes are spent on one."""
+
+    def __init__(self) -> None:
+        self._sources: list[ImageSource] = []
+
+    def collect(self, source: ImageSource) -> str:
+        self._sources.append(source)
+        return source.tag
+
+    def build(self, call: Call, draft: Stack) -> _Provide:
+        """Check the draft, and build the images that its jobs use."""
+        check_nodes(call.client, draft, lambda _: None)
+        namespaces = sorted({job.namespace for job in draft.jobs})
+        if len(namespaces) > 1:
+            raise CliError(
+                f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
+            )
+        _check_types(call, draft)
+        tasks = (task for job in draft.jobs for _, task in tasks_of(job.job))
+        tags = {str((task.get("Config") or {}).get("image")) for task in tasks}
+        images = LocalImages(call, namespaces[0])
+        images.build_all(source for source in self._sources if source.tag in tags)
+        return lambda source: images.provide(source) if source.tag in tags else source.tag
+
+
+def _job_stack(call: Call, paths: list[str], provide: _Provide) -> Stack:
     folder = os.path.dirname(os.path.abspath(paths[0]))
     stack = Stack(slug(call.options.text("name") or os.path.basename(folder)), [], [], [])
     for path in paths:
@@ -168,7 +271,7 @@ def _job_stack(call: Call, paths: list[str], provide: _Provide) -> tuple[Stack, 
                 f'Two files define the job "{job.id}". Choose one with -f {shlex.quote(path)}.'
             )
         stack.jobs.append(job)
-    return stack, []
+    return stack
 
 
 def _check_types(call: Call, stack: Stack) -> None:
@@ -184,40 +287,3 @@ def _check_types(call: Call, stack: Stack) -> None:
                 f'No changes were made: job "{job.id}" would change from {old["Type"]} to {new}, '
                 f"which a rolling update cannot do. Remove it first (its volumes are kept): {hint}"
             )
-
-
-def _masked(part: Any) -> Any:
-    """Return a diff without the values that often come from a file of secrets, such as `.env`."""
-    if isinstance(part, list):
-        return [_masked(one) for one in part]
-    if not isinstance(part, dict):
-        return part
-    if str(part.get("Name")).lower().startswith(_HIDDEN):
-        return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
-    return {key: _masked(value) for key, value in part.items()}
-
-
-def _prepare(call: Call, stack: Stack, plans: list[tuple[JobText, Row]]) -> None:
-    """Print the plan. Then stop the unchanged jobs that have exited, so that registering them runs them again."""
-    exited = {
-        job["ID"]
-        for job in listed_jobs(call.client, stack.jobs[0].namespace)
-        if job["Status"] == "dead" and not job["Stop"]
-    }
-    say(f'Plan for stack "{stack.name}":')
-    again = []
-    for job, plan in plans:
-        diff = plan.get("Diff") or {"Type": "Added"}
-        action = {"Added": "create", "None": "unchanged"}.get(diff["Type"], "update")
-        if action == "unchanged" and job.id in exited:
-            action = "run again"
-            again.append(job)
-        lines = [f"{job.id}: {action}"]
-        if action == "update":
-            lines += (
-                f"  {one}" for one in diff_lines(_masked(diff), whole=call.options.on("verbose"))
-            )
-        say(each_line(f"  {line}" for line in lines if line.strip()))
-    for job in again:
-        where = {"namespace": job.namespace}
-        call.client.delete(f"/v1/job/{escaped(job.id)}", where, doing=f'resetting job "{job.id}"')

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import copy
 import functools
+import hashlib
 import os.path
+from collections.abc import Sequence
 
 from nomadpy.importers.compose.merging import content_of, merge, normalize
 from nomadpy.importers.compose.variables import read_env, substitute
@@ -27,16 +29,25 @@ class Project:
         self._included: dict[str, str] = {}
         """The project directory of each included file."""
         self.variables = dict(inputs.environment)
-        dotenv = os.path.join(self.folder, ".env")
-        if inputs.size(dotenv):
-            self.variables = self.env_file(dotenv) | self.variables
+        self._mount_definitions: list[str] = []
+        dotenv, defaults = os.path.join(self.folder, ".env"), dict[str, str]()
+        for path in inputs.env_files or ([dotenv] if inputs.size(dotenv) else []):
+            defaults |= self.env_file(path)
+            self.variables = defaults | dict(inputs.environment)
         self.root = self._assemble(self._load(inputs.paths))
         inputs.reported.append(self.root)
         self.root.ignore("version", "name")
         named = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
         inputs.name = inputs.name or named or os.path.basename(os.path.abspath(self.folder))
         services = self.root["services"].entries()
-        self.services = {name: one for name, one in services.items() if self._is_active(one)}
+        wanted = _with_dependencies(services, inputs.services)
+        self.services = {
+            name: service
+            for name, service in services.items()
+            if self._is_active(service, name in wanted)
+        }
+        self.storage = inputs.storage(inputs.name)
+        self.storage.definitions = self._mount_definitions
 
     def scoped(self, name: str) -> str:
         """The name of a service or volume in the cluster."""
@@ -70,6 +81,7 @@ class Project:
         for document in documents:
             for holder in (document, *document["services"].entries().values()):
                 holder.ignore(*(key for key in holder.entries() if key.startswith("x-")))
+            self._mount_definitions.append(_mounts_digest(document))
             for one in document.walk():
                 if isinstance(one.value, str):
                     one.value = substitute(one.value, self.variables, one)
@@ -150,13 +162,39 @@ class Project:
         merged.file, merged.line, merged.path = service.file, service.line, service.path
         return merged
 
-    def _is_active(self, service: Field) -> bool:
-        active = {one.strip() for one in self.variables.get("COMPOSE_PROFILES", "").split(",")}
+    def _is_active(self, service: Field, is_wanted: bool) -> bool:
+        listed = ",".join(self.inputs.profiles) or self.variables.get("COMPOSE_PROFILES", "")
+        active = {profile.strip() for profile in listed.split(",")}
         profiles = service["profiles"].texts()
-        if profiles and not active.intersection([*profiles, "*"]):
-            service.skip("none of its profiles is in COMPOSE_PROFILES")
+        if profiles and not is_wanted and not active.intersection([*profiles, "*"]):
+            selector = "-profile" if self.inputs.profiles else "COMPOSE_PROFILES"
+            service.skip(f"none of its profiles is in {selector}")
             return False
         return True
+
+
+def _with_dependencies(services: dict[str, Field], names: Sequence[str]) -> set[str]:
+    tasks = set(map(slug, names))
+    wanted = [name for name in services if slug(name) in tasks]
+    for name in wanted:
+        for other, entry in services[name]["depends_on"].entries().items():
+            if other in services and other not in wanted and entry["required"].flag(True):
+                wanted.append(other)
+    return set(wanted)
+
+
+def _mounts_digest(document: Field) -> str:
+    """Return a value that changes when the user edits the file's mounts, but not when a variable changes."""
+    services = document["services"].entries().values()
+    sections = [
+        holder.entries()[key]
+        for holder in (document, *services)
+        for key in ("volumes", "tmpfs", "extends")
+        if key in holder.entries()
+    ]
+    fields = (field for section in sections for field in section.walk())
+    values = sorted((field.path, field.value) for field in fields if isinstance(field.value, str))
+    return hashlib.sha256(repr(values).encode()).hexdigest()[:8]
 
 
 def _adopt(root: Field, section: str, included: Field | None, entry: Field) -> None:

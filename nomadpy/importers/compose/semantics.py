@@ -85,7 +85,7 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
             group.update = Update(
                 extra=int(overlap),
                 healthy_s=0 if checked else _STARTUP_S,
-                revert=overlap,
+                revert=serves and not any(map(_has_declared_state, group.containers)),
                 fail_fast=True,
             )
 
@@ -99,8 +99,15 @@ def _report_clean_exit(service: Field, restart: Restart) -> None:
 
 def _has_exclusive_state(container: Container) -> bool:
     """Whether a second instance could corrupt the first one's data."""
+    return _has_declared_state(container) or any(
+        mount.kind == "member" for mount in container.mounts
+    )
+
+
+def _has_declared_state(container: Container) -> bool:
+    """Whether it has state other than anonymous volumes, which many stateless images declare too."""
     return bool(container.options.get("devices")) or any(
-        not one.read_only for one in container.mounts
+        not mount.read_only and mount.kind != "member" for mount in container.mounts
     )
 
 

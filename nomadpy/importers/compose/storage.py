@@ -2,33 +2,31 @@
 
 from __future__ import annotations
 
+import contextlib
 import os.path
 import posixpath
 import re
-from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
+from nomadpy.importers.compose.binds import (
+    MAX_CARRIED_BYTES,
+    MAX_COPIED_BYTES,
+    Bind,
+    Use,
+    stored_bytes,
+)
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.docker import NEEDS_VOLUMES
-from nomadpy.importers.model import Container, File, Mount, Secret, slug
-from nomadpy.importers.report import NOT_TAKEN
+from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
 from nomadpy.importers.source import Field
+from nomadpy.importers.stack_storage import base_name
+from nomadpy.runtime.errors import InvalidRequestError
 
-MAX_CARRIED_BYTES = 16 * 1024
-"""A mounted file up to this size is copied to the nodes."""
-MAX_COPIED_BYTES = 32 * 1024
-"""The same for a project directory, with Compose's semantics."""
-_PLACEHOLDERS = frozenset((".gitkeep", ".keep", ".gitignore"))
-"""Files that only keep an empty directory in git."""
-_CLOCK_FILES = ("/etc/localtime", "/etc/timezone")
+__all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "add_storage", "size_bytes"]
+
+_USES: WeakKeyDictionary[Project, list[Use]] = WeakKeyDictionary()
+_MODES = frozenset(("ro", "rw", "nocopy", "cached", "delegated", "consistent"))
 _FOLDERS = {"configs": "/", "secrets": "/run/secrets"}
 _SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
-
-
-class _Copy(NamedTuple):
-    """A project directory that is copied to the nodes."""
-
-    target: str
-    files: list[File]
 
 
 def size_bytes(field: Field) -> int:
@@ -43,15 +41,43 @@ def add_storage(project: Project, service: Field, container: Container) -> None:
     """Add what the service mounts. Of two mounts at one path the later one counts."""
     in_memory = {one.partition(":")[0]: one for one in service["tmpfs"].texts()}
     container.options["tmpfs"] = list(in_memory.values())
-    found = [_volume(project, entry, container) for entry in _last_at_each_path(service, "volumes")]
-    for section in _FOLDERS:
-        found += [_file(project, section, entry) for entry in _last_at_each_path(service, section)]
-    by_target = {one.target: one for one in found if one is not None}
-    container.files = [one for one in by_target.values() if isinstance(one, File)]
-    container.mounts = [one for one in by_target.values() if isinstance(one, Mount)]
-    container.files += [
-        file for one in by_target.values() if isinstance(one, _Copy) for file in one.files
-    ]
+    files = {
+        file.target: file
+        for section in _FOLDERS
+        for entry in _last_at_each_path(service, section)
+        for file in [_file(project, section, entry)]
+    }
+    for entry in _last_at_each_path(service, "volumes"):
+        if _target("volumes", entry) in files:
+            entry.read = True
+            continue
+        for item in _volume(project, service, entry, container):
+            if isinstance(item, File):
+                container.files.append(item)
+            else:
+                container.mounts.append(item)
+    container.files += files.values()
+    container.files.sort(key=lambda file: file.copied_with is not None)
+    if project.inputs.compose_semantics:
+        _add_image_volumes(project, service, container)
+
+
+def named_volumes(project: Project) -> set[str]:
+    """Return the cluster's names for the volumes that active services mount, except external ones."""
+    mounts = (
+        _parse(entry) for service in project.services.values() for entry in service["volumes"]
+    )
+    used = {mount.source for kind, mount in mounts if kind == "volume"}
+    return {
+        _cluster_name(project, name, volume)
+        for name, volume in project.root["volumes"].entries().items()
+        if name in used and not _is_external(volume)
+    }
+
+
+def anonymous_volume(stack: str, task: str, target: str) -> str:
+    """Return the name of the volume that keeps a task's data at a normalized container path."""
+    return slug(stack, "anon", identifier(task + target))
 
 
 def _last_at_each_path(service: Field, section: str) -> list[Field]:
@@ -72,11 +98,10 @@ def _target(section: str, entry: Field) -> str:
     return posixpath.join(_FOLDERS[section], name)
 
 
-def _volume(project: Project, entry: Field, container: Container) -> Mount | File | _Copy | None:
+def _parse(entry: Field) -> tuple[str, Mount]:
+    """Return the type of a `volumes` entry, and its paths and options as written."""
     if entry.is_text:
         source, target, modes = _short(entry)
-        if modes - {"ro", "rw", "nocopy", "cached", "delegated", "consistent"}:
-            entry.differs("only the ro and rw options are imported")
         read_only, no_copy = "ro" in modes, "nocopy" in modes
         kind = "bind" if source.startswith((".", "/", "~")) else "volume"
     else:
@@ -85,27 +110,99 @@ def _volume(project: Project, entry: Field, container: Container) -> Mount | Fil
         entry["bind"].accept(create_host_path="true")
         no_copy = entry["volume"]["nocopy"].flag()
     if kind == "bind":
-        return _bind(project, entry, Mount("host", source, target, read_only))
+        return kind, Mount("host", source, target, read_only)
+    return kind, Mount("volume", source, target, read_only, seeded=not (no_copy or read_only))
+
+
+def _volume(
+    project: Project, service: Field, entry: Field, container: Container
+) -> list[Mount] | list[File]:
+    kind, mount = _parse(entry)
+    if entry.is_text and _short(entry)[2] - _MODES:
+        entry.differs("only the ro and rw options are imported")
+    if kind == "bind":
+        uses, used = _bind_uses(project), stored_bytes(container.files)
+        return Bind(project, entry, mount, uses=uses, used_bytes=used).convert()
     if kind == "tmpfs":
         size = size_bytes(entry["tmpfs"]["size"])
-        container.options["tmpfs"].append(f"{target}:size={size}" if size else target)
+        container.options["tmpfs"].append(f"{mount.target}:size={size}" if size else mount.target)
     elif kind != "volume":
         entry.skip("only volume, bind, and tmpfs mounts are supported")
-    elif not source:
-        entry.skip("anonymous volumes are not created; the files stay in the container")
+    elif mount.source:
+        return [_named(project, entry, mount)]
+    elif project.inputs.compose_semantics:
+        return _anonymous(project, service, container.name, mount)
     else:
-        volume = project.declared("volumes", source, entry)
-        volume.accept(driver="local")
-        name = volume["name"].text()
-        if _is_external(volume):
-            volume.differs("a node must have a host volume with this name")
-            if not volume["external"].is_text:
-                name = volume["external"]["name"].text(name)
-            return Mount("external", name or source, target, read_only)
-        ours = slug(name) if name else project.scoped(source)
-        original = name or f"{project.inputs.name}_{source}"
-        return Mount("volume", ours, target, read_only, original, seeded=not (no_copy or read_only))
-    return None
+        entry.skip("anonymous volumes are not created; the files stay in the container")
+    return []
+
+
+def _bind_uses(project: Project) -> list[Use]:
+    if project not in _USES:
+        _USES[project] = []
+        for name, service in project.root["services"].entries().items():
+            # Errors are reported when a service is converted, which an inactive one never is.
+            with contextlib.suppress(InvalidRequestError):
+                for entry in _last_at_each_path(service, "volumes"):
+                    kind, mount = _parse(entry)
+                    if kind == "bind":
+                        path = os.path.abspath(project.path(mount.source, entry))
+                        _USES[project].append(Use(name, path, mount.target, mount.read_only))
+    return _USES[project]
+
+
+def _named(project: Project, entry: Field, mount: Mount) -> Mount:
+    volume = project.declared("volumes", mount.source, entry)
+    volume.accept(driver="local")
+    name = volume["name"].text()
+    if _is_external(volume):
+        volume.differs("a node must have a host volume with this name")
+        if not volume["external"].is_text:
+            name = volume["external"]["name"].text(name)
+        return Mount("external", name or mount.source, mount.target, mount.read_only)
+    ours = project.storage.docker_volume(_cluster_name(project, mount.source, volume), mount.source)
+    return mount._replace(source=ours, original=name or f"{project.inputs.name}_{mount.source}")
+
+
+def _cluster_name(project: Project, key: str, volume: Field) -> str:
+    return slug(volume["name"].text()) if volume["name"].text() else project.scoped(key)
+
+
+def _add_image_volumes(project: Project, service: Field, container: Container) -> None:
+    task, stack = container.name, slug(project.inputs.name)
+    paths = project.storage.image_volumes(task)
+    if paths is None:
+        paths = [
+            target
+            for target, backing in project.storage.deployed.mounts.get(task, {}).items()
+            if base_name(backing.source) == anonymous_volume(stack, task, target)
+        ]
+    declared = {posixpath.normpath(posixpath.join("/", path)) for path in paths}
+    declared -= {
+        posixpath.normpath(tmpfs.partition(":")[0]) for tmpfs in container.options["tmpfs"]
+    }
+    # The driver mounts these itself.
+    declared -= {"/alloc", "/local", "/secrets"}
+    project.storage.volume_paths.setdefault(task, set()).update(declared)
+    mounted = {posixpath.normpath(_target("volumes", entry)) for entry in service["volumes"]}
+    for path in sorted(declared - mounted):
+        container.mounts += _anonymous(
+            project, service, task, Mount("volume", "", path, seeded=True)
+        )
+
+
+def _anonymous(project: Project, service: Field, task: str, mount: Mount) -> list[Mount]:
+    storage, target = project.storage, posixpath.normpath(mount.target)
+    name = anonymous_volume(slug(project.inputs.name), task, target)
+    storage.volume_paths.setdefault(task, set()).add(target)
+    is_frozen = task in storage.frozen_tasks and target not in storage.deployed.mounts[task]
+    if is_frozen or not (storage.creates_volumes or storage.deployed.generation(name)):
+        storage.unprotected.append((task, target))
+        return []
+    source = storage.docker_volume(name, f"{task}:{target}")
+    storage.anonymous[source] = task
+    is_global = "global" in service["deploy"]["mode"].text()
+    return [mount._replace(kind="volume" if is_global else "member", source=source)]
 
 
 def _short(entry: Field) -> tuple[str, str, set[str]]:
@@ -114,66 +211,6 @@ def _short(entry: Field) -> tuple[str, str, set[str]]:
     if len(rest) > 1 or not target.startswith("/"):
         raise entry.invalid("[SOURCE:]/PATH[:ro] with Linux paths")
     return source, target, set(rest[0].split(",")) if rest else set()
-
-
-def _bind(project: Project, entry: Field, mount: Mount) -> Mount | File | _Copy:
-    path, as_compose = project.path(mount.source, entry), project.inputs.compose_semantics
-    is_local = not mount.source.startswith("/") or (as_compose and path in _CLOCK_FILES)
-    size = project.inputs.size(path) if is_local else None
-    in_project = as_compose and size is None and mount.source.startswith(".")
-    if in_project and (found := _project_directory(project, entry, mount._replace(source=path))):
-        return found
-    if size is None or size > MAX_CARRIED_BYTES:
-        entry.differs(NEEDS_VOLUMES)
-        if as_compose and is_local:
-            entry.remarks.append(
-                (NOT_TAKEN, "its contents are not copied to the node; add them to the image")
-            )
-        elif path.endswith("/docker.sock"):
-            entry.differs(
-                "the socket shows only one node's containers, without addresses or Compose labels"
-            )
-        return mount._replace(source=os.path.abspath(path))
-    if not mount.read_only:
-        entry.differs("the container gets a read-only copy of the file")
-    return _carried(mount.target, project.inputs.content(path, entry))
-
-
-def _carried(target: str, content: bytes) -> File:
-    # It may be a key or a script, so it is kept as a secret and may be executed.
-    return File(
-        target, Secret(f"file{target}", content), 0o755 if content.startswith(b"#!") else 0o644
-    )
-
-
-def _project_directory(project: Project, entry: Field, mount: Mount) -> Mount | _Copy | None:
-    """Return a volume for a missing or empty directory, a copy of a small one, and otherwise None."""
-    names = project.inputs.list_files(mount.source)
-    if names is None:
-        return None
-    if _PLACEHOLDERS.issuperset(names):
-        relative = os.path.relpath(mount.source, project.folder)
-        volume = project.scoped(f"dir-{relative}")
-        entry.differs(
-            f'the directory is missing or empty, so its data is kept in the volume "{volume}"'
-        )
-        return mount._replace(kind="volume", source=volume, original=relative)
-    files, total = [], 0
-    for name in names:
-        path = os.path.join(mount.source, name)
-        total += project.inputs.size(path) or 0
-        if total > MAX_COPIED_BYTES:
-            return None
-        content = project.inputs.content(path, entry)
-        if b"\0" in content and not mount.read_only:
-            # Probably a database, whose changes must not be lost.
-            return None
-        files.append(
-            _carried(posixpath.join(mount.target, name), content)._replace(copied_with=mount)
-        )
-    if not mount.read_only:
-        entry.differs("the container gets a copy of the directory, and its changes are not kept")
-    return _Copy(mount.target, files)
 
 
 def _is_external(declared: Field) -> bool:

@@ -10,6 +10,7 @@ from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.jobs.names import Names, member_service
 from nomadpy.importers.jobs.tasks import VOLUME_KINDS, Variables, restart_block, task_block
 from nomadpy.importers.model import (
+    MIB,
     Check,
     Endpoint,
     Group,
@@ -142,10 +143,11 @@ def _scaling(scaling: Scaling) -> Block:
 
 
 def _storage(group: Group) -> Iterator[Block]:
-    size_mb = math.ceil(group.disk_mb) + _LOGS_MB * len(group.containers)
-    if group.disk_mb and size_mb > _USUAL_DISK_MB:
+    mounts = [mount for task in group.containers for mount in task.mounts]
+    disk_mb = group.disk_mb + sum(mount.size_bytes for mount in mounts) / MIB
+    size_mb = math.ceil(disk_mb) + _LOGS_MB * len(group.containers)
+    if disk_mb and size_mb > _USUAL_DISK_MB:
         yield Block("ephemeral_disk", size=size_mb)
-    mounts = (one for task in group.containers for one in task.mounts)
     for name, kind in {one.source: one.kind for one in mounts if one.kind in VOLUME_KINDS}.items():
         block = Block("volume", name, type="host", source=name, per_alloc=kind == "member" or None)
         if csi := group.csi.get(name):

@@ -15,6 +15,7 @@ from nomadpy.importers.jobs.names import Route, names_for, routes_of
 from nomadpy.importers.jobs.tasks import OPEN_FOLDERS, Variables, scratch_names
 from nomadpy.importers.jobs.volumes import VolumeSet, volume_sets
 from nomadpy.importers.model import Workload
+from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.jobspec.parsing.decode import decode
@@ -49,6 +50,8 @@ class Stack(NamedTuple):
     variables: list[Variables]
     volumes: list[VolumeSet]
     csi_volumes: Sequence[NeededVolume] = ()
+    storage: StackStorage | None = None
+    """The storage decisions, if it was converted for a live cluster."""
 
 
 def stack_of(name: str, workloads: list[Workload]) -> Stack:

@@ -44,6 +44,8 @@ class Variables:
     group: str
     imported: dict[str, str] = field(default_factory=dict, repr=False)
     supplied: set[str] = field(default_factory=set)
+    suffix: str = ""
+    """Ends `imported_path` if each release has a variable of its own."""
 
     @property
     def supplied_path(self) -> str:
@@ -53,7 +55,7 @@ class Variables:
     @property
     def imported_path(self) -> str:
         """Of secrets that the files hold."""
-        return f"{self.supplied_path}/{self.group}"
+        return f"{self.supplied_path}/{self.group}{self.suffix}"
 
     def keep(self, secret: Secret) -> str:
         """Add a secret, and return the path of its variable. What is not text is kept in base64."""
@@ -137,7 +139,7 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
     if container.memory_limit_mb > _memory_mb(container):
         # Unlike memory_max, it holds without oversubscription.
         options["memory_hard_limit"] = math.ceil(container.memory_limit_mb)
-    return Block(
+    config = Block(
         "config",
         image=container.image,
         entrypoint=container.entrypoint,
@@ -148,6 +150,10 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
         seed_volumes=[one.target for one in container.mounts if one.seeded],
         **options,
     )
+    for mount in container.mounts:
+        if mount.kind == "image":
+            config.add("image_mount", image=mount.source, target=mount.target, file=mount.file)
+    return config
 
 
 def scratch_names(group: Group) -> list[str]:

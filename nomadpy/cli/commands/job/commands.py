@@ -221,8 +221,23 @@ def scale(call: Call) -> int:
     if call.options.on("policy-override"):
         body["PolicyOverride"] = True
     answer = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
+    _add_instance_volumes(call, stub, group)
     _show_warnings(answer)
     return _follow(call, answer.get("EvalID", ""), "Job scaled")
+
+
+def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str) -> None:
+    """Give a stack's new instances their volumes."""
+    from nomadpy.stacks.requests import readable
+
+    try:
+        job = readable(call.client, f"/v1/job/{escaped(stub['ID'])}", **in_namespace(stub)) or {}
+        if any(task_group.get("Volumes") for task_group in job.get("TaskGroups") or ()):
+            from nomadpy.stacks.apply import add_instance_volumes
+
+            add_instance_volumes(call.client, job, group, say)
+    except CliError as error:
+        warn(f"{error}\nNew instances that need their own volumes wait for them.")
 
 
 @command(

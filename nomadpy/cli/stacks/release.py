@@ -1,0 +1,227 @@
+"""Deploy a stack as one release: check its plan, apply it, record it, and report what is running."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.job.rows import running_of
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import now_ns, say, table, warn
+from nomadpy.cli.stacks.plan import Plan
+from nomadpy.cli.stacks.seeding import Seeding
+from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.stack_storage import base_name
+from nomadpy.stacks.apply import Applied, apply_stack, listed_jobs, stack_name
+from nomadpy.stacks.data_changes import detached
+from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack, volume_sources
+from nomadpy.stacks.history import DEPLOYED, FAILED, SUBMITTED, History, add_release
+from nomadpy.stacks.record import Record, record_path, update_record
+from nomadpy.stacks.release_files import delete_unused_variables
+from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
+
+__all__: list[str] = []
+
+
+class StackRelease:
+    """One deployment of a stack whose jobs are in one namespace. Methods raise CliError.
+
+    keep: the IDs of deployed jobs that are not part of this deployment, but are not obsolete either.
+    """
+
+    def __init__(
+        self, call: Call, state: StackState, stack: Stack, keep: Collection[str] = ()
+    ) -> None:
+        self._call, self._client = call, call.client
+        self._state, self._stack, self._keep = state, stack, keep
+        obsolete = state.jobs.keys() - {job.id for job in stack.jobs} - set(keep)
+        self._removed = sorted(obsolete) if call.options.on("prune") else []
+        self._can_record = state.can_record
+        self.number = 0
+        """0 until the release is recorded."""
+
+    def apply(self, review: Callable[[Plan], None], description: str = "") -> Applied:
+        """Register the jobs. review: prints and checks the plan, before the first change."""
+        seeding = Seeding(self._client, self._state.namespace, self._stack)
+
+        def preview(plans: list[tuple[JobText, Row]]) -> None:
+            review(Plan(self._call, self._state, self._stack, plans, self._removed))
+            seeding.upload()
+
+        def before_register() -> None:
+            seeding.fill()
+            self.save(self._record_storage)
+
+        applied = apply_stack(
+            self._client,
+            self._stack,
+            prune=self._call.options.on("prune"),
+            report=say,
+            preview=preview,
+            before_register=before_register,
+            keep=self._keep,
+            namespace=self._state.namespace,
+        )
+        self._record_release(applied, description)
+        return applied
+
+    def conclude(self, status: int) -> None:
+        """Record the result of following the rollout. After a failure, print which release each job runs."""
+
+        def record_result(record: Record) -> None:
+            for release in record.releases:
+                # A release that once worked stays a rollback target.
+                if release.number == self.number and release.status != DEPLOYED:
+                    followed = FAILED if status else DEPLOYED
+                    release.status = SUBMITTED if self._call.options.on("detach") else followed
+            if not status:
+                self._record_definitions(record)
+
+        self.save(record_result)
+        if status:
+            self._report_failure()
+
+    def save(self, change: Callable[[Record], object]) -> Record:
+        """Update the record. A failure is a warning, because the deployment itself can continue."""
+        if self._can_record:
+            try:
+                return update_record(self._client, self._state.namespace, self._state.name, change)
+            except CliError as error:
+                self._can_record = False
+                warn(f"{error}\nThe stack's history will be incomplete.")
+        return Record()
+
+    def _record_storage(self, record: Record) -> None:
+        if not record.releases and self._state.jobs:
+            jobs = list(self._state.jobs.values())
+            add_release(record, jobs, max(job["SubmitTime"] for job in jobs), "already deployed")
+        if storage := self._stack.storage:
+            record.paths |= storage.paths
+            record.anonymous |= {base_name(name): task for name, task in storage.anonymous.items()}
+            record.origins = {
+                name: origin
+                for name, origin in record.origins.items()
+                if name in storage.deployed.origins or name in storage.seeds
+            }
+            for job in self._stack.jobs:
+                record.volumes.pop(job.id, None)
+                if names := set(map(base_name, volume_sources(job.job))) & storage.chosen.keys():
+                    record.volumes[job.id] = sorted(names)
+
+    def _record_release(self, applied: Applied, description: str) -> None:
+        state = self._state
+        if not state.can_record:
+            warn(
+                f'This token cannot read "{record_path(state.name)}", so the release is not recorded.'
+            )
+            return
+        jobs = {job_id: job for job_id, job in state.jobs.items() if job_id not in self._removed}
+        for job, response in applied.registered:
+            # The job may already have been reverted.
+            for version in reversed(job_versions(self._client, job.namespace, job.id)):
+                if version["JobModifyIndex"] <= response["JobModifyIndex"]:
+                    jobs[job.id] = version
+
+        def change(record: Record) -> None:
+            add_release(record, list(jobs.values()), now_ns(), description)
+            remember_generations(record, [job.job for job in self._stack.jobs])
+            for job_id in self._removed:
+                record.volumes.pop(job_id, None)
+                record.definitions.pop(job_id, None)
+            self._record_definitions(record, only_new=True)
+
+        releases = self.save(change).releases
+        self.number = releases[-1].number if releases else 0
+        try:
+            for stored in jobs.values():
+                delete_unused_variables(self._client, stored, now_ns())
+        except CliError as error:
+            warn(f"{error}\nThe next deployment tries again.")
+
+    def _record_definitions(self, record: Record, *, only_new: bool = False) -> None:
+        storage = self._stack.storage
+        for job in self._stack.jobs:
+            if only_new and job.id in self._state.jobs:
+                continue
+            record.definitions.pop(job.id, None)
+            tasks = {task["Name"] for _, task in tasks_of(job.job)}
+            record.protected_tasks -= tasks
+            if storage is not None:
+                if detached(job.job, None):
+                    record.definitions[job.id] = storage.definitions
+                inspected = {task for task in tasks if storage.image_volumes(task) is not None}
+                record.protected_tasks |= inspected - {task for task, _ in storage.unprotected}
+
+    def _report_failure(self) -> None:
+        state = read_stack(self._client, self._state.namespace, self._state.name)
+        history = read_history(self._client, state)
+        say("\n" + services_table(self._client, state, history))
+        target = history.rollback_target()
+        if (
+            target is None
+            or target.number == self.number
+            or history.status(history.releases[-1]) == DEPLOYED
+        ):
+            return
+        if history.is_current(target):
+            say(f"Every service of release {target.number} is back on that release.")
+        else:
+            settings = self._client.settings
+            hint = proposed(settings, "stack rollback", [state.name], namespace=state.namespace)
+            say(f"To return every service to release {target.number}, run: {hint}")
+
+
+def rerun_exited(client: Client, plan: Plan) -> None:
+    """Stop the unchanged jobs that have exited, so that registering them runs them again."""
+    for job in plan.exited_jobs():
+        query = {"namespace": job.namespace}
+        client.delete(f"/v1/job/{escaped(job.id)}", query, doing=f'resetting job "{job.id}"')
+
+
+def remember_generations(record: Record, jobs: list[Row]) -> None:
+    """Record the generation that each reseeded volume is mounted at, for when the jobs are gone."""
+    reseeded = {base_name(name) for name in record.origins} | record.attached.keys()
+    for name, generation in attached_volumes(jobs).items():
+        if name != generation or name in reseeded:
+            record.attached[name] = generation
+
+
+def read_history(client: Client, state: StackState) -> History:
+    """Return a stack's releases with its jobs' versions."""
+    versions = {job_id: job_versions(client, state.namespace, job_id) for job_id in state.jobs}
+    return History(
+        state.record.releases,
+        {job_id: retained for job_id, retained in versions.items() if retained},
+    )
+
+
+def services_table(client: Client, state: StackState, history: History) -> str:
+    """Format each job's health, and the releases that its instances run."""
+    rows = []
+    for stub in listed_jobs(client, state.namespace):
+        job_id, health = stub["ID"], stub.get("Health") or {}
+        if stack_name(stub) != state.name or job_id not in history.versions:
+            continue
+        allocs = live_allocations(client, state.namespace, job_id)
+        running = sorted(
+            {alloc["JobVersion"] for alloc in allocs if alloc["DesiredStatus"] == "run"}
+        )
+        wanted = _release_label(history, job_id, history.versions[job_id][0]["Version"])
+        labels = dict.fromkeys(_release_label(history, job_id, version) for version in running)
+        release = ", ".join(labels) or wanted
+        if labels and wanted not in labels:
+            release += f" ({wanted} is not running)"
+        state_and_counts = (
+            (health["State"], running_of(health)) if health else (stub["Status"], "-")
+        )
+        rows.append((job_id, release, *state_and_counts, health.get("Reason") or "-"))
+    return table("Job|Release|Health|Running|Reason", rows)
+
+
+def _release_label(history: History, job_id: str, version: int) -> str:
+    """An unchanged job belongs to several releases. Prefer the newest one that has not failed."""
+    releases = history.releases_of(job_id, version)
+    releases = [release for release in releases if release.status != FAILED] or releases
+    return str(releases[-1].number) if releases else f"job version {version}"

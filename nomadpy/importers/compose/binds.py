@@ -1,0 +1,318 @@
+"""Decide what backs each bind mount: a volume, files of the release, or a path on the node.
+
+A directory's contents matter only the first time. After that it keeps its backing until the user asks for another.
+"""
+
+from __future__ import annotations
+
+import os.path
+import posixpath
+import shlex
+from typing import NamedTuple
+
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.docker import NEEDS_VOLUMES
+from nomadpy.importers.host_paths import why_not_data
+from nomadpy.importers.model import File, Mount, Secret, identifier, slug
+from nomadpy.importers.report import NOT_TAKEN
+from nomadpy.importers.source import Field
+from nomadpy.importers.stack_storage import Backing, Seed, Tree, base_name
+
+__all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES"]
+
+MAX_CARRIED_BYTES = 16 * 1024
+"""A mounted file up to this size is stored in a variable."""
+MAX_COPIED_BYTES = 32 * 1024
+"""The same for a read-only project directory, with Compose's semantics."""
+PLACEHOLDERS = frozenset((".gitkeep", ".keep", ".gitignore"))
+"""Files that only keep an empty directory in git."""
+_VARIABLE_BUDGET_BYTES = 40 * 1024
+"""Leaves room in a service's variable for base64 and for its secrets. Further files go to the image store."""
+_CLOCK_FILES = ("/etc/localtime", "/etc/timezone")
+
+
+class Use(NamedTuple):
+    """A bind mount in any of the project's services, including inactive ones. path: absolute."""
+
+    task: str
+    path: str
+    target: str
+    read_only: bool
+
+
+class Bind:
+    """One bind mount of a task. used_bytes: the size of the files that its variable already holds."""
+
+    def __init__(
+        self,
+        project: Project,
+        entry: Field,
+        mount: Mount,
+        *,
+        uses: list[Use],
+        used_bytes: int,
+    ) -> None:
+        self._project, self._inputs, self._storage = project, project.inputs, project.storage
+        self._entry, self._mount, self._all_uses = entry, mount, uses
+        self._path = project.path(mount.source, entry)
+        self._absolute = os.path.abspath(self._path)
+        self._uses = [use for use in uses if use.path == self._absolute]
+        self._is_written = not mount.read_only or not all(use.read_only for use in self._uses)
+        deployed = (self._deployed(use.task, use.target) for use in self._uses)
+        self._running = list(filter(None, deployed))
+        self._room_bytes = _VARIABLE_BUDGET_BYTES - used_bytes
+        relative = os.path.relpath(self._path, project.folder)
+        # An absolute path into the project, such as ${PWD}/data, is mapped like ./data.
+        is_mapped = self._storage.map_host_dirs or relative in self._storage.deployed.paths
+        is_mapped &= mount.source.startswith("/")
+        self._in_project = self._inputs.compose_semantics and (
+            mount.source.startswith(".")
+            or (is_mapped and not relative.startswith("..") and not self._why_not_data())
+        )
+        self._key = relative if self._in_project else posixpath.normpath(mount.source)
+        self._volume = self._volume_name()
+        self._reseeds = bool(self._storage.reseed & {self._absolute, self._volume})
+
+    def convert(self) -> list[Mount] | list[File]:
+        """Return what the container gets. Raises InvalidRequestError."""
+        is_clock = self._inputs.compose_semantics and self._path in _CLOCK_FILES
+        is_local = is_clock or not self._mount.source.startswith("/")
+        size = self._inputs.size(self._path) if is_local else None
+        holds_no_data = self._mount.read_only or is_clock or not self._inputs.compose_semantics
+        if size is not None and size <= MAX_CARRIED_BYTES and holds_no_data:
+            return self._file(size)
+        if (host_path := self._deployed_host_path()) and not self._reseeds:
+            if self._in_project or (self._storage.map_host_dirs and not self._why_not_data()):
+                self._entry.differs(
+                    f"it stays the node's path {host_path}, as first deployed; to use a copy of "
+                    f"this machine's files instead, run {self._reseed_hint()}"
+                )
+            return self._as_host_path(host_path)
+        if self._reseeds:
+            self._storage.replaced |= {self._absolute, self._volume, host_path}
+        if size is not None:
+            converted = self._file(size)
+        else:
+            converted = self._project_directory() if self._in_project else self._host_directory()
+        if converted:
+            return converted
+        if self._inputs.compose_semantics and is_local:
+            self._entry.remarks.append(
+                (NOT_TAKEN, "its contents are not copied to the node; add them to the image")
+            )
+        return self._as_host_path(host_path or self._absolute)
+
+    def _file(self, size: int) -> list[Mount] | list[File]:
+        converted: list[Mount] | list[File] = []
+        if size > min(MAX_CARRIED_BYTES, self._room_bytes) and (
+            # A large, writable binary file is probably a database.
+            self._mount.read_only or b"\0" not in self._inputs.load(self._path)
+        ):
+            converted = self._as_image(file=os.path.basename(self._path))
+        if not converted and size <= MAX_CARRIED_BYTES:
+            content = self._inputs.content(self._path, self._entry)
+            converted = [_carried(self._mount.target, content)]
+        if converted and not self._mount.read_only:
+            self._entry.differs("the container gets a read-only copy of the file")
+        return converted
+
+    def _project_directory(self) -> list[Mount] | list[File]:
+        storage = self._storage
+        self._report_nesting()
+        was_copy = any(backing.kind == "copy" for backing in self._running)
+        if was_copy and not self._reseeds and (files := self._small_copy()):
+            if earlier := storage.deployed.generation(self._volume):
+                self._entry.differs(
+                    f'the volume "{earlier}" has its earlier data, and is mounted again after `nomadpy down`'
+                )
+            return self._as_copy(files)
+        if self._stays_volume():
+            return self._as_volume()
+        names = self._inputs.list_files(self._path)
+        is_empty = names is not None and PLACEHOLDERS.issuperset(names)
+        if storage.uploader is None or (self._is_written and not storage.creates_volumes):
+            return self._as_volume() if is_empty else self._as_copy(self._small_copy())
+        if self._is_written:
+            return self._as_volume() if self._can_upload() else []
+        storage.paths[self._key] = Backing("files", self._volume)
+        if is_empty:
+            self._entry.differs("the directory is missing or empty")
+            return [self._mount._replace(kind="sandbox", source=f"local/{self._volume}")]
+        files = self._small_copy()
+        if files and stored_bytes(files) <= self._room_bytes:
+            return files
+        return self._as_image() or files
+
+    def _host_directory(self) -> list[Mount]:
+        if self._storage.deployed.generation(self._volume):
+            return self._as_volume()
+        if not (self._storage.map_host_dirs or self._reseeds):
+            return []
+        if reason := self._why_not_data():
+            self._entry.differs(f"it is not mapped to a volume, because {reason}")
+            return []
+        self._report_nesting()
+        return self._as_volume()
+
+    def _stays_volume(self) -> bool:
+        deployed = self._storage.deployed
+        current = deployed.generation(self._volume)
+        if not current or self._is_written:
+            return bool(current)
+        mounted = [
+            backing for backing in self._running if base_name(backing.source) == self._volume
+        ]
+        previous = self._running or [deployed.paths.get(self._key, Backing("volume"))]
+        if self._reseeds or all(backing.kind == "files" for backing in previous):
+            return False
+        # Adding :ro is how the user accepts the offer to deploy a changed directory with each release.
+        return not (
+            any(not backing.read_only for backing in mounted) and self._has_changed(current)
+        )
+
+    def _as_volume(self) -> list[Mount]:
+        storage = self._storage
+        tree = self._scan() if self._in_project or self._reseeds else Tree()
+        if self._reseeds and tree.problem:
+            raise self._entry.error(f"cannot be reseeded: {tree.problem}")
+        seed = Seed(tree.digest, self._path) if tree.digest else None
+        name = storage.volume(self._volume, seed, replace=self._reseeds)
+        storage.paths[self._key] = Backing("volume", self._volume)
+        note = f'its data is kept in the volume "{name}"'
+        if name in storage.seeds:
+            note += ", which starts as a copy of the directory. Later local changes are not deployed unless the mount is :ro"
+        elif name not in storage.deployed.volumes and self._in_project:
+            note = f"the directory is missing or empty, so {note}"
+        elif name not in storage.deployed.volumes:
+            note += f", which starts empty; to fill it from this machine, run {self._reseed_hint()}"
+        elif self._in_project and self._has_changed(name):
+            note = (
+                f'the directory has changed locally, but the service keeps using the volume "{name}". '
+                f"To start over from the local files, run {self._reseed_hint()}"
+            )
+            if self._is_written:
+                note += ". If no service writes to it, add :ro to deploy it with every release"
+        self._entry.differs(note)
+        return [self._mount._replace(kind="volume", source=name, original=self._key)]
+
+    def _as_copy(self, files: list[File]) -> list[File]:
+        if files and not self._mount.read_only:
+            self._entry.differs(
+                "the container gets a copy of the directory, and its changes are not kept; add :ro, "
+                f"or move it to a volume with {self._reseed_hint()}"
+            )
+        return files
+
+    def _as_image(self, file: str = "") -> list[Mount]:
+        uploader = self._storage.uploader
+        if uploader is None or not self._storage.mounts_images or not self._can_upload():
+            return []
+        self._storage.paths[self._key] = Backing("files", self._volume)
+        image, size = uploader.upload(self._path), self._scan().size_bytes
+        return [Mount("image", image, self._mount.target, True, file=file, size_bytes=size)]
+
+    def _as_host_path(self, path: str) -> list[Mount]:
+        is_mappable = not (self._in_project or self._deployed_host_path() or self._why_not_data())
+        advice = "; to keep its data in a volume instead, use -map-host-dirs" if is_mappable else ""
+        self._entry.differs(NEEDS_VOLUMES + advice)
+        if path.endswith("/docker.sock"):
+            self._entry.differs(
+                "the socket shows only one node's containers, without addresses or Compose labels"
+            )
+        self._storage.paths[self._key] = Backing("host", path)
+        return [self._mount._replace(source=path)]
+
+    def _deployed_host_path(self) -> str:
+        """Return the node's path that already backs this one, even if the project has moved since, or ""."""
+        deployed = self._storage.deployed
+        recorded = deployed.paths.get(self._key)
+        for running in self._running:
+            moved = self._in_project and not deployed.has_record
+            if running.kind == "host" and (
+                running.source == self._absolute
+                or (moved and running.source.endswith(f"/{self._key}"))
+            ):
+                return running.source
+        if recorded is not None:
+            return recorded.source if recorded.kind == "host" else ""
+        # Of a stack that has neither jobs nor a record, only the volume that pinned it to a node is left.
+        was_pinned = self._project.scoped("host-paths") in deployed.volumes
+        if not was_pinned or deployed.has_record or deployed.mounts or not self._in_project:
+            return ""
+        if deployed.generation(self._volume) or self._inputs.list_files(self._path) == []:
+            return ""
+        size = self._inputs.size(self._path)
+        is_small = self._small_copy() if size is None else size <= MAX_CARRIED_BYTES
+        return "" if is_small else self._absolute
+
+    def _volume_name(self) -> str:
+        known = {**self._storage.deployed.paths, **self._storage.paths}
+        names = {key: backing.source for key, backing in known.items() if backing.kind != "host"}
+        if self._key in names:
+            return names[self._key]
+        prefix = "dir" if self._in_project else "path"
+        name = self._project.scoped(f"{prefix}-{self._key}")
+        if name in names.values():
+            return self._project.scoped(f"{prefix}-{identifier(f'/{self._key}')}")
+        return name
+
+    def _small_copy(self) -> list[File]:
+        """Return the directory's files if they fit in a variable."""
+        files, total = [], 0
+        for name in self._inputs.list_files(self._path) or ():
+            path = os.path.join(self._path, name)
+            total += self._inputs.size(path) or 0
+            if total > MAX_COPIED_BYTES:
+                return []
+            content = self._inputs.content(path, self._entry)
+            if b"\0" in content and not self._mount.read_only:
+                # Probably a database, whose changes must not be lost.
+                return []
+            file = _carried(posixpath.join(self._mount.target, name), content)
+            files.append(file._replace(copied_with=self._mount._replace(source=self._path)))
+        return files
+
+    def _report_nesting(self) -> None:
+        for use in self._all_uses:
+            if not use.read_only and self._absolute.startswith(f"{use.path}/"):
+                self._entry.differs(
+                    f'it is stored apart from its parent directory, which "{use.task}" mounts at '
+                    f"{use.target}, so neither sees the other's writes"
+                )
+                return
+
+    def _why_not_data(self) -> str:
+        if self._inputs.is_file(self._path):
+            return "it is not a directory"
+        return why_not_data(self._mount.source, self._mount.target)
+
+    def _deployed(self, task: str, target: str) -> Backing | None:
+        return self._storage.deployed.mounts.get(slug(task), {}).get(posixpath.normpath(target))
+
+    def _scan(self) -> Tree:
+        return self._storage.uploader.scan(self._path) if self._storage.uploader else Tree()
+
+    def _can_upload(self) -> bool:
+        if problem := self._scan().problem:
+            self._entry.differs(f"it cannot be uploaded: {problem}")
+        return not problem
+
+    def _has_changed(self, volume: str) -> bool:
+        return self._scan().digest not in ("", self._storage.deployed.origins.get(volume))
+
+    def _reseed_hint(self) -> str:
+        path = self._path if self._path.startswith((".", "/")) else f"./{self._path}"
+        return f"`nomadpy up -reseed {shlex.quote(path)}`"
+
+
+def stored_bytes(files: list[File]) -> int:
+    """Return the size of the files that are stored in a variable."""
+    secrets = (file.content for file in files if isinstance(file.content, Secret))
+    return sum(len(secret.name) + len(secret.content or b"") for secret in secrets)
+
+
+def _carried(target: str, content: bytes) -> File:
+    # It may be a key or a script, so it is kept as a secret and may be executed.
+    return File(
+        target, Secret(f"file{target}", content), 0o755 if content.startswith(b"#!") else 0o644
+    )

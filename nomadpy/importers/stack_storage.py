@@ -1,0 +1,156 @@
+"""What an import knows about a stack's stored data, and what it decides to do with it.
+
+A volume is never emptied. Replacing its contents creates the next generation, such as `shop-db--2`, and leaves the
+previous one detached. `slug` never produces two hyphens in a row, so these names cannot collide with others.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple, Protocol
+
+__all__: list[str] = []
+
+INCOMPLETE = "incomplete"
+"""The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
+FROM_DOCKER = "docker"
+
+
+class Backing(NamedTuple):
+    """What is behind a mount.
+
+    kind: `volume` (source is its name), `host` (a path on the node), `files` (read-only files of the release), or
+    `copy` (a writable directory in the allocation, which is deleted with it).
+    """
+
+    kind: Literal["volume", "host", "files", "copy"]
+    source: str = ""
+    read_only: bool = False
+
+
+class Tree(NamedTuple):
+    """A local directory or file. digest: "" if it is missing or empty. problem: why it cannot be uploaded, or ""."""
+
+    digest: str = ""
+    size_bytes: int = 0
+    problem: str = ""
+
+
+class Seed(NamedTuple):
+    """The first contents of a volume: a local directory with its digest, or a Docker volume for each instance."""
+
+    origin: str
+    path: str = ""
+    docker_volumes: Sequence[str] = ()
+
+
+class Uploader(Protocol):
+    """Sends local files to the cluster's image store."""
+
+    def scan(self, path: str) -> Tree:
+        """Describe a directory or file."""
+
+    def upload(self, path: str) -> str:
+        """Return the reference of an image that contains it."""
+
+
+@dataclass
+class Deployed:
+    """A stack as the cluster has it. The defaults describe a new one."""
+
+    volumes: frozenset[str] = frozenset()
+    """The namespace's host volumes, without instance indexes."""
+    attached: Mapping[str, str] = field(default_factory=dict)
+    """The generation of each volume that is in use."""
+    origins: Mapping[str, str] = field(default_factory=dict)
+    """What each generation was seeded from."""
+    paths: Mapping[str, Backing] = field(default_factory=dict)
+    """The recorded decision for each mounted directory."""
+    mounts: Mapping[str, Mapping[str, Backing]] = field(default_factory=dict)
+    """The current jobs' mounts, by task and container path."""
+    has_record: bool = False
+
+    def generation(self, volume: str) -> str:
+        """Return the name under which a volume's current data is stored, or "" if it has none."""
+        usable = [
+            name
+            for name in self.volumes
+            if base_name(name) == volume and self.origins.get(name) != INCOMPLETE
+        ]
+        if self.attached.get(volume) in usable:
+            return self.attached[volume]
+        return max(usable, key=lambda name: (len(name), name), default="")
+
+
+@dataclass
+class StackStorage:
+    """The storage inputs and results of one conversion."""
+
+    deployed: Deployed = field(default_factory=Deployed)
+    map_host_dirs: bool = False
+    reseed: frozenset[str] = frozenset()
+    """The absolute paths and volume names whose contents the user wants replaced."""
+    uploader: Uploader | None = None
+    mounts_images: bool = False
+    """Whether the cluster supports `image_mount`."""
+    creates_volumes: bool = True
+    """Whether the token may use volumes that the files do not declare."""
+    image_volumes: Callable[[str], Sequence[str] | None] = lambda _: None
+    """Returns the VOLUME paths of a task's image, or None if they are unknown."""
+    frozen_tasks: frozenset[str] = frozenset()
+    """Tasks that get no new anonymous volumes, because that would replace a container that holds the data."""
+    docker_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """Docker Compose's volumes, one per instance, by name or by `SERVICE:PATH`."""
+    copy_docker_volumes: bool = False
+
+    chosen: dict[str, str] = field(default_factory=dict)
+    """The generation that each volume gets."""
+    anonymous: dict[str, str] = field(default_factory=dict)
+    """The task of each anonymous volume."""
+    volume_paths: dict[str, set[str]] = field(default_factory=dict)
+    """Where each task's image or service declares an anonymous volume, except under a tmpfs."""
+    seeds: dict[str, Seed] = field(default_factory=dict)
+    paths: dict[str, Backing] = field(default_factory=dict)
+    replaced: set[str] = field(default_factory=set)
+    """The volumes, host paths and `reseed` entries that are replaced at the user's request."""
+    uncopied: dict[str, Sequence[str]] = field(default_factory=dict)
+    """The Docker volumes that could have seeded each new volume."""
+    unprotected: list[tuple[str, str]] = field(default_factory=list)
+    """The tasks and paths that should have an anonymous volume, but do not."""
+    definitions: list[str] = field(default_factory=list)
+    """A digest of the mounts in each file, before variables are substituted."""
+
+    def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
+        """Return the generation to mount. A new one is filled from `seed`."""
+        if name not in self.chosen:
+            current = self.deployed.generation(name)
+            if replace or name in self.reseed:
+                self.replaced.add(name)
+            elif current:
+                return self.chosen.setdefault(name, current)
+            names = itertools.chain([name], (f"{name}--{n}" for n in itertools.count(2)))
+            self.chosen[name] = next(
+                candidate for candidate in names if candidate not in self.deployed.volumes
+            )
+            if seed is not None:
+                self.seeds[self.chosen[name]] = seed
+        return self.chosen[name]
+
+    def docker_volume(self, name: str, key: str) -> str:
+        """Like `volume`, for one that Docker Compose would keep under `key`."""
+        local, current = self.docker_volumes.get(key), self.deployed.generation(name)
+        if local and self.copy_docker_volumes:
+            # Repeating the command must not bring stale data back.
+            is_copied = self.deployed.origins.get(current) == FROM_DOCKER
+            return self.volume(name, Seed(FROM_DOCKER, docker_volumes=local), replace=not is_copied)
+        if local and not current:
+            self.uncopied[name] = local
+        return self.volume(name)
+
+
+def base_name(volume: str) -> str:
+    """Return a volume's name without its generation and instance index."""
+    return re.sub(r"(--\d+)?(\[\d+\])?$", "", volume, count=1)

@@ -1,0 +1,151 @@
+"""Find the stored data that a plan would detach or discard."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import posixpath
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY
+from nomadpy.importers.model import identifier
+from nomadpy.importers.stack_storage import Backing, StackStorage
+from nomadpy.stacks.deployed import StackState, mounts_of
+from nomadpy.stacks.release_files import imported_paths
+from nomadpy.stacks.requests import Row, find, live_allocations
+
+__all__: list[str] = []
+
+_EXEC_TIMEOUT_S = 20
+
+
+class Detached(NamedTuple):
+    """A volume or host path that a job stops mounting. Its data stays where it is."""
+
+    job: str
+    target: str
+    backing: Backing
+
+    def __str__(self) -> str:
+        kind = "volume" if self.backing.kind == "volume" else "host path"
+        return f'detaches the {kind} "{self.backing.source}" from {self.target}; its data is kept'
+
+
+class Discarded(NamedTuple):
+    """A directory with data that exists only in an allocation that is about to be replaced."""
+
+    job: str
+    task: str
+    target: str
+    alloc_id: str
+
+    def __str__(self) -> str:
+        return f"deletes what allocation {self.alloc_id[:8]} wrote to {self.target}, which is not in a volume"
+
+
+def detached(old: Row, new: Row | None) -> list[Detached]:
+    """Return what `old` mounts and `new` does not. new: None if the job is removed."""
+    kept = {
+        backing.source for mounts in mounts_of(new or {}).values() for backing in mounts.values()
+    }
+    return [
+        Detached(old["ID"], target, backing)
+        for mounts in mounts_of(old).values()
+        for target, backing in mounts.items()
+        if backing.source not in kept
+        and (backing.kind == "volume" or (backing.kind == "host" and not backing.read_only))
+    ]
+
+
+def replaces_allocations(plan: Row) -> bool:
+    """Whether a job's plan replaces running tasks, now or after its dependencies are ready."""
+    updates = ((plan.get("Annotations") or {}).get("DesiredTGUpdates") or {}).values()
+    groups = (plan.get("Diff") or {}).get("TaskGroups") or ()
+    tasks = (task for group in groups for task in group.get("Tasks") or ())
+    return any(
+        update.get("DestructiveUpdate") or update.get("Canary") for update in updates
+    ) or any("destroy" in note for task in tasks for note in task.get("Annotations") or ())
+
+
+def discarded(
+    client: Client, state: StackState, old: Row, storage: StackStorage | None
+) -> list[Discarded]:
+    """Return the data that replacing a job's allocations deletes. What cannot be inspected counts as data.
+
+    storage: that of the next release, which knows where the images have volumes.
+    """
+    exposed = list(_outside_volumes(state, old, storage))
+    allocs = live_allocations(client, state.namespace, old["ID"]) if exposed else []
+    losses = []
+    for alloc in allocs:
+        for task, target, copy in exposed:
+            loss = Discarded(old["ID"], task, target, alloc["ID"])
+            with contextlib.suppress(CliError, OSError):
+                if _is_unchanged(client, old, loss, copy) if copy else _is_empty(client, old, loss):
+                    continue
+            losses.append(loss)
+    return losses
+
+
+def _outside_volumes(
+    state: StackState, old: Row, storage: StackStorage | None
+) -> Iterator[tuple[str, str, str]]:
+    """Yield each task and container path, with its directory in the allocation if it has one."""
+    if JOB_FILE_KEY in (old.get("Meta") or {}):
+        return
+    for task, mounts in mounts_of(old).items():
+        yield from (
+            (task, path, backing.source)
+            for path, backing in mounts.items()
+            if backing.kind == "copy"
+        )
+        if storage is not None and task not in state.record.protected_tasks:
+            paths = storage.volume_paths.get(task, set())
+            yield from ((task, path, "") for path in sorted(paths - mounts.keys()))
+
+
+def _is_unchanged(client: Client, job: Row, loss: Discarded, directory: str) -> bool:
+    """Whether every file in a copied directory is as it was uploaded."""
+    uploaded: dict[str, str] = {}
+    for path in imported_paths(job):
+        uploaded |= (find(client, f"/v1/var/{path}", job["Namespace"]) or {}).get("Items", {})
+
+    def query(relative: str) -> dict[str, str]:
+        return {"namespace": job["Namespace"], "path": f"{loss.task}/{directory}/{relative}"}
+
+    pending = [""]
+    while pending:
+        parent = pending.pop()
+        for entry in client.get(f"/v1/client/fs/ls/{loss.alloc_id}", query(parent)) or ():
+            name = posixpath.join(parent, entry["Name"])
+            if entry["IsDir"]:
+                pending.append(name)
+                continue
+            content = uploaded.get(identifier(f"file{posixpath.join(loss.target, name)}"))
+            if content is None or len(content.encode()) != entry["Size"]:
+                return False
+            response = client.raw("GET", f"/v1/client/fs/cat/{loss.alloc_id}", query=query(name))
+            if response.body != content.encode():
+                return False
+    return True
+
+
+def _is_empty(client: Client, job: Row, loss: Discarded) -> bool:
+    from nomadpy.api_client.websocket import WebSocket
+
+    command = json.dumps(["ls", "-A", f"{loss.target}/"])
+    query = {"namespace": job["Namespace"], "task": loss.task, "command": command, "tty": False}
+    target = client.target(f"/v1/client/allocation/{loss.alloc_id}/exec", query)
+    with client.open_socket() as connection:
+        session = WebSocket(connection, client.host, target, client.settings.token)
+        connection.settimeout(_EXEC_TIMEOUT_S)
+        while isinstance(text := session.receive(), str):
+            message = json.loads(text)
+            if (message.get("stdout") or {}).get("data"):
+                return False
+            if message.get("exited"):
+                return not (message.get("result") or {}).get("exit_code")
+    return False

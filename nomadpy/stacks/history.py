@@ -1,0 +1,129 @@
+"""Match a stack's releases to its jobs' versions, and choose the one to roll back to. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from typing import Any
+
+from nomadpy.stacks.record import JobRelease, Record, Release
+from nomadpy.stacks.requests import Row
+
+__all__: list[str] = []
+
+MAX_RELEASES = 10
+SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
+_NOT_SPECIFICATION = frozenset(
+    "Stop Status StatusDescription Stable Version VersionTag SubmitTime CreateIndex ModifyIndex "
+    "JobModifyIndex NomadTokenID".split()
+)
+
+
+class History:
+    """releases: oldest first. versions: each current job's retained versions, newest first."""
+
+    def __init__(self, releases: list[Release], versions: dict[str, list[Row]]) -> None:
+        self.releases = releases
+        self.versions = versions
+        self._digests = {
+            (job_id, job["Version"]): digest(job)
+            for job_id, jobs in versions.items()
+            for job in jobs
+        }
+
+    def versions_in(self, release: Release, job_id: str) -> list[Row]:
+        """Return the retained versions of a job that belong to a release, newest first."""
+        entry, versions = release.jobs.get(job_id), self.versions.get(job_id, [])
+        if entry is None:
+            return []
+        # An upgrade can add fields to stored jobs, so the recorded version's present digest counts too.
+        digests = {entry.digest} | {
+            self._digests[job_id, job["Version"]]
+            for job in versions
+            if job["JobModifyIndex"] == entry.job_modify_index
+        }
+        return [job for job in versions if self._digests[job_id, job["Version"]] in digests]
+
+    def releases_of(self, job_id: str, version: int) -> list[Release]:
+        """Return the releases that a job version belongs to, oldest first."""
+        return [
+            release
+            for release in self.releases
+            if any(job["Version"] == version for job in self.versions_in(release, job_id))
+        ]
+
+    def has_current(self, release: Release, job_id: str) -> bool:
+        """Whether a job's latest version belongs to a release."""
+        matching = self.versions_in(release, job_id)
+        return bool(matching) and matching[0] is self.versions[job_id][0]
+
+    def is_current(self, release: Release) -> bool:
+        """Whether all of a release's jobs are at its versions."""
+        return all(self.has_current(release, job_id) for job_id in release.jobs)
+
+    def status(self, release: Release) -> str:
+        """Return a release's status. One that nobody followed is deployed once its services are stable."""
+        if release.status != SUBMITTED:
+            return release.status
+        is_stable = all(
+            any(
+                job["Stable"] or job["Type"] != "service"
+                for job in self.versions_in(release, job_id)
+            )
+            for job_id in release.jobs
+        )
+        return DEPLOYED if is_stable else SUBMITTED
+
+    def rollback_target(self) -> Release | None:
+        """Return the last good release, or the one before it if the stack has not changed since."""
+        good = [release for release in self.releases if self.status(release) == DEPLOYED]
+        if good and good[-1] is self.releases[-1] and self.is_current(good[-1]):
+            good = [release for release in good if not same_jobs(release.jobs, good[-1].jobs)]
+        return good[-1] if good else None
+
+
+def digest(job: Row) -> str:
+    """Identify a stored job's specification, apart from its counts."""
+    specification = {key: value for key, value in job.items() if key not in _NOT_SPECIFICATION}
+    specification["TaskGroups"] = [
+        {**group, "Count": 0, "Scaling": _scaling_limits(group.get("Scaling") or {})}
+        for group in job.get("TaskGroups") or ()
+    ]
+    return hashlib.sha256(json.dumps(specification, sort_keys=True).encode()).hexdigest()[:12]
+
+
+def same_jobs(first: dict[str, JobRelease], second: dict[str, JobRelease]) -> bool:
+    """Whether two releases have the same jobs with the same specifications."""
+    return first.keys() == second.keys() and not _changed(first, second)
+
+
+def add_release(record: Record, jobs: list[Row], now_ns: int, description: str = "") -> None:
+    """Append a release unless it equals the last one. The last good release is never dropped."""
+    entries = {job["ID"]: JobRelease(job["JobModifyIndex"], digest(job)) for job in jobs}
+    last = record.releases[-1] if record.releases else Release(0, 0, "", "", {})
+    if same_jobs(last.jobs, entries):
+        return
+    parts = {
+        "added": sorted(entries.keys() - last.jobs.keys()),
+        "changed": _changed(last.jobs, entries),
+        "removed": sorted(last.jobs.keys() - entries.keys()),
+    }
+    summary = "; ".join(
+        f"{verb} {', '.join(ids) if len(ids) <= 4 else f'{len(ids)} jobs'}"
+        for verb, ids in parts.items()
+        if ids
+    )
+    record.releases.append(
+        Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries)
+    )
+    if len(record.releases) > MAX_RELEASES:
+        good = [release for release in record.releases if release.status == DEPLOYED]
+        del record.releases[1 if good == record.releases[:1] else 0]
+
+
+def _changed(old: dict[str, JobRelease], new: dict[str, JobRelease]) -> list[str]:
+    return sorted(job_id for job_id in old.keys() & new if old[job_id].digest != new[job_id].digest)
+
+
+def _scaling_limits(scaling: Row) -> list[Any]:
+    return [scaling.get(key) for key in ("Min", "Max", "Enabled", "Policy")]

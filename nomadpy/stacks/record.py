@@ -1,0 +1,107 @@
+"""A stack's record: its releases and its storage decisions, kept in a variable so that they outlive its jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
+from nomadpy.importers.stack_storage import Backing
+from nomadpy.stacks.requests import Row, find
+
+__all__: list[str] = []
+
+_ITEM = "record"
+_ATTEMPTS = 5
+
+
+class JobRelease(msgspec.Struct, frozen=True, array_like=True):
+    """A job in a release. `digest` also identifies the versions that scaling or a rollback derives from it."""
+
+    job_modify_index: int
+    digest: str
+
+
+class Release(msgspec.Struct, omit_defaults=True):
+    """The jobs of a stack after one deployment."""
+
+    number: int
+    time_ns: int
+    status: str
+    description: str
+    jobs: dict[str, JobRelease]
+
+
+class Record(msgspec.Struct, omit_defaults=True):
+    """Stored as JSON, so new fields need defaults. For `paths`, `attached` and `origins`, see `Deployed`."""
+
+    releases: list[Release] = []
+    paths: dict[str, Backing] = {}
+    attached: dict[str, str] = {}
+    origins: dict[str, str] = {}
+    volumes: dict[str, list[str]] = {}
+    """The volumes that were created for each job, without generations."""
+    anonymous: dict[str, str] = {}
+    """The task of each anonymous volume."""
+    definitions: dict[str, list[str]] = {}
+    """For each job with stored data, the digests of the mounts in the files that it was last deployed from."""
+    protected_tasks: set[str] = set()
+    """The tasks that are known to have a volume at each of their image's VOLUME paths."""
+
+
+def record_path(stack: str) -> str:
+    """Return the variable's path. Tokens that deploy secrets already have access below nomad/jobs."""
+    return f"nomad/jobs/~stack-{stack}"
+
+
+def load_record(client: Client, namespace: str, stack: str) -> Record | None:
+    """Return the record, or None if the stack has none. Raises CliError."""
+    variable = find(client, f"/v1/var/{record_path(stack)}", namespace)
+    return None if variable is None else _decode(variable)
+
+
+def update_record(
+    client: Client, namespace: str, stack: str, change: Callable[[Record], object]
+) -> Record:
+    """Apply `change` to the latest record, retrying if someone else writes it first. Raises CliError."""
+    path, doing = f"/v1/var/{record_path(stack)}", "saving the stack's record"
+    for _ in range(_ATTEMPTS):
+        variable = find(client, path, namespace)
+        record = _decode(variable) if variable else Record()
+        change(record)
+        if record == (_decode(variable) if variable else Record()):
+            return record
+        query = {"namespace": namespace, "cas": str(variable["ModifyIndex"] if variable else 0)}
+        try:
+            if record == Record():
+                client.delete(path, query, doing=doing)
+            else:
+                client.put(path, {"Items": {_ITEM: _encode(record)}}, query, doing=doing)
+        except ApiError as error:
+            if error.code != 409:
+                raise
+        else:
+            return record
+    raise CliError(f'Another command keeps changing stack "{stack}". Try again when it finishes.')
+
+
+def _encode(record: Record) -> str:
+    """Drop the oldest releases if a large stack's record would not fit."""
+    while True:
+        encoded = msgspec.json.encode(record, order="deterministic")
+        if len(encoded) + len(_ITEM) <= MAX_VARIABLE_BYTES or not record.releases:
+            return encoded.decode()
+        del record.releases[0]
+
+
+def _decode(variable: Row) -> Record:
+    try:
+        return msgspec.json.decode(variable["Items"].get(_ITEM, ""), type=Record)
+    except msgspec.DecodeError as error:
+        raise CliError(
+            f'The variable "{variable["Path"]}" is not a valid stack record: {error}. Delete it with '
+            "`nomadpy var purge`; the stack loses its history, and running services keep their mounts."
+        ) from error

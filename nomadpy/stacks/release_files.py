@@ -1,0 +1,187 @@
+"""Give each release's files and secrets a variable of their own, which its job version names.
+
+The variable is never rewritten, so reverting the job also reverts the files. Its name is random, because a digest
+would let anyone who can read the job test guesses at a password.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from nomadpy.acl.workload import RELEASE_SUFFIX
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
+from nomadpy.importers.jobs.tasks import Variables
+from nomadpy.stacks.requests import Row, find, job_versions, live_allocations, readable, tasks_of
+
+__all__: list[str] = []
+
+_TEMPLATE = re.compile(r"\{\{ with nomadVar `([^`]+)` \}\}\{\{ \(index \. `([^`]+)`\)")
+_UNUSED_NS = 3600 * 10**9
+"""A newer variable may belong to a deployment that has not registered its job yet."""
+
+
+class FileChange(NamedTuple):
+    """A mounted file that differs between two versions of a job. It never holds the contents.
+
+    kind: `file` or `secret`. action: `changed`, `added` or `removed`, or `unknown` if the token cannot read it.
+    """
+
+    kind: str
+    target: str
+    action: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.target}: {'may differ' if self.action == 'unknown' else self.action}"
+
+
+def with_release_variables(
+    client: Client, stack: Stack, new_id: Callable[[], str], report: Callable[[str], None]
+) -> Stack:
+    """Point each job at an existing variable with exactly its files, or else at a new one. Raises CliError."""
+    jobs = {job.id: job for job in stack.jobs}
+    variables = []
+    for wanted in stack.variables:
+        chosen = wanted
+        try:
+            if wanted.imported:
+                chosen = _choose(client, wanted, new_id)
+        except ApiError as error:
+            if error.code != 403:
+                raise
+            report(
+                f'This token cannot read the variables below "{wanted.imported_path}", so the files '
+                f"and secrets of {wanted.job} change in place and cannot be rolled back."
+            )
+        if chosen.suffix:
+            jobs[wanted.job] = _renamed(
+                jobs[wanted.job], wanted.imported_path, chosen.imported_path
+            )
+        variables.append(chosen)
+    return stack._replace(jobs=list(jobs.values()), variables=variables)
+
+
+def imported_paths(job: Row) -> list[str]:
+    """Return the variables that hold a job's uploaded files, but not those that the user supplies."""
+    return list(dict.fromkeys(path for path, _ in _imported_files(job).values()))
+
+
+def changed_files(
+    client: Client, old: Row, new: Row, unsaved: dict[str, dict[str, str]] | None = None
+) -> list[FileChange]:
+    """Compare the uploaded files of two versions of a job. unsaved: the items of variables that `new` will get."""
+    before, after = _imported_files(old), _imported_files(new)
+    stored: dict[str, dict[str, str]] = {}
+    for path in dict.fromkeys([*imported_paths(old), *imported_paths(new)]):
+        variable = readable(client, f"/v1/var/{path}", namespace=old["Namespace"])
+        stored[path] = variable["Items"] if variable else {}
+    planned = stored | (unsaved or {})
+    changes = []
+    for place in sorted(before | after):
+        path, item = (before | after)[place]
+        if place in before and place in after:
+            values = stored[before[place][0]].get(before[place][1]), planned[path].get(item)
+            if values[0] == values[1] and (values[0] is not None or before[place] == after[place]):
+                continue
+            action = "unknown" if None in values else "changed"
+        else:
+            action = "added" if place in after else "removed"
+        changes.append(
+            FileChange("file" if item.startswith("file_") else "secret", place[1], action)
+        )
+    return changes
+
+
+def edited_variables(client: Client, old: Row, new: Row) -> list[str]:
+    """Return the release variables that someone has rewritten, and that `new` would stop using."""
+    dropped = [path for path in imported_paths(old) if path not in imported_paths(new)]
+    variables = (
+        readable(client, f"/v1/var/{path}", namespace=old["Namespace"]) for path in dropped
+    )
+    return [
+        variable["Path"]
+        for variable in variables
+        if variable and variable["ModifyIndex"] != variable["CreateIndex"]
+    ]
+
+
+def release_variables(client: Client, job: Row) -> list[Row]:
+    """List the variables of all of a job's releases."""
+    owners = {_group_path(job, group) for group, _ in tasks_of(job)}
+    prefix = f"nomad/jobs/{job['ID']}/"
+    listed = readable(client, "/v1/vars", namespace=job["Namespace"], prefix=prefix) or ()
+    suffixed = (row for row in listed if RELEASE_SUFFIX.search(row["Path"]))
+    return [variable for variable in suffixed if RELEASE_SUFFIX.sub("", variable["Path"]) in owners]
+
+
+def delete_unused_variables(client: Client, job: Row, now_ns: int) -> None:
+    """Delete the variables of releases that have left a job's history. Raises CliError."""
+    old = [
+        variable
+        for variable in release_variables(client, job)
+        if variable["ModifyTime"] < now_ns - _UNUSED_NS
+    ]
+    versions = job_versions(client, job["Namespace"], job["ID"]) if old else []
+    if not versions:
+        return
+    running = {
+        alloc["JobVersion"] for alloc in live_allocations(client, job["Namespace"], job["ID"])
+    }
+    if running - {version["Version"] for version in versions}:
+        return
+    text = json.dumps(versions)
+    for variable in old:
+        if variable["Path"] not in text:
+            query = {"namespace": job["Namespace"]}
+            client.delete(f"/v1/var/{variable['Path']}", query, doing="removing old secrets")
+
+
+def _choose(client: Client, wanted: Variables, new_id: Callable[[], str]) -> Variables:
+    versions = job_versions(client, wanted.namespace, wanted.job)
+    fresh = dataclasses.replace(wanted, suffix=f"/~{new_id()}")
+    # Reading the new path as well shows whether the token has access to it.
+    paths = [*(path for job in versions for path in imported_paths(job)), fresh.imported_path]
+    for path in dict.fromkeys(paths):
+        if RELEASE_SUFFIX.sub("", path) == wanted.imported_path:
+            variable = find(client, f"/v1/var/{path}", wanted.namespace)
+            if variable and variable["Items"] == wanted.imported:
+                suffix = path.removeprefix(wanted.imported_path)
+                return dataclasses.replace(wanted, suffix=suffix, imported={})
+    return fresh
+
+
+def _renamed(job: JobText, old: str, new: str) -> JobText:
+    old, new = (f"{{{{ with nomadVar `{path}` }}}}" for path in (old, new))
+    renamed = json.loads(json.dumps(job.job).replace(old, new))
+    return job._replace(text=job.text.replace(old, new), job=renamed)
+
+
+def _group_path(job: Row, group: Row) -> str:
+    return Variables("", job["ID"], group["Name"]).imported_path
+
+
+def _imported_files(job: Row) -> dict[tuple[str, str], tuple[str, str]]:
+    """Return the variable and item of each uploaded file, by task and container path."""
+    files = {}
+    for group, task in () if JOB_FILE_KEY in (job.get("Meta") or {}) else tasks_of(job):
+        for template in task.get("Templates") or ():
+            match = _TEMPLATE.match(template.get("EmbeddedTmpl") or "")
+            if match and RELEASE_SUFFIX.sub("", match[1]) == _group_path(job, group):
+                files[task["Name"], _container_path(task, template["DestPath"])] = (
+                    match[1],
+                    match[2],
+                )
+    return files
+
+
+def _container_path(task: Row, destination: str) -> str:
+    for bind in (task.get("Config") or {}).get("volumes") or ():
+        source, _, rest = str(bind).partition(":")
+        if f"{destination}/".startswith(f"{source}/"):
+            return rest.partition(":")[0].rstrip("/") + destination.removeprefix(source)
+    return destination

@@ -1,0 +1,71 @@
+"""Fill a new volume from a data image, with a short batch job on the volume's node."""
+
+from __future__ import annotations
+
+import contextlib
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.models.images import DATA_DIRECTORY
+from nomadpy.stacks.requests import Row
+
+__all__: list[str] = []
+
+_BLOCKED_POLLS = 15
+
+
+def fill_volume(client: Client, volume: Row, image: str) -> None:
+    """Copy the image's data into an empty volume, and wait for that to finish. Raises CliError."""
+    job, query = _job(volume, image), {"namespace": volume["Namespace"]}
+    path, doing = f"/v1/job/{job['ID']}", f'seeding volume "{volume["Name"]}"'
+    try:
+        client.put("/v1/jobs", {"Job": job}, query, doing=doing)
+        index = blocked = 0
+        while True:
+            waiting = {**query, "index": index or None, "wait": "2s"}
+            health, index = client.get_indexed(f"{path}/health", waiting, doing=doing)
+            if health["State"] == "succeeded":
+                return
+            blocked += health["State"] == "blocked"
+            if health["State"] in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
+                raise CliError(f"Error {doing}: {health['Reason'] or 'its job was stopped'}")
+    finally:
+        # Garbage collection removes a finished job that could not be purged.
+        with contextlib.suppress(CliError):
+            client.delete(path, {**query, "purge": True}, doing=doing)
+
+
+def _job(volume: Row, image: str) -> Row:
+    # The driver copies the files before the task starts. The image has no program, so the task runs Docker's init.
+    config = {
+        "image": image,
+        "image_pull_timeout": "1h",
+        "seed_volumes": [DATA_DIRECTORY],
+        "init": True,
+        "entrypoint": ["/proc/1/exe", "--version"],
+        "network_mode": "none",
+    }
+    task = {
+        "Name": "seed",
+        "Driver": "docker",
+        "Config": config,
+        "VolumeMounts": [{"Volume": "data", "Destination": DATA_DIRECTORY}],
+        "Resources": {"CPU": 10, "MemoryMB": 32},
+    }
+    group = {
+        "Name": "seed",
+        "Volumes": {"data": {"Name": "data", "Type": "host", "Source": volume["Name"]}},
+        # A second attempt would mistake a partial copy for a finished one.
+        "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
+        "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
+        "Tasks": [task],
+    }
+    return {
+        "ID": f"seed-volume-{volume['ID'][:8]}",
+        "Namespace": volume["Namespace"],
+        "Type": "batch",
+        "Constraints": [
+            {"LTarget": "${node.unique.id}", "Operand": "=", "RTarget": volume["NodeID"]}
+        ],
+        "TaskGroups": [group],
+    }

@@ -1,0 +1,228 @@
+"""`up`, `down` and `stack rollback` keep an application's data, on a cluster with ACLs."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.compose_site import App, compose_site, service
+from tests.support.docker_daemon import IMAGE
+from tests.support.lan_hosts import wait
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+LARGE = "x" * 100_000
+
+
+@pytest.fixture(scope="module")
+def site():
+    with compose_site() as running:
+        yield running
+
+
+@pytest.fixture
+def app(site, tmp_path, request):
+    created = App(site, tmp_path / f"app{request.node.location[1]}")
+    yield created
+    created.cli("down", "-name", created.name)
+
+
+def test_an_update_and_its_rollback_change_the_files_and_keep_the_data(app):
+    app.write("Dockerfile", f"FROM {IMAGE}\nVOLUME /db\n")
+    app.write("seeded/first", "seed")
+    mounts = "./library:/library", "./seeded:/seeded", "./static:/static:ro"
+    app.define(
+        {"a": service(*mounts, build=".", secrets=["key"])}, secrets={"key": {"file": "key"}}
+    )
+    app.write("static/large", LARGE)
+    app.write("static/page", "one ")
+    app.write("key", "hunter1")
+    app.cli("up")
+    app.sh("a", "for path in /library /seeded /db; do echo kept > $path/row; done")
+    app.write("library/README", "uploads go here")
+    app.write("static/page", "two ")
+    app.write("key", "hunter2")
+    printed = app.cli("up")
+    assert "`nomadpy up -reseed ./library`" in printed
+    assert "-reseed ./seeded" not in printed
+    read = "echo $(cat /static/page /run/secrets/key) $(cat /library/* /db/row /seeded/row /seeded/first)"
+    assert app.sh("a", read) == "two hunter2 kept kept kept seed"
+    rollback = app.cli("stack", "rollback", app.name)
+    assert app.sh("a", read) == "one hunter1 kept kept kept seed"
+    for plan in (printed, rollback):
+        assert "secret /run/secrets/key: changed" in plan
+    versions = json.dumps(app.site.api.get(f"/v1/job/{app.name}-a/versions"))
+    assert "hunter" not in printed + rollback + versions
+    app.cli("down", "-v")
+    assert app.volumes() == [f"{app.name}-dir-library", f"{app.name}-dir-seeded"]
+    assert not app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
+
+
+@pytest.mark.long
+def test_a_bad_file_fails_one_service_and_a_rollback_restores_the_others(app):
+    def deploy(version, conf, status=0):
+        app.write("app.conf", conf)
+        command = ["sh", "-c", "sh /app.conf && exec sleep 3600"]
+        services = {
+            "api": service(environment={"V": version}, secrets=["token"]),
+            "web": service(
+                "./app.conf:/app.conf:ro", command=command, restart="no", depends_on=["api"]
+            ),
+        }
+        app.define(services, secrets={"token": {"external": True}})
+        return app.cli("up", status=status)
+
+    def history():
+        return [
+            (entry["Release"], entry["Status"])
+            for entry in json.loads(app.cli("stack", "history", "-json", app.name))
+        ]
+
+    app.cli("var", "put", f"nomad/jobs/{app.name}-api", "token=old")
+    deploy("1", "true")
+    assert "no earlier good release" in app.cli("stack", "rollback", app.name, status=1)
+    deploy("2", "true")
+    web = app.allocations("web")
+    printed = " ".join(deploy("3", "false", status=1).split())
+    assert "file /app.conf: changed" in printed
+    assert f"{app.name}-api 3 healthy" in printed
+    assert f"{app.name}-web 2 " in printed
+    assert (app.allocations("web"), app.sh("web", "cat /app.conf")) == (web, "true")
+    app.cli("job", "scale", f"{app.name}-api", "2")
+    app.cli("var", "put", "-force", f"nomad/jobs/{app.name}-api", "token=new")
+    app.cli("stack", "rollback", "-dry-run", app.name)
+    assert history() == [(3, "failed"), (2, "deployed"), (1, "deployed")]
+    for version in "21":
+        app.cli("stack", "rollback", app.name)
+        assert app.sh("api", "echo $V $(cat /run/secrets/token)", index=1) == f"{version} new"
+    assert history()[:2] == [(5, "deployed"), (4, "rolled back")]
+    assert "already on release 1" in app.cli("stack", "rollback", app.name, "1")
+    wait(lambda: app.cli("stack", "ls").split()[-1] == "healthy", "a healthy stack")
+    assert "healthy 2/2" in " ".join(app.cli("stack", "ps", app.name).split())
+
+
+@pytest.mark.long
+def test_reseeding_keeps_the_old_volume_and_ro_deploys_local_changes(app):
+    app.write("data/file", "one")
+    os.chown(app.directory / "data/file", 999, 998)
+    (app.directory / "data/file").chmod(0o640)
+    (app.directory / "data/link").symlink_to("file")
+    app.write("large.conf", LARGE)
+    app.define({"a": service("./data:/data", "./large.conf:/large.conf")})
+    app.cli("up")
+    script = "echo row > /data/row; stat -Lc '%u:%g %a' /data/link; wc -c < /large.conf"
+    assert app.sh("a", script) == "999:998 640\n100000"
+    os.utime(app.directory / "large.conf", (1, 1))
+    assert f"{app.name}-a: unchanged" in app.cli("up")
+    app.write("data/file", "two")
+    assert "neither a mounted directory" in app.cli("up", "-reseed", "./typo", status=1)
+    assert f'detaches the volume "{app.name}-dir-data"' in app.cli("up", "-reseed", "./data")
+    assert app.sh("a", "cat /data/*") == "twotwo"
+    assert "-allow-data-loss" in app.cli("stack", "rollback", app.name, status=1)
+    app.cli("stack", "rollback", "-allow-data-loss", app.name)
+    app.cli("down")
+    app.cli("up")
+    assert app.sh("a", "cat /data/*") == "oneonerow"
+    app.define({"a": service("./data:/data:ro")})
+    for content in ("three", "four"):
+        app.write("data/file", content)
+        app.cli("up")
+        assert app.sh("a", "cat /data/link") == content
+
+
+@pytest.mark.long
+def test_job_scale_gives_new_instances_their_own_anonymous_volumes(app):
+    app.define({"a": service("/own", "./shared:/shared")})
+    app.cli("up")
+    app.sh("a", "echo own > /own/row; echo shared > /shared/row")
+    app.cli("job", "scale", f"{app.name}-a", "2")
+    assert app.sh("a", "ls /own; cat /shared/row", index=1) == "shared"
+
+
+@pytest.mark.long
+def test_a_volume_whose_seeding_was_killed_is_never_mounted(app):
+    app.write("data/file", "seed")
+    app.define({"a": service("./data:/data")})
+    command, environment = (
+        [sys.executable, "-um", "nomadpy", "up"],
+        os.environ | app.site.environment,
+    )
+    with subprocess.Popen(
+        command, cwd=app.directory, env=environment, stdout=subprocess.PIPE
+    ) as up:
+        assert any(line.startswith(b"Created volume") for line in up.stdout)
+        up.send_signal(signal.SIGKILL)
+    app.cli("up")
+    assert app.sh("a", "cat /data/file") == "seed"
+
+
+@pytest.mark.long
+def test_a_forgotten_env_file_does_not_detach_a_mapped_directory(app):
+    app.define({"a": service("${DATA:-./data}:/data")})
+    app.write("prod.env", f"DATA={app.directory.parent}/srv\r\n")
+    app.cli("up", "--env-file", "prod.env", "-map-host-dirs")
+    app.sh("a", "echo row > /data/row")
+    assert "detaches the volume" in app.cli("up", status=1)
+    app.cli("down", "-v")
+    app.cli("up", "--env-file", "prod.env")
+    assert app.sh("a", "cat /data/row") == "row"
+    assert not (app.directory.parent / "srv").exists()
+
+
+@pytest.mark.long
+def test_services_and_profiles_select_what_is_deployed(app):
+    def jobs():
+        return [
+            job["ID"].partition("-")[2] for job in app.site.api.get("/v1/jobs", prefix=app.name)
+        ]
+
+    services = {
+        "db": service("rows:/rows", environment=["V"]),
+        "web": service(depends_on=["db"], environment=["V"]),
+        "worker": service("jobs:/jobs", build="missing"),
+        "debug": service(profiles=["debug"]),
+        "tool": service("/cache", profiles=["tool"]),
+    }
+    app.define(services, volumes={"rows": {}, "jobs": {}})
+    assert "The services are: db, web, worker" in app.cli("up", "wbe", status=1)
+    app.cli("up", "web", "tool", V="1")
+    assert jobs() == ["db", "tool", "web"]
+    [cache, rows] = app.volumes()
+    assert rows == f"{app.name}-rows"
+    app.cli("up", "--no-deps", "web", V="2")
+    assert (app.sh("db", "echo $V"), app.sh("web", "echo $V")) == ("1", "2")
+    app.write("missing/Dockerfile", f"FROM {IMAGE}\n")
+    assert "no longer defined" not in app.cli("up", "--profile", "debug", "-detach", V="1")
+    assert jobs() == ["db", "debug", "tool", "web", "worker"]
+    app.cli("down", "-v")
+    assert app.volumes() == [cache]
+    app.cli("down", "-v", "-name", app.name)
+    assert app.volumes() == []
+    assert not app.site.api.get("/v1/vars", prefix=f"nomad/jobs/~stack-{app.name}")
+
+
+@pytest.mark.long
+def test_a_token_without_volumes_or_variables_still_deploys_and_is_warned(app):
+    rules = 'namespace "default" { policy = "write" }'
+    app.site.api.put("/v1/acl/policy/deploy", {"Name": "deploy", "Rules": rules})
+    token = app.site.api.put("/v1/acl/token", {"Type": "client", "Policies": ["deploy"]})[
+        "SecretID"
+    ]
+    app.define({"a": service("/cache")})
+    printed = app.cli("up", NOMAD_TOKEN=token)
+    assert "has no volume at /cache" in printed
+    assert "the release is not recorded" in printed
+    app.cli("down", NOMAD_TOKEN=token)
+
+
+@pytest.mark.long
+def test_a_rollback_does_not_revert_a_release_variable_that_was_edited(app):
+    app.define({"a": service(secrets=["key"])}, secrets={"key": {"environment": "KEY"}})
+    for value in ("one", "two"):
+        app.cli("up", KEY=value)
+    listed = app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
+    path = max(listed, key=lambda variable: variable["CreateIndex"])["Path"]
+    app.cli("var", "put", "-force", path, "key=rotated")
+    assert path in app.cli("stack", "rollback", app.name, status=1)

@@ -1,0 +1,143 @@
+"""A mount's backing is chosen once, and changes only at the user's request."""
+
+import os
+
+import pytest
+
+from nomadpy.importers.host_paths import why_not_data
+from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, StackStorage, Tree
+from nomadpy.stacks.deployed import mounts_of
+from tests.support.import_samples import imported
+
+VOLUME = Backing("volume", "s-dir-d")
+
+
+class Uploads:
+    """Every directory is large, and has the digest "new"."""
+
+    def scan(self, path):
+        return Tree("new", 1 << 30)
+
+    def upload(self, path):
+        return f"image-of-{path}"
+
+
+def convert(volumes, deployed=None, more="", **options):
+    storage = StackStorage(
+        deployed or Deployed(), uploader=Uploads(), mounts_images=True, **options
+    )
+    text = f"services:\n  a: {{image: i, ports: [80], volumes: {volumes}}}\n  {more}"
+    result = imported(
+        "compose",
+        text,
+        options={"compose_semantics": True, "storage": lambda _: storage},
+        D=os.getcwd(),
+    )
+    return mounts_of(result.stack.jobs[0].job)["a"], storage, result
+
+
+def with_volume(origin, running=VOLUME):
+    return Deployed(
+        frozenset([VOLUME.source]), origins={VOLUME.source: origin}, mounts={"a": {"/d": running}}
+    )
+
+
+def test_a_large_read_only_directory_is_uploaded_and_reserves_its_disk_space():
+    mounts, _, result = convert(["./d:/d:ro"])
+    assert (mounts["/d"].source, result.missing) == ("image-of-d", [])
+    assert result.group().ephemeral_disk.size_mb > 1024
+    assert result.group().update.canary == 1
+
+
+def test_a_reader_shares_the_volume_of_a_writer_even_if_that_is_inactive():
+    mounts, storage, _ = convert(
+        ["./d:/d:ro"], more="b: {image: i, profiles: [x], volumes: ['./d/:/e']}"
+    )
+    assert (mounts["/d"], list(storage.seeds)) == (VOLUME._replace(read_only=True), ["s-dir-d"])
+
+
+@pytest.mark.parametrize(
+    ("mount", "origin", "was_read_only", "kind"),
+    [
+        ("./d:/d", "old", False, "volume"),
+        ("./d:/d:ro", "new", False, "volume"),
+        ("./d:/d:ro", "old", True, "volume"),
+        ("./d:/d:ro", "old", False, "files"),
+    ],
+)
+def test_a_volume_gives_way_only_when_ro_is_added_to_a_changed_directory(
+    mount, origin, was_read_only, kind
+):
+    mounts, storage, _ = convert(
+        [mount], with_volume(origin, VOLUME._replace(read_only=was_read_only))
+    )
+    assert (mounts["/d"].kind, storage.seeds) == (kind, {})
+
+
+@pytest.mark.parametrize(("origin", "reseed"), [("new", "d"), (INCOMPLETE, "other")])
+def test_a_seed_never_goes_into_an_existing_volume(origin, reseed):
+    mounts, storage, _ = convert(
+        ["./d:/d"], with_volume(origin), reseed=frozenset([os.path.abspath(reseed)])
+    )
+    assert [mounts["/d"].source] == list(storage.seeds) == ["s-dir-d--2"]
+
+
+def test_a_host_path_stays_when_the_project_moves_or_the_flag_is_added():
+    running = {"/d": Backing("host", "/old/place/d"), "/e": Backing("host", "/srv/e")}
+    mounts, _, _ = convert(
+        ["./d:/d", "/srv/e:/e"], Deployed(mounts={"a": running}), map_host_dirs=True
+    )
+    assert mounts == running
+
+
+def test_directories_with_similar_names_keep_their_own_volumes_in_any_order():
+    volumes = ["./d:/d", "../d:/e"]
+    first, storage, _ = convert(volumes)
+    assert first["/d"] != first["/e"]
+    assert convert(volumes[::-1], Deployed(paths=storage.paths))[0] == first
+
+
+def test_the_flag_maps_data_directories_and_uploads_only_the_projects():
+    mounts, storage, _ = convert(
+        ["/srv/e:/e", "~/f:/f", "${D}/d:/d", "/dev/dri:/g"], map_host_dirs=True
+    )
+    assert [mounts[path].source for path in ("/d", "/e", "/f", "/g")] == [
+        "s-dir-d",
+        "s-path-srv-e",
+        "s-path-f",
+        "/dev/dri",
+    ]
+    assert list(storage.seeds) == ["s-dir-d"]
+
+
+@pytest.mark.parametrize(
+    "path",
+    "/ ~ //etc /srv/../proc /dev/dri /var/run/docker.sock /srv/app.sock /var/lib/docker/volumes /var/log "
+    "/home/ann ~/.ssh /srv/Caddyfile /opt/app/config.yml /tmp/.X11-unix /lib/modules".split(),
+)
+def test_system_paths_and_files_are_not_data(path):
+    assert why_not_data(path, "/x")
+
+
+@pytest.mark.parametrize(
+    "path", "/data /library /var/lib/mysql /srv/example.com /opt/app/conf.d ~/media".split()
+)
+def test_data_directories_are_recognized(path):
+    assert not why_not_data(path, "/home/app/.config")
+
+
+def test_an_images_volumes_are_kept_per_instance_even_when_it_cannot_be_inspected_later():
+    declared = ["/db/", "/d", "/tmp"]
+    volumes = ["./d:/d:ro", {"type": "tmpfs", "target": "/tmp"}]
+    mounts, _, result = convert(volumes, image_volumes=lambda _: declared)
+    [request] = result.group().volumes.values()
+    assert (request.source, request.per_alloc) == (mounts["/db"].source, True)
+    assert (result.group().update.canary, result.group().update.auto_revert) == (0, True)
+    assert convert(volumes, Deployed(mounts={"a": mounts}))[0] == mounts
+
+
+def test_env_files_replace_dotenv_in_order_and_the_shell_wins():
+    files = {".env": "A=0\nD=0", "one": "\ufeffA=1\r\nB=1\r\n", "two": "B=2$A\nC=2"}
+    text = "services: {a: {image: i, environment: [A, B, C, D]}}"
+    result = imported("compose", text, files=files, options={"env_files": ["one", "two"]}, C="3")
+    assert result.env() == {"A": "1", "B": "21", "C": "3"}
