@@ -158,7 +158,6 @@ def claim_age(claimed_at: int, since: dict[str, int], reader: str) -> tuple[int,
     return max(claimed_at, shared_since(since, reader) or 0), claimed_at
 
 
-# Built on import: msgspec crashes if a thread decodes a struct while another is still analyzing its type.
 _SERVICES = msgspec.msgpack.Decoder(list[ProxiedService])
 _CONSUL_NAMES = msgspec.msgpack.Decoder(ConsulNames)
 
