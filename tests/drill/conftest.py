@@ -1,4 +1,4 @@
-"""One cluster serves consecutive runbooks. It is rebuilt after a failure. The summary prints the table of results."""
+"""One cluster serves a file's runbooks or steps. It is rebuilt after a failure. The summary prints the table of results."""
 
 import contextlib
 import dataclasses
@@ -10,6 +10,7 @@ import pytest
 from tests.support.drill.drill_cluster import Cluster
 from tests.support.drill.drill_hosts import lan
 from tests.support.drill.drill_releases import PREVIOUS, Release
+from tests.support.drill.production_site import ProductionSite
 
 _COLUMNS = (
     "Runbook",
@@ -22,7 +23,8 @@ _COLUMNS = (
     "Writes lost",
     "PIDs kept of 2",
 )
-_results = []
+_STEP_COLUMNS = ("Step", "Seconds", "Writes sent", "Writes failed", "Writes verified")
+_results, _step_results = [], []
 
 
 class Site:
@@ -37,11 +39,19 @@ class Site:
     def previous_release(self):
         return Release(self._directory / "previous", PREVIOUS)
 
-    def build(self, release):
+    def _new_lan(self):
         self.close()
         logs = self._temporary.mktemp("journals")
         print(f"The agents' logs will be saved in {logs}")
-        self.cluster = Cluster(self._hosts.enter_context(lan(logs)), release, _results.append)
+        return self._hosts.enter_context(lan(logs))
+
+    def build_production(self):
+        site = ProductionSite(self._new_lan(), self.current, _step_results.append)
+        self.cluster = self._hosts.enter_context(site.deployed())
+        return self.cluster
+
+    def build(self, release):
+        self.cluster = Cluster(self._new_lan(), release, _results.append)
         return self.cluster
 
     def close(self):
@@ -71,8 +81,18 @@ def cluster(site):
     return site.cluster or site.build(site.current)
 
 
+@pytest.fixture
+def production(site):
+    return site.cluster or site.build_production()
+
+
 def pytest_terminal_summary(terminalreporter):
-    if _results:
-        terminalreporter.section("runbook drill")
-        for row in (_COLUMNS, ["---"] * len(_COLUMNS), *map(dataclasses.astuple, _results)):
+    _print_table(terminalreporter, "runbook drill", _COLUMNS, _results)
+    _print_table(terminalreporter, "production drill", _STEP_COLUMNS, _step_results)
+
+
+def _print_table(terminalreporter, title, columns, results):
+    if results:
+        terminalreporter.section(title)
+        for row in (columns, ["---"] * len(columns), *map(dataclasses.astuple, results)):
             terminalreporter.write_line(f"| {' | '.join(map(str, row))} |")

@@ -58,23 +58,48 @@ read -r
 class Host:
     """home: the operator's working directory. data: /var/lib/nomadpy, on a small file system of its own."""
 
+    disk_size = "512m"
+
     def __init__(self, root, name, number, release):
         self.name, self.address, self._release = name, f"10.88.0.{number}", release
         self.disk = root / name
         self.home, self.data = self.disk / "home", self.disk / "data"
         self.config = self.disk / "upper/etc/nomadpy"
-        _mount_tmpfs(self.disk)
-        _mount_tmpfs(self.data)
+        _mount_tmpfs(self.disk, self.disk_size)
+        _mount_tmpfs(self.data, "512m")
         for directory in ("home", "lib", "log", "dependencies"):
             (self.disk / directory).mkdir()
         shutil.copy(Path(__file__).with_name("systemctl"), self.disk)
         self._network = self.disk / "network"
         self._network.touch()
-        subprocess.run(["unshare", f"--net={self._network}", "true"], check=True)
-        ip("link", "add", name, "type", "veth", "peer", "eth0", "netns", str(self._network))
+        self._mac = f"02:00:00:00:00:{number:02x}"
+        self._create_network()
         self.power_on()
+        self.configure_network()
+
+    @property
+    def pid(self):
+        """This machine's PID of the host's first process."""
+        return self._init.pid
+
+    @property
+    def is_on(self):
+        return self._machine.returncode is None
+
+    def _create_network(self):
+        subprocess.run(["unshare", f"--net={self._network}", "true"], check=True)
+        peer = ("peer", "eth0", "address", self._mac, "netns", str(self._network))
+        ip("link", "add", self.name, "type", "veth", *peer)
+
+    def replace_network(self):
+        """Give a host that is powered off an empty network namespace."""
+        ip("link", "delete", self.name)
+        subprocess.run(["umount", self._network], check=True)
+        self._create_network()
+
+    def configure_network(self):
         self.run("ip link set lo up && ip link set eth0 up")
-        self.change_address(number)
+        self.change_address(self.address.rpartition(".")[2])
 
     def power_on(self):
         """Boot the host, without starting the agent."""
@@ -100,7 +125,7 @@ class Host:
 
     def power_off(self):
         """Disconnect first, so that peers get no resets, and then kill every process."""
-        if self._machine.returncode is None:
+        if self.is_on:
             ip("link", "set", self.name, "nomaster")
             self._init.send_signal(signal.SIGKILL)
             self._machine.communicate()
@@ -133,14 +158,20 @@ class Host:
     def write(self, path, text):
         self.run(f"cat >{path} <<'END_OF_FILE'\n{text.rstrip()}\nEND_OF_FILE")
 
+    def processes(self):
+        """Return the host's processes, parents first."""
+        try:
+            return self._init.children(recursive=True)
+        except psutil.NoSuchProcess:
+            return []
+
     def pids(self, argument):
         """Return this machine's PIDs of the host's processes that have this command-line argument."""
         found = set()
-        with contextlib.suppress(psutil.NoSuchProcess):
-            for process in self._init.children(recursive=True):
-                with contextlib.suppress(psutil.Error):
-                    if argument in process.cmdline():
-                        found.add(process.pid)
+        for process in self.processes():
+            with contextlib.suppress(psutil.Error):
+                if argument in process.cmdline():
+                    found.add(process.pid)
         return found
 
     def journal(self):
@@ -154,10 +185,10 @@ class Host:
         self.run("rm /var/lib/nomadpy/filler")
 
 
-def _mount_tmpfs(directory):
+def _mount_tmpfs(directory, size):
     directory.mkdir()
     subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=512m,mode=755", "tmpfs", directory], check=True
+        ["mount", "-t", "tmpfs", "-o", f"size={size},mode=755", "tmpfs", directory], check=True
     )
 
 
@@ -168,8 +199,8 @@ def lan(logs):
     root.chmod(0o755)
     hosts = []
 
-    def add(name, release):
-        hosts.append(Host(root, name, 11 + len(hosts), release))
+    def add(name, release, kind=Host, **options):
+        hosts.append(kind(root, name, 11 + len(hosts), release, **options))
         return hosts[-1]
 
     with own_network():
@@ -183,4 +214,6 @@ def lan(logs):
             for host in hosts:
                 host.power_off()
                 (logs / f"{host.name}.log").write_text(host.journal())
+                for log in host.disk.glob("log/docker.log"):
+                    shutil.copy(log, logs / f"{host.name}-docker.log")
             remove_folder(root)

@@ -41,6 +41,8 @@ class Stream:
             if self._stopped.wait(self._pause_s):
                 return
             hosts = [host for host in self._hosts() if host not in self._avoided]
+            if not hosts:
+                continue
             host, started, error = hosts[number % len(hosts)], time.time(), ""
             try:
                 self._send(host, number)

@@ -23,7 +23,7 @@ DEPENDENCIES = "/opt/dependencies"
 
 _SCRIPT = "#!/opt/nomadpy/bin/python\nfrom nomadpy.cli.main import main\nraise SystemExit(main())\n"
 _IMPORTS = """
-import nomadpy.daemon.client_setup, nomadpy.daemon.process, nomadpy.daemon.server_setup
+import nomadpy.daemon.setup.client_setup, nomadpy.daemon.process, nomadpy.daemon.setup.server_setup
 import botocore.session, pip._internal.commands.install
 """
 

@@ -1,0 +1,4 @@
+FROM ledger-base:local
+COPY . /app
+USER postgres
+CMD ["sh", "/app/serve.sh"]

@@ -1,0 +1,83 @@
+"""The steps of the production drill that do not fit into CI. `./run drill` and `./run test-long` run them."""
+
+import os
+import signal
+
+import pytest
+
+from tests.support.drill.drill_manual import wait
+from tests.support.drill.production_checks import leaks, writers
+from tests.support.drill.production_site import wait_for_none
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+
+def test_an_update_finishes_after_the_leader_is_killed(production):
+    with production.step("Leader kill during an update"):
+        production.change_code()
+        production.nomadpy("up -detach")
+        wait(lambda: len(production.running("ledger-web")) > 3, "the first new instance")
+        production.leader().kill_agent()
+
+
+def test_a_release_that_fails_its_image_health_check_gets_no_request(production):
+    check = "HEALTHCHECK --interval=5s CMD wget -qO- http://127.0.0.1:8080/cgi-bin/ledger || exit 1"
+    with (
+        production.step("Broken release with an image check"),
+        production.edited("compose.yaml", "    healthcheck:\n", "    x-healthcheck:\n"),
+        production.edited("web/Dockerfile", "USER", f"{check}\nUSER"),
+        production.edited("web/www/cgi-bin/ledger", " entries", " no_such_table"),
+    ):
+        production.nomadpy("up", fails=True)
+        assert "used up its retries" in str(production.allocations())
+
+
+def test_a_typo_in_the_health_check_fails_no_request(production):
+    with (
+        production.step("Broken health check"),
+        production.edited("compose.yaml", "cgi-bin/ledger", "cgi-bin/typo"),
+    ):
+        production.nomadpy("up", fails=True)
+
+
+def test_replacing_the_writers_never_shares_their_volumes(production):
+    with production.step("Database update", outage=True):
+        with (production.project / "db/Dockerfile").open("a") as file:
+            file.write("ENV TZ=UTC\n")
+        production.nomadpy("up")
+        production.nomadpy("job restart -yes -reschedule journal")
+
+
+def test_a_hung_database_is_reported(production):
+    (pid,) = writers(production.processes(), "ledger-data")
+    with production.step("Hung database", outage=True):
+        os.kill(pid, signal.SIGSTOP)
+        production.wait_until_unhealthy("ledger-db")
+        production.wait_until_unhealthy("ledger-web")
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_tasks_behind_the_firewall_survive_a_docker_restart(production):
+    with production.step("Docker restart behind the firewall", outage=True):
+        production.guarded.restart_docker()
+
+
+def test_the_site_recovers_when_every_host_reboots(production):
+    with production.step("Reboot of all hosts", outage=True):
+        for host in production.hosts:
+            host.power_off()
+        for host in production.hosts:
+            host.boot()
+
+
+def test_down_leaves_only_the_data(production):
+    with production.step("Down and up", outage=True):
+        production.nomadpy("down")
+        production.nomadpy("job stop -purge journal")
+        wait(lambda: not production.task_starts(), "every task to stop")
+        wait_for_none(lambda: leaks(production))
+        production.nomadpy("system gc")
+        remains = "ls /var/lib/nomadpy/alloc; grep /alloc/ /proc/mounts | grep ' /var/lib/'; docker ps -aq"
+        wait_for_none(lambda: "".join(host.run(remains) for host in production.hosts).splitlines())
+        production.nomadpy("job run journal.hcl")
+        production.nomadpy("up")
