@@ -20,6 +20,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import ServiceReport
 from nomadpy.models.consul.catalog import CheckState, ServiceDetails, TaggedAddress
 from nomadpy.models.jobs.service import ReportedService, Service
+from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime import logs
@@ -49,7 +50,7 @@ def registration_of(
     meta = (canary and service.canary_meta) or service.meta
     address, number = address_of(
         place,
-        mode=service.address_mode,
+        mode=_address_mode(service, port, place),
         address=resolve(service.address),
         port=port,
     )
@@ -73,6 +74,24 @@ def registration_of(
             warning_weight=service.weights.warning if service.weights else 1,
             enable_tag_override=service.enable_tag_override,
         ),
+    )
+
+
+def _address_mode(service: Service, port: str, place: Place) -> str:
+    """In a group network, an exposed port that is not mapped exists only at the allocation's own address."""
+    is_exposed = service.ingress or service.proxy or has_routing_tags(service.tags)
+    if (
+        not is_exposed
+        or service.meshed
+        or service.address
+        or service.address_mode not in ("", "auto")
+    ):
+        return service.address_mode
+    is_mapped = any(port in (mapping.label, str(mapping.value)) for mapping in place.ports)
+    return (
+        "alloc"
+        if port and not is_mapped and place.network and place.network.address
+        else service.address_mode
     )
 
 

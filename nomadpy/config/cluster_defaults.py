@@ -81,6 +81,12 @@ DEFAULTS = (
         "jobs in any namespace can claim ports below 1024",
     ),
     ClusterDefault(
+        ("server", "require_declared_ports"),
+        True,
+        "server",
+        "jobs in any namespace can publish a port on which one of the host's own services listens",
+    ),
+    ClusterDefault(
         ("telemetry", "require_token"),
         True,
         "agent",

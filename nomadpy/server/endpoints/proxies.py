@@ -22,6 +22,7 @@ from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables._service_blocks import undeclared_host_port
 from nomadpy.state.tables.proxies import table_of, upstreams_of
 
 MAX_WATCHED = 100
@@ -44,6 +45,9 @@ class Proxies:
         self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
         self._dialects = services.core.settings.ingress_tags
         self._claimed: tuple[tuple[int, ...], list[Claimed]] = ((), [])
+        # Nodes with an instance on an undeclared port, which another allocation may take or release.
+        self._contested: list[str] = []
+        self._allocs_index = 0
         services.router.register(proxies.TABLE, self.table)
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
@@ -58,6 +62,8 @@ class Proxies:
             return Found(index=request.options.min_index + changed, value=table)
 
         keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
+        self._table(snapshot)
+        keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
         if self._restricted:
             keys += [("table", name) for name in _GRANT_TABLES]
         found = await self._queries.find(request.options, keys, read)
@@ -66,7 +72,8 @@ class Proxies:
 
     def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
         indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, "deployments", *_GRANT_TABLES)))
-        if self._made[0] != indexes:
+        allocs_index = snapshot.table_index("allocs")
+        if self._made[0] != indexes or (self._contested and self._allocs_index != allocs_index):
             rows = table_of(snapshot)
             lookups = self._lookups(snapshot) if self._restricted else None
             # Without restrictions the mark is the one that older servers compute.
@@ -77,6 +84,9 @@ class Proxies:
                 if not one.route.problem
             ]
             contents += msgspec.msgpack.encode(routes) if routes else b""
+            names = {(row.namespace, row.name) for row in rows if not row.meshed}
+            names |= {(route.namespace, route.service) for route in routes}
+            self._contested, self._allocs_index = _contested_nodes(snapshot, names), allocs_index
             mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
             self._made = (
                 indexes,
@@ -95,6 +105,11 @@ class Proxies:
         if self._grants[0] != indexes:
             self._grants = (indexes, lookup_grants(snapshot, self._rights))
         return self._grants[1]
+
+
+def _contested_nodes(snapshot: Snapshot, services: set[tuple[str, str]]) -> list[str]:
+    rows = (row for service in services for row in snapshot.services_by_name(*service))
+    return sorted({row.node_id for row in rows if undeclared_host_port(snapshot, row)})
 
 
 def watched(snapshot: Snapshot) -> list[Key]:

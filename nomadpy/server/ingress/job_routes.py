@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.jobspec.validation.ingress import exposure_errors
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.ingress import (
@@ -21,6 +21,7 @@ from nomadpy.models.network.ingress import (
 )
 from nomadpy.server.ingress.tags import fabio_routes, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError
+from nomadpy.state.tables._service_blocks import BlockKey
 
 MAX_VALUE = 253
 """Longer values of variables are not interpolated, since no host name or path could hold them."""
@@ -42,28 +43,62 @@ def job_routes(job: Job, dialects: Sequence[str]) -> list[Declared]:
     return [
         Declared(group.name, replace(route, namespace=job.namespace, jobs=(job.id,)))
         for group in job.task_groups or ()
-        for route in _group_routes(job, group, dialects)
+        for _, route in _group_routes(job, group, dialects)
     ]
 
 
-def _group_routes(job: Job, group: TaskGroup, dialects: Sequence[str]) -> Iterator[Route]:
+def _group_routes(
+    job: Job, group: TaskGroup, dialects: Sequence[str], only: str = ""
+) -> Iterator[tuple[BlockKey, Route]]:
+    """only: skip the `ingress` blocks of services with another name."""
     services: list[tuple[Task | None, Service]] = [(None, one) for one in group.services or ()]
     services += [(task, one) for task in group.tasks or () for one in task.services or ()]
-    tagged: list[tuple[str, Route]] = []
+    tagged: list[tuple[BlockKey, Route]] = []
     for task, service in services:
+        key = BlockKey(task.name if task else "", service.port_label)
         if service.ingress is not None:
-            yield _from_block(service.name, service.ingress)
+            if only in ("", service.name):
+                yield key, _from_block(service.name, service.ingress)
         elif dialects and has_routing_tags(service.tags):
             resolved = _interpolated(service, _variables(job, group, task))
-            tagged += [(service.port_label, route) for route in _from_tags(resolved, dialects)]
+            tagged += [(key, route) for route in _from_tags(resolved, dialects)]
     # One service may protect /admin while another serves the rest of the same port.
-    blocked = {port: route.service for port, route in tagged if route.problem}
-    for port, route in tagged:
-        if port in blocked and not route.problem:
-            problem = f'a route of service "{blocked[port]}" to the same port is blocked'
-            yield replace(route, problem=problem)
+    blocked = {key.port: route.service for key, route in tagged if route.problem}
+    for key, route in tagged:
+        if key.port in blocked and not route.problem:
+            problem = f'a route of service "{blocked[key.port]}" to the same port is blocked'
+            yield key, replace(route, problem=problem)
         else:
-            yield route
+            yield key, route
+
+
+def declaring_blocks(route: Route, current: Job, running: Job, group: str) -> set[BlockKey]:
+    """Return the blocks through which allocations of version `running` serve a route of version `current`."""
+    declared = _working_routes(current, group, route)
+    keys = {
+        key
+        for key, own in declared
+        if replace(own, namespace=route.namespace, jobs=route.jobs, number=route.number) == route
+    }
+    if running.job_modify_index == current.job_modify_index:
+        return keys
+    earlier = _working_routes(running, group, route)
+    if route.source != "ingress":
+        # An older version's instances may rely on a middleware that the current one has dropped.
+        keys &= {key for key, _ in earlier}
+    if any(key in keys for key, _ in earlier):
+        return keys
+    # If the port or task has changed, the earlier one keeps serving the same URLs until it is replaced.
+    return {key for key, own in earlier if not set(own.prefixes).isdisjoint(route.prefixes)} or keys
+
+
+def _working_routes(job: Job, group: str, like: Route) -> list[tuple[BlockKey, Route]]:
+    definition = find_group(job, group)
+    dialects = [] if like.source == "ingress" else [like.source]
+    routes = _group_routes(job, definition, dialects, like.service) if definition else ()
+    return [
+        (key, route) for key, route in routes if route.service == like.service and not route.problem
+    ]
 
 
 def _from_block(service: str, block: Ingress) -> Route:

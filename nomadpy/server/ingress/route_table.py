@@ -17,9 +17,10 @@ from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.network.certificates import WantedCertificate
 from nomadpy.models.network.ingress import ANY_HOST, Route
 from nomadpy.models.nodes.proxy import ProxiedInstance
-from nomadpy.server.ingress.job_routes import job_routes
+from nomadpy.server.ingress.job_routes import declaring_blocks, job_routes
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables._service_blocks import BlockKey, is_declared_by
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import direct_instances, no_other_namespace
@@ -58,12 +59,12 @@ def claimed_routes(reads: Reads, dialects: Sequence[str]) -> list[Claimed]:
 
 
 def with_instances(reads: Reads, claimed: Claimed) -> Route:
-    """Return a route with its healthy instances. Other groups that register the same service name get no requests."""
+    """Return a route with its healthy instances. Other blocks that register the same service name get no requests."""
     route = claimed.route
     if route.problem:
         return route
     groups = frozenset(claimed.groups)
-    exposing: dict[tuple[str, int], frozenset[str]] = {}
+    blocks: dict[tuple[str, int, str], set[BlockKey]] = {}
     found: list[ProxiedInstance] = []
     for one in direct_instances(reads, route.namespace, route.service):
         alloc = reads.alloc(one.alloc_id) if one.alloc_id else None
@@ -72,14 +73,14 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
         if _may_lead_elsewhere(reads, alloc, route.service, one.address):
             continue
         canary = alloc.deployment_status is not None and alloc.deployment_status.canary
-        if route.source != "ingress":
-            # An older version's instances may rely on a middleware that the current one has dropped.
-            version = (alloc.job_id, alloc.job.version)
-            if version not in exposing:
-                exposing[version] = _exposed_groups(alloc.job, route)
-            if alloc.task_group not in exposing[version] or (canary and route.canary_percent == 0):
-                continue
-        found.append(replace(one, canary=canary))
+        if canary and route.source != "ingress" and route.canary_percent == 0:
+            continue
+        version = (alloc.job_id, alloc.job.job_modify_index, alloc.task_group)
+        if version not in blocks:
+            current = reads.job(alloc.namespace, alloc.job_id) or alloc.job
+            blocks[version] = declaring_blocks(route, current, alloc.job, alloc.task_group)
+        if is_declared_by(alloc, one.id, route.service, blocks[version]):
+            found.append(replace(one, canary=canary))
     return replace(route, instances=tuple(found))
 
 
@@ -94,15 +95,6 @@ def _may_lead_elsewhere(reads: Reads, alloc: Allocation, name: str, address: str
     own = [port.host_ip for port in (resources.shared.ports if resources else None) or ()]
     own += [one.address for one in (endpoint, alloc.network_status) if one is not None]
     return address not in own
-
-
-def _exposed_groups(job: Job, route: Route) -> frozenset[str]:
-    """Return the groups in which a version of a job has a working route to the same service."""
-    return frozenset(
-        group
-        for group, own in job_routes(job, [route.source])
-        if own.service == route.service and not own.problem
-    )
 
 
 def watched_by(claimed: list[Claimed], dialects: Sequence[str]) -> list[Key]:

@@ -39,6 +39,7 @@ from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.images.rules import image_errors
 from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
+from nomadpy.server.job_admission._exposed_ports import undeclared_ports
 from nomadpy.server.job_admission._newer_settings import without_newer_settings
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
@@ -115,6 +116,8 @@ def admit(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
+    port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
+    broken += port_errors
     broken += cycle_error(job, snapshot.job)
     broken += plugin_errors(snapshot, job)
     broken += image_errors(snapshot, job)
@@ -139,6 +142,7 @@ def admit(
         *warnings(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, own),
+        *port_warnings,
         *route_warnings(snapshot, job, settings.ingress_tags),
         *policy_notes(job, settings.autoscaler),
     )

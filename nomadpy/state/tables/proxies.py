@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from nomadpy.models.jobs.job import Job, proxied_services_of
-from nomadpy.models.jobs.service import Service, ServiceProxy
+from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
+from nomadpy.models.jobs.service import Service, ServiceProxy, ServiceRegistration
 from nomadpy.models.network.policy import FALLBACK_TAG
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.models.nodes.proxy import (
@@ -20,6 +20,7 @@ from nomadpy.models.nodes.proxy import (
 )
 from nomadpy.state.claim_index import HOST, keys, proxy_port_keys, service_keys
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables._service_blocks import at_own_port, is_declared_by, service_blocks
 from nomadpy.state.tables.alloc_endpoints import forbidden_cidr, is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy, may_be_local
 
@@ -129,14 +130,46 @@ def _proxied(reads: Reads, namespace: str, service: Service) -> ProxiedService:
         wait_s=DEFAULT_WAIT_S if proxy.wait is None else proxy.wait / 1e9,
         allow=proxy.allow,
         host_names=[name.lower() for name in proxy.host_names or ()],
-        instances=_instances(reads, namespace, service.name, meshed=service.meshed),
+        instances=_instances(reads, namespace, service.name, meshed=service.meshed, block=service),
         meshed=service.meshed,
     )
 
 
-def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list[ProxiedInstance]:
+def _serves(reads: Reads, row: ServiceRegistration, block: Service) -> bool:
+    """Whether a registration comes from a block that is exposed the way `block` is. An external service has no block."""
+    alloc = reads.alloc(row.alloc_id) if row.alloc_id else None
+    if alloc is None:
+        return block.ingress is None or block.proxy is not None
+    # A block that was just added also covers the instances that have not been updated yet.
+    for job in (alloc.job, reads.job(alloc.namespace, alloc.job_id)):
+        keys = [
+            key
+            for key, other in service_blocks(find_group(job, alloc.task_group))
+            if (other.name == block.name or "${" in other.name) and _is_exposed_like(other, block)
+        ]
+        if is_declared_by(alloc, row.id, block.name, keys):
+            return True
+    return False
+
+
+def _is_exposed_like(other: Service, block: Service) -> bool:
+    if block.proxy is not None:
+        return other.proxy is not None
+    if block.sidecar is not None:
+        return other.sidecar is not None
+    return block.ingress is None or other.ingress is not None
+
+
+def _instances(
+    reads: Reads, namespace: str, name: str, *, meshed: bool, block: Service | None = None
+) -> list[ProxiedInstance]:
     found = []
-    rows = list(reads.services_by_name(namespace, name))
+    rows = [
+        own
+        for row in reads.services_by_name(namespace, name)
+        if (block is None or _serves(reads, row, block))
+        and (own := at_own_port(reads, row, meshed=meshed))
+    ]
     none_healthy = all(row.status for row in rows)
     for row in rows:
         # A status is of checks that fail or have not run yet.

@@ -225,10 +225,11 @@ async def test_a_second_service_block_cannot_point_a_route_at_another_address(na
         await world.settled()
         await node.obey()
         (alloc,) = node.wanted()
-        own = alloc.allocated_resources.shared.ports[0].host_ip
+        (assigned,) = alloc.allocated_resources.shared.ports
+        own, prefix = assigned.host_ip, f"_nomad-task-{alloc.id}-group-group-web-"
         rows = [
-            ServiceRegistration(id=address, service_name="web", address=address, port=80)
-            for address in (own, "10.0.0.99")
+            ServiceRegistration(id=prefix + label, service_name="web", address=address, port=port)
+            for label, address, port in (("http", own, assigned.value), ("80", "10.0.0.99", 80))
         ]
         report = calls.ServiceReport(
             node_id=node.id, secret_id=node.node.secret_id, services={alloc.id: rows}

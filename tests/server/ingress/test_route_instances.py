@@ -1,0 +1,144 @@
+"""A route or proxy leads only to the port of the block that declares it, and never to someone else's port."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from nomadpy.agent.services.addresses import Place
+from nomadpy.agent.services.registrations import registration_of
+from nomadpy.models import calls
+from nomadpy.models.allocations.allocation import AllocNetworkStatus
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.rpc.methods import service_registrations
+from nomadpy.state.tables._service_blocks import at_own_port
+from tests.server.ingress.test_route_table import (
+    BOTH,
+    HOST,
+    TAGS,
+    create_namespace,
+    rejected,
+    table,
+)
+from tests.support.server.routed_jobs import service_job
+from tests.support.server.server_world import job, running
+
+EXPOSED = {
+    "ingress": {"Ingress": {"HostNames": [HOST]}},
+    "tags": {"Tags": list(TAGS)},
+    "proxy": {"Proxy": {"Port": 7000, "Publish": True}},
+}
+ADMIN_TAGS = ["traefik.enable=true", "traefik.http.routers.admin.rule=Host(`admin.example.org`)"]
+PORTS = [{"ReservedPorts": [{"Label": "http", "Value": 8080}, {"Label": "admin", "Value": 9090}]}]
+INSIDE = AllocNetworkStatus(address="172.26.64.2")
+
+
+class Environment:
+    @staticmethod
+    def resolve(text):
+        return text.replace("${NOMAD_JOB_NAME}", "web").replace("${NOMAD_META_port}", "admin")
+
+
+def registrations(alloc, network=None):
+    ports = alloc.allocated_resources.shared.ports
+    place = Place(host_ip=ports[0].host_ip, ports=ports, network=network)
+    services = alloc.job.task_groups[0].services or ()
+    return [registration_of(alloc, "group-group", block, Environment, place) for block in services]
+
+
+async def start(world, node, definition):
+    await world.register(definition)
+    await world.settled()
+    await node.obey()
+    rows = {alloc.id: registrations(alloc) for alloc in node.wanted()}
+    report = calls.ServiceReport(node_id=node.id, secret_id=node.node.secret_id, services=rows)
+    await world.call(service_registrations.REPORT, report)
+
+
+def reached(routing):
+    return {
+        instance.port for row in (*routing.routes, *routing.services) for instance in row.instances
+    }
+
+
+@pytest.mark.parametrize("way", EXPOSED)
+@pytest.mark.parametrize(
+    "other",
+    [{}, {"Name": "${NOMAD_JOB_NAME}"}, {"PortLabel": "${NOMAD_META_port}"}, {"Tags": ADMIN_TAGS}],
+    ids=str,
+)
+async def test_another_block_with_the_same_name_gets_no_traffic(way, other):
+    services = [
+        {"Name": "web", "Provider": "nomad", "PortLabel": "http", **EXPOSED[way]},
+        {"Name": "web", "Provider": "nomad", "PortLabel": "admin", **other},
+    ]
+    async with running(ingress_tags=() if way == "proxy" else BOTH) as world:
+        node = await world.node()
+        await start(world, node, job(group={"Networks": PORTS, "Services": services}))
+        assert len(list(world.state.services())) == 2
+        assert reached(await table(world, node)) == {8080}
+
+
+@pytest.mark.parametrize("way", EXPOSED)
+async def test_old_instances_keep_serving_while_a_renamed_port_rolls_out(way):
+    async with running(ingress_tags=BOTH) as world:
+        node = await world.node()
+        await start(world, node, service_job("web", EXPOSED[way], group={"Networks": PORTS}))
+        renamed = {
+            "Networks": [{"DynamicPorts": [{"Label": "www"}]}],
+            "Update": {"Canary": 1, "MaxParallel": 1},
+        }
+        await world.register(
+            service_job("web", {**EXPOSED[way], "PortLabel": "www"}, group=renamed)
+        )
+        await world.settled()
+        assert reached(await table(world, node)) == {8080}
+
+
+@pytest.mark.parametrize("way", EXPOSED)
+async def test_a_host_port_is_cut_off_as_soon_as_another_allocation_has_it(way):
+    async with running(ingress_tags=BOTH) as world:
+        node = await world.node()
+        await start(world, node, service_job("web", {**EXPOSED[way], "PortLabel": "8080"}))
+        before = await table(world, node)
+        assert reached(before) == {8080}
+        async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+            change = group.create_task(table(world, node, before.mark))
+            await world.register(job("other", group={"Networks": PORTS}))
+        assert reached(change.result()) == set()
+
+
+@pytest.mark.parametrize("way", EXPOSED)
+async def test_the_agents_own_port_cannot_be_published(way):
+    async with running(ingress_tags=BOTH) as world:
+        node = await world.node()
+        await start(world, node, service_job("web", {**EXPOSED[way], "PortLabel": "4646"}))
+        assert [row.port for row in world.state.services()] == [4646]
+        assert reached(await table(world, node)) == set()
+
+
+async def test_a_number_in_a_bridge_group_means_the_allocations_own_port(monkeypatch):
+    async with running() as world:
+        node = await world.node()
+        await start(world, node, service_job("web", {**EXPOSED["ingress"], "PortLabel": "8500"}))
+        (alloc,), (from_older_client,), state = node.wanted(), world.state.services(), world.state
+    assert [(row.address, row.port) for row in registrations(alloc, INSIDE)] == [
+        (INSIDE.address, 8500)
+    ]
+    group = replace(alloc.job.task_groups[0], networks=[NetworkResource(mode="bridge")])
+    alloc = replace(alloc, job=replace(alloc.job, task_groups=[group]))
+    monkeypatch.setattr(type(state), "alloc", lambda *_: alloc)
+    assert at_own_port(state, from_older_client, meshed=False) is None
+    alloc = replace(alloc, network_status=INSIDE)
+    assert at_own_port(state, from_older_client, meshed=False).address == INSIDE.address
+
+
+@pytest.mark.parametrize("way", EXPOSED)
+async def test_the_setting_turns_the_warning_into_an_error_for_teams(way):
+    service = {**EXPOSED[way], "PortLabel": "22"}
+    async with running(ingress_tags=BOTH, require_declared_ports=True) as world:
+        await create_namespace(world, "team")
+        await rejected(
+            world, service_job("web", service, Namespace="team"), "require_declared_ports"
+        )
+        assert "gets no traffic" in (await world.register(service_job("web", service)))["Warnings"]
