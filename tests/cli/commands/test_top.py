@@ -38,6 +38,15 @@ def stats(query: dict[str, str], _body: object) -> Any:
 
 
 ROUTES = {
+    "GET /v1/jobs": [
+        {"ID": name, "Namespace": "default", "ParentID": "", "Health": {"State": state}}
+        for name, state in {
+            "web": "healthy",
+            "db": "degraded",
+            "gone": "failing",
+            "old": "stopped",
+        }.items()
+    ],
     "GET /v1/nodes": [node("n1"), node("n2"), node("n3", Status="down")],
     "GET /v1/allocations": [
         alloc("a1", "web", "n1"),
@@ -60,9 +69,10 @@ def test_one_table_off_a_terminal(
     with answering(ROUTES, monkeypatch) as agent:
         rows = [line.split() for line in run(capsys, "top")[1].splitlines()[1:]]
         assert rows == [
-            "web default 2 150 MHz 38% 7.5 MiB 38%".split(),
-            "db default 1 20 MHz 10% 1.0 MiB 10%".split(),
-            "far default 1 - - - -".split(),
+            "web default 2 150 MHz 38% 7.5 MiB 38% healthy".split(),
+            "db default 1 20 MHz 10% 1.0 MiB 10% degraded".split(),
+            "far default 1 - - - - -".split(),
+            "gone default 0 - - - - failing".split(),
         ]
         # Down nodes are not asked, and each of the others once a round.
         asked = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]

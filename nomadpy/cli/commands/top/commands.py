@@ -36,7 +36,8 @@ _BETWEEN_S = 1.0
 
 @command(
     "top [options] [jobs|allocs|tasks|nodes]",
-    "Show CPU and memory usage by job (the default), allocation, task, or node, highest first.\n\n"
+    "Show CPU and memory usage by job (the default), allocation, task, or node, highest first. "
+    "The jobs view also shows health, and includes unhealthy jobs that have nothing running.\n\n"
     "On a terminal, the display refreshes until you press q. "
     "With -once, or when output is redirected, the command prints one table and exits.",
     flags=(

@@ -35,7 +35,7 @@ class Use(NamedTuple):
 class Sample(NamedTuple):
     """The latest metrics. `used` is keyed by node or allocation ID, and `silent` lists unresponsive nodes.
 
-    `tasks` is keyed by allocation ID and task name.
+    `tasks` is keyed by allocation ID and task name. `health` is each job's health state, by job ID and namespace.
     """
 
     nodes: list[Row]
@@ -43,6 +43,7 @@ class Sample(NamedTuple):
     used: dict[str, Use]
     silent: dict[str, str]
     tasks: Mapping[str, Mapping[str, Use]] = MappingProxyType({})
+    health: Mapping[tuple[str, str], str] = MappingProxyType({})
 
 
 class Gatherer:
@@ -56,6 +57,7 @@ class Gatherer:
         self._used: dict[str, Use] = {}
         self._tasks: dict[str, dict[str, Use]] = {}
         self._silent: dict[str, str] = {}
+        self._health: dict[tuple[str, str], str] = {}
         self._asked_s: dict[str, float] = {}
         self._lists_due_s = 0.0
 
@@ -75,7 +77,12 @@ class Gatherer:
             self._asked_s[row["ID"]] = self._clock.monotonic()
             ask(row)
         return Sample(
-            self._nodes, self._allocs, dict(self._used), dict(self._silent), dict(self._tasks)
+            self._nodes,
+            self._allocs,
+            dict(self._used),
+            dict(self._silent),
+            dict(self._tasks),
+            self._health,
         )
 
     def _read_lists(self) -> None:
@@ -92,9 +99,23 @@ class Gatherer:
             {**shared, "task_states": False, "filter": 'ClientStatus == "running"'},
             doing="querying allocations",
         )
+        self._health = self._read_health()
         there = {row["ID"] for rows in (self._nodes, self._allocs) for row in rows}
         self._used = {identity: use for identity, use in self._used.items() if identity in there}
         self._tasks = {alloc: uses for alloc, uses in self._tasks.items() if alloc in there}
+
+    def _read_health(self) -> dict[tuple[str, str], str]:
+        try:
+            jobs = self._client.get("/v1/jobs", {"stale": ""}, doing="querying jobs")
+        except ApiError as error:
+            if error.code not in (403, 404):
+                raise
+            return {}
+        return {
+            (job["ID"], job["Namespace"]): job["Health"]["State"]
+            for job in jobs
+            if job.get("Health") and not (job["ParentID"] and job["Status"] == "dead")
+        }
 
     def _ask(self, node: Row) -> None:
         query = {"node_id": node["ID"], "allocations": True}

@@ -16,6 +16,7 @@ _HEADERS = {
     "nodes": "ID|Name|Allocs|Status",
 }
 _FIGURES = "CPU|CPU %|Memory|Memory %"
+_UNHEALTHY = ("failed", "failing", "blocked", "degraded")
 
 
 class TopRow(NamedTuple):
@@ -24,6 +25,8 @@ class TopRow(NamedTuple):
     identity: str
     words: tuple[str, ...]
     use: Use
+    health: str = ""
+    """Set only for jobs. A hyphen means unknown."""
 
 
 def rows_of(sample: Sample, view: str) -> list[TopRow]:
@@ -35,18 +38,26 @@ def rows_of(sample: Sample, view: str) -> list[TopRow]:
     allocs = [_alloc(sample, row) for row in sample.allocs]
     if view == "allocs":
         return allocs
-    jobs: dict[tuple[str, str], list[Use]] = {}
+    # A job that is down has no running allocation, but is the one to notice.
+    jobs: dict[tuple[str, str], list[Use]] = {
+        job: [] for job, state in sample.health.items() if state in _UNHEALTHY
+    }
     for row, alloc in zip(sample.allocs, allocs, strict=True):
         jobs.setdefault((row["JobID"], row["Namespace"]), []).append(alloc.use)
     return [
-        TopRow(name, (name, namespace, str(len(uses))), _sum(uses))
+        TopRow(
+            name,
+            (name, namespace, str(len(uses))),
+            _sum(uses),
+            sample.health.get((name, namespace), "-"),
+        )
         for (name, namespace), uses in jobs.items()
     ]
 
 
 def chosen(rows: list[TopRow], order: str, wanted: str = "") -> list[TopRow]:
     """Return the rows that contain a string, sorted by descending usage or ascending name."""
-    kept = [row for row in rows if wanted.lower() in " ".join(row.words).lower()]
+    kept = [row for row in rows if wanted.lower() in " ".join((*row.words, row.health)).lower()]
     by_name = sorted(kept, key=lambda row: (row.words[0], row.identity))
     if order == "cpu":
         return sorted(by_name, key=lambda row: -row.use.cpu_mhz)
@@ -57,7 +68,7 @@ def chosen(rows: list[TopRow], order: str, wanted: str = "") -> list[TopRow]:
 
 def header_of(view: str) -> str:
     """Return the header in the format that `output.table` expects."""
-    return f"{_HEADERS[view]}|{_FIGURES}"
+    return f"{_HEADERS[view]}|{_FIGURES}" + ("|Health" if view == "jobs" else "")
 
 
 def cells(row: TopRow) -> tuple[str, ...]:
@@ -69,6 +80,7 @@ def cells(row: TopRow) -> tuple[str, ...]:
         _share(use.cpu_mhz, use.cpu_given),
         size(use.memory) if use.memory >= 0 else "-",
         _share(use.memory, use.memory_given),
+        *([row.health] if row.health else []),
     )
 
 
@@ -86,6 +98,7 @@ def as_json(row: TopRow, view: str) -> dict[str, Any]:
         "CPUMHzGiven": use.cpu_given,
         "MemoryBytes": use.memory if use.memory >= 0 else None,
         "MemoryBytesGiven": use.memory_given,
+        **({"Health": None if row.health == "-" else row.health} if row.health else {}),
     }
 
 
