@@ -46,7 +46,7 @@ def supply_command(variables: Variables) -> str:
         else f"-namespace={shlex.quote(variables.namespace)} "
     )
     items = " ".join(f"{key}=@FILE" for key in sorted(variables.supplied))
-    return f"nomadpy var put {where}{variables.supplied_path} {items}"
+    return f"nomadpy var set {where}{variables.supplied_path} {items}"
 
 
 class Applied(NamedTuple):

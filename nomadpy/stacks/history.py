@@ -83,10 +83,11 @@ class History:
 
 
 def digest(job: Row) -> str:
-    """Identify a stored job's specification, apart from its counts."""
+    """Identify a stored job's specification, apart from its counts and its deployments for changed variables."""
     specification = {key: value for key, value in job.items() if key not in _NOT_SPECIFICATION}
     specification["TaskGroups"] = [
-        {**group, "Count": 0, "Scaling": _scaling_limits(group.get("Scaling") or {})}
+        {key: value for key, value in group.items() if key != "InputsVersion"}
+        | {"Count": 0, "Scaling": _scaling_limits(group.get("Scaling") or {})}
         for group in job.get("TaskGroups") or ()
     ]
     return hashlib.sha256(json.dumps(specification, sort_keys=True).encode()).hexdigest()[:12]

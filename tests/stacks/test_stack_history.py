@@ -76,3 +76,13 @@ def test_a_task_can_only_read_the_release_variables_of_its_own_group():
     assert not rights.allows_variable("other", own, "read")
     for path in (own.replace("/g/", "/h/"), f"{own}/x", "nomad/jobs/j/g/u", "nomad/jobs/~stack-j"):
         assert not rights.allows_variable("default", path, "read")
+
+
+def test_a_deployment_for_a_changed_secret_stays_in_its_release():
+    stack = Stack()
+    stack.up("a")
+    stack.up("b")
+    stack.register("b")
+    stack.versions[0]["TaskGroups"][0]["InputsVersion"] = 2
+    add_release(stack.record, stack.versions[:1], 0)
+    assert (len(stack.record.releases), stack.history.rollback_target().number) == (2, 1)

@@ -68,7 +68,7 @@ def history(call: Call) -> int:
     "stack rollback [options] <stack> [<release>]",
     "Return every service of a stack to the previous good release, or to the given one, along with the "
     "files and secrets that `up` uploaded for it.\n\n"
-    "Counts, the data in volumes, and variables that you wrote with `var put` do not change.",
+    "Counts, the data in volumes, and variables that you wrote with `var set` do not change.",
     flags=(
         Flag(
             "dry-run", "Print the plan, which names the secrets that would be reverted, and exit."

@@ -60,7 +60,16 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         block.add("spread", attribute=reference(attribute))
     block.blocks += [*_policies(group, workload), *_storage(group), _network(group)]
     block.blocks += _services(group, workload, names)
-    block.blocks += [task_block(one, group, names.hosts, variables) for one in group.containers]
+    block.blocks += [
+        task_block(
+            one,
+            group,
+            names.hosts,
+            variables,
+            has_deployments=workload.type in ("service", "system"),
+        )
+        for one in group.containers
+    ]
     return block
 
 

@@ -69,8 +69,16 @@ class Variables:
         return self.imported_path
 
 
-def task_block(container: Container, group: Group, hosts: list[str], variables: Variables) -> Block:
-    """hosts: further lines of its /etc/hosts."""
+def task_block(
+    container: Container,
+    group: Group,
+    hosts: list[str],
+    variables: Variables,
+    *,
+    has_deployments: bool = False,
+) -> Block:
+    """hosts: further lines of its /etc/hosts. has_deployments: whether a changed secret can roll out as one."""
+    supplied_mode = "deploy" if has_deployments else ""
     wait_s = container.stop_wait_s
     task = Block(
         "task",
@@ -88,8 +96,11 @@ def task_block(container: Container, group: Group, hosts: list[str], variables: 
     task.blocks.append(_docker(container, group, hosts) if container.image else _exec(container))
     for path in sorted({variables.keep(one) for one in container.secrets}):
         name = "supplied" if path == variables.supplied_path else "imported"
-        task.add("secret", name, provider="nomad", path=path)
-    task.blocks += [_template(one, at, variables) for at, one in enumerate(container.files)]
+        mode = supplied_mode if name == "supplied" else ""
+        task.add("secret", name, provider="nomad", path=path, change_mode=mode)
+    task.blocks += [
+        _template(one, at, variables, supplied_mode) for at, one in enumerate(container.files)
+    ]
     for one in container.mounts:
         if one.kind in VOLUME_KINDS and one.target:
             task.add(
@@ -195,7 +206,7 @@ def _destination(file: File, number: int) -> str:
     return f"{folder}/{slug(number, posixpath.basename(file.target))}"
 
 
-def _template(file: File, number: int, variables: Variables) -> Block:
+def _template(file: File, number: int, variables: Variables, supplied_mode: str) -> Block:
     block = Block(
         "template",
         destination=_destination(file, number),
@@ -205,6 +216,8 @@ def _template(file: File, number: int, variables: Variables) -> Block:
     )
     content = file.content
     if isinstance(content, Secret):
+        if content.content is None and supplied_mode:
+            block.attributes["change_mode"] = supplied_mode
         decoded = "" if _is_text(content.content or b"") else " | base64Decode"
         item = f"(index . `{identifier(content.name)}`).Value{decoded}"
         data = f"{{{{ with nomadVar `{variables.keep(content)}` }}}}{{{{ {item} }}}}{{{{ end }}}}"

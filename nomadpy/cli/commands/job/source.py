@@ -55,7 +55,7 @@ def _list_templates(call: Call) -> int:
     if not rows:
         say(
             "No job templates found. To create one, run: "
-            f"nomadpy var put {_TEMPLATES}NAME template=@job.nomad.hcl"
+            f"nomadpy var set {_TEMPLATES}NAME template=@job.nomad.hcl"
         )
     for row in rows:
         say(row["Path"].removeprefix(_TEMPLATES))
