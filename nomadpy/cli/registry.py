@@ -291,13 +291,16 @@ COMMANDS: dict[str, Entry] = {
         "simulate", "nodes", "Register simulated nodes to load test the servers"
     ),
     "stack deploy": Entry("stack", "deploy", "Deploy or update a Compose stack"),
+    "stack exec": Entry("_stack_services", "exec_", "Run a command in a running service"),
     "stack history": Entry("stack_releases", "history", "List a stack's releases"),
+    "stack logs": Entry("_stack_services", "logs", "Show the logs of a stack's services"),
     "stack ls": Entry("stack", "list_", "List stacks"),
     "stack ps": Entry("stack", "ps", "List a stack's allocations"),
     "stack rm": Entry("stack", "rm", "Remove stacks"),
     "stack rollback": Entry(
         "stack_releases", "rollback", "Roll a stack back to an earlier release"
     ),
+    "stack run": Entry("_stack_run", "run", "Run a one-off command in a new container"),
     "status": Entry("status", "status", "List jobs or show any object by ID"),
     "system gc": Entry("status", "gc", "Run garbage collection"),
     "system reconcile summaries": Entry("status", "reconcile", "Recalculate job summaries"),

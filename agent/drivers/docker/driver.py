@@ -31,6 +31,7 @@ from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
+from nomadpy.agent.drivers.docker._attachment import Attachment
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
 from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
@@ -49,7 +50,7 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
 )
 from nomadpy.agent.drivers.docker.exec import run_command
-from nomadpy.agent.drivers.docker.exit_status import end_of, is_stop_signal
+from nomadpy.agent.drivers.docker.exit_status import RETRY_MOST_S, end_of, is_stop_signal
 from nomadpy.agent.drivers.docker.health import Health, health_of
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
@@ -64,6 +65,7 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
+from nomadpy.models.allocations._attach import ATTACH_COMMAND
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime import logs
@@ -103,6 +105,7 @@ class _Task:
         self.signalled = False
         self.seen_running = False
         self.cgroups: list[str] = []
+        self.attachment: Attachment | None = None
         self.log: LogFollower | None = None
         self.follower: asyncio.Task[None] | None = None
 
@@ -296,13 +299,20 @@ class DockerDriver:
             await asyncio.to_thread(add_image_binds, body, task, config, label)
         container = await self._create(task, config, body)
         follows = self._collects(task)
+
+        async def launch() -> dict[str, Any]:
+            await self._engine.start(container)
+            await asyncio.to_thread(sources.started)
+            return await self._engine.inspect(container)
+
+        async def launch_attached() -> None:
+            await self._track(self._find(task.id), await launch())
+
         try:
             if follows:
                 await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
             await self._give_secrets(container, task)
-            await self._engine.start(container)
-            await asyncio.to_thread(sources.started)
-            facts = await self._engine.inspect(container)
+            facts = await (self._engine.inspect(container) if config.attach else launch())
         except BaseException as error:
             # The daemon may have restarted with another cgroup driver.
             self._info = None
@@ -315,6 +325,8 @@ class DockerDriver:
             raise
         self._adopt(task, container, image, health_of(facts), tty=spec.tty, follows=follows)
         await self._track(self._tasks[task.id], facts)
+        if config.attach:
+            self._tasks[task.id].attachment = Attachment(self._engine, container, launch_attached)
         log.info("container started", task=task.id, container=container[:12])
         state = {"container_id": container, "tty": spec.tty, "follows": follows}
         return Started(
@@ -359,19 +371,42 @@ class DockerDriver:
             tty=bool(handle.state.get("tty", facts["Config"].get("Tty", False))),
             follows=self._collects(task),
         )
+        if task.config.get("attach"):
+            self._tasks[task.id].attachment = Attachment(self._engine, str(facts["Id"]), None)
         await self._track(self._tasks[task.id], facts)
 
     async def wait(self, task_id: str) -> ExitResult:
         """Wait for the container to exit and its log to be complete, even across daemon restarts."""
         task = self._find(task_id)
+        if task.attachment is not None:
+            await task.attachment.wait()
+            if task.attachment.error and not task.signalled:
+                await self._stop_abandoned(task)
+                return ExitResult(exit_code=1, error=task.attachment.error)
         result = await end_of(self._engine, task)
         await task.log_written()
         return result
+
+    async def _stop_abandoned(self, task: _Task) -> None:
+        """Stop a container that has lost its session, however long the daemon is down."""
+        config = task.config
+        while True:
+            try:
+                await self.stop(
+                    config.id, signal=config.kill_signal, timeout_s=config.kill_timeout_s
+                )
+            except (EngineUnreachableError, TimeoutError):
+                log.info("waiting for docker", task=config.id)
+                await asyncio.sleep(RETRY_MOST_S)
+            else:
+                return
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
         """Send the image's stop signal to the container's init process, then SIGKILL the container."""
         task = self._find(task_id)
         task.signalled = True
+        if task.attachment is not None:
+            await task.attachment.close()
         if not await self._kill(task, signal or await self._stop_signal(task)):
             return
         try:
@@ -479,7 +514,10 @@ class DockerDriver:
             raise DriverError("a command is required")
 
         async def produce(put: Put) -> None:
-            await run_command(self._engine, task.container, command, inputs, put, tty=tty)
+            if task.attachment is not None and command == ATTACH_COMMAND:
+                await task.attachment.run(inputs, put, tty=bool(task.config.config.get("tty")))
+            else:
+                await run_command(self._engine, task.container, command, inputs, put, tty=tty)
 
         return merge(produce)
 
@@ -643,7 +681,9 @@ class DockerDriver:
 
     def _collects(self, task: TaskConfig) -> bool:
         # Docker can read back what most log drivers sent away; the follower finds out.
-        return not (task.log_disabled or self._policy.disable_log_collection)
+        return not (
+            task.log_disabled or self._policy.disable_log_collection or task.config.get("attach")
+        )
 
     def _find(self, task_id: str) -> _Task:
         task = self._tasks.get(task_id)

@@ -263,9 +263,22 @@ class DockerEngine:
         With a terminal the output is raw, else it is framed: see `read_frame`.
         """
         body = json.dumps({"Detach": False, "Tty": tty}).encode()
+        return await self._upgrade(f"/exec/{exec_id}/start", body)
+
+    async def attach(self, container: str) -> Connection:
+        """Connect to a container's main process, in the format of `exec_attach`."""
+        streams = "stream=1&stdin=1&stdout=1&stderr=1"
+        return await self._upgrade(f"/containers/{container}/attach?{streams}", b"")
+
+    async def resize(self, container: str, height: int, width: int) -> None:
+        """Resize the terminal of a container's main process."""
+        params = {"h": str(height), "w": str(width)}
+        await self._json("POST", f"/containers/{container}/resize", params)
+
+    async def _upgrade(self, path: str, body: bytes) -> Connection:
         prefix = await self._versioned()
         head = (
-            f"POST {prefix}/exec/{exec_id}/start HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\n"
+            f"POST {prefix}{path} HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\n"
             f"Connection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: {len(body)}\r\n\r\n"
         )
         connection = await self._connect()

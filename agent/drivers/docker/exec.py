@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from nomadpy.agent.drivers.base import DriverError, ExecInput, ExecOutput
+from nomadpy.agent.drivers.docker.connection import Connection
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
@@ -41,12 +43,26 @@ async def run_command(
     }
     exec_id = await engine.exec_create(container, body)
     connection = await engine.exec_attach(exec_id, tty=tty)
+    await relay(engine, connection, partial(engine.exec_resize, exec_id), inputs, put, tty=tty)
+    await put(ExecOutput(channel="exit", exit_code=await _exit_code(engine, exec_id)))
+
+
+async def relay(
+    engine: DockerEngine,
+    connection: Connection,
+    set_size: Callable[[int, int], Awaitable[None]],
+    inputs: AsyncIterator[ExecInput],
+    put: Put,
+    *,
+    tty: bool,
+) -> None:
+    """Relay a process's input and output until the output ends, then close the connection. Raises DriverError."""
 
     async def write(data: bytes) -> None:
         try:
             await connection.write(data)
         except OSError:
-            log.debug("received input after exec session ended", container=container[:12])
+            log.debug("received input after exec session ended")
 
     async def close() -> None:
         if tty:
@@ -55,13 +71,13 @@ async def run_command(
         try:
             connection.end_input()
         except OSError:
-            log.debug("stdin closed after exec session ended", container=container[:12])
+            log.debug("stdin closed after exec session ended")
 
     async def resize(height: int, width: int) -> None:
         try:
-            await engine.exec_resize(exec_id, height, width)
+            await set_size(height, width)
         except EngineError as error:
-            log.debug("failed to resize terminal", container=container[:12], reason=error.message)
+            log.debug("failed to resize terminal", reason=error.message)
 
     broken: OSError | None = None
     try:
@@ -84,7 +100,6 @@ async def run_command(
         connection.close()
     if broken is not None:
         raise EngineUnreachableError(f"{engine.product} at {engine.endpoint}: {broken}") from broken
-    await put(ExecOutput(channel="exit", exit_code=await _exit_code(engine, exec_id)))
 
 
 async def _exit_code(engine: DockerEngine, exec_id: str) -> int:

@@ -276,3 +276,4 @@ class DockerTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     volume_driver: str = ""
     volumes: list[str] = []
     work_dir: str = ""
+    attach: bool = False

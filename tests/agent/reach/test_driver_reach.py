@@ -141,6 +141,7 @@ DOCKER = [
     Confined({"command": "x", "args": ["y"], "entrypoint": ["z"]}, "Cmd Entrypoint"),
     Confined({"work_dir": "/x", "hostname": "x"}, "WorkingDir Hostname"),
     Confined({"tty": True, "interactive": True, "init": True}, "Tty OpenStdin Init"),
+    Confined({"attach": True, "interactive": True}, "OpenStdin StdinOnce LogConfig Healthcheck"),
     Confined({"group_add": ["0"], "readonly_rootfs": True}, "GroupAdd ReadonlyRootfs"),
     Confined({"dns_servers": ["127.0.0.1"], "dns_options": ["x"]}, "Dns DnsOptions"),
     Confined({"dns_search_domains": ["x"], "extra_hosts": ["x:127.0.0.1"]}, "DnsSearch ExtraHosts"),

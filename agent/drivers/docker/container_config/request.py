@@ -126,7 +126,11 @@ def container_spec(
         else {},
         "HostConfig": host,
     }
-    if config.healthchecks.disable:
+    if config.attach:
+        body["StdinOnce"] = config.interactive
+        # The output belongs to the session, and may be a database dump.
+        host["LogConfig"] = {"Type": "none"}
+    if config.healthchecks.disable or config.attach:
         body["Healthcheck"] = {"Test": ["NONE"]}
     if endpoint:
         body["NetworkingConfig"] = {"EndpointsConfig": {network: endpoint}}

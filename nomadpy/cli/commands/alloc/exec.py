@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from nomadpy.api_client.websocket import WebSocket
 
 HEARTBEAT_S = 10.0
-CHUNK = 32 * 1024
+CHUNK = 8 * 1024
+"""Small enough that a writable socket accepts its message without blocking."""
 
 
 _SESSION = (
@@ -40,6 +41,7 @@ _SESSION = (
     Flag("t", "Allocate a pseudo-terminal. Defaults to true if stdin and stdout are terminals."),
     TASK,
 )
+_TERMINAL_FLAGS = tuple(flag for flag in _SESSION if flag.name in ("i", "t"))
 
 
 @command(
@@ -163,10 +165,7 @@ class _Session:
                 if self._resized:
                     self._resized = False
                     self._send_size()
-                watched = [self._socket.fileno()] + ([self._stdin] if self._stdin >= 0 else [])
-                ready, _, _ = select.select(watched, [], [], HEARTBEAT_S)
-                if not ready:
-                    self._socket.send("{}")
+                ready = self._wait()
                 if self._stdin in ready and self._pass_input():
                     return self._exit
                 if self._socket.fileno() in ready:
@@ -182,6 +181,18 @@ class _Session:
                     )
                 return self._exit
             self._show(json.loads(message))
+
+    def _wait(self) -> list[int]:
+        """Return the readable descriptors."""
+        connection = [self._socket.fileno()]
+        if not select.select([], connection, [], 0)[1]:
+            # A command may not read more input until its output has been read.
+            return select.select(connection, connection, [])[0]
+        watched = connection + ([self._stdin] if self._stdin >= 0 else [])
+        ready = select.select(watched, [], [], HEARTBEAT_S)[0]
+        if not ready:
+            self._send({})
+        return ready
 
     def _pass_input(self) -> bool:
         """Forward typed input. Return True if the escape sequence closed the session."""
@@ -224,7 +235,11 @@ class _Session:
             self._exit = int((message.get("result") or {}).get("exit_code", 0))
 
     def _send(self, message: dict[str, Any]) -> None:
-        self._socket.send(json.dumps(message))
+        try:
+            self._socket.send(json.dumps(message))
+        except OSError:
+            # The next read reports the exit code or the lost connection.
+            self._stdin = -1
 
     def _send_size(self) -> None:
         size = os.get_terminal_size(sys.stdout.fileno())

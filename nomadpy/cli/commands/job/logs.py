@@ -84,13 +84,13 @@ def logs(call: Call) -> int:
 class _Reading:
     """One request and its output."""
 
-    def __init__(self, call: Call, job_id: str) -> None:
+    def __init__(self, call: Call, job_id: str, task_width: int = 0) -> None:
         self._call = call
         self._job_id = job_id
         self._follow = call.options.on("f")
         self._is_terminal = sys.stdout.isatty()
         self._lines = 0
-        self._task_width = 0
+        self._task_width = task_width
         self._summary: dict[str, Any] | None = None
         self._reported = 0
         self.unreachable: list[dict[str, str]] = []
@@ -103,8 +103,12 @@ class _Reading:
 
     def print(self) -> None:
         """Print the logs. Raises CliError if the stream ends early."""
+        task_output.write(self.chunks())
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield whole formatted lines. Raises CliError if the stream ends early."""
         try:
-            task_output.write(self._read())
+            yield from self._read()
         except ApiError as error:
             if error.code != 404 or error.body.strip():
                 raise
