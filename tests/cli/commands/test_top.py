@@ -166,4 +166,4 @@ def test_who_may_see_no_nodes_sees_the_use_of_jobs(
     }
     with answering(routes, monkeypatch):
         row = run(capsys, "top")[1].splitlines()[1]
-    assert row.split() == "web default 1 100 MHz 50% 5.0 MiB 50%".split()
+    assert row.split() == "web default 1 100 MHz 50% 5.0 MiB 50% -".split()

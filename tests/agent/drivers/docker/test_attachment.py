@@ -12,10 +12,8 @@ pytestmark = pytest.mark.real_time
 
 
 @pytest.fixture
-async def driver(docker_host):
-    created = make_driver(docker_host)
-    yield created
-    await created.close()
+def driver(docker_host):
+    return make_driver(docker_host)
 
 
 def attached(root, script):
@@ -40,6 +38,7 @@ async def test_the_only_session_gets_all_output_and_the_exit_code(driver, tmp_pa
     with pytest.raises(DriverError, match="no longer waiting"):
         await anext(session(driver, task))
     await driver.destroy(task.id)
+    await driver.close()
 
 
 async def test_the_command_never_runs_without_a_session(driver, tmp_path, monkeypatch):
@@ -49,6 +48,7 @@ async def test_the_command_never_runs_without_a_session(driver, tmp_path, monkey
     assert "did not run" in (await driver.wait(task.id)).error
     assert (await driver._engine.inspect(container))["State"]["Status"] == "created"
     await driver.destroy(task.id)
+    await driver.close()
 
 
 @pytest.mark.parametrize("cause", ["session closed", "agent restarted"])
@@ -63,3 +63,4 @@ async def test_a_container_that_loses_its_session_is_stopped(driver, tmp_path, c
     assert cause in (await driver.wait(task.id)).error
     assert not (await driver._engine.inspect(handle.state["container_id"]))["State"]["Running"]
     await driver.destroy(task.id)
+    await driver.close()
