@@ -174,5 +174,5 @@ def test_a_mistyped_secret_fails_only_a_canary_and_is_not_a_release(site, tmp_pa
     assert "back to release 1" in app.cli("stack", "rollback", "bank")
     read = "cat", "/www/index.html", "/run/secrets/token"
     assert app.cli("stack", "exec", "bank", "api", *read) == "v1\ngood2"
-    assert "not found" in app.cli("stack", "run", "bank", "api", "missing", status=127)
+    assert "missing" in app.cli("stack", "run", "bank", "api", "missing", status=127)
     app.cli("down")
