@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 from collections.abc import Callable, Iterable
+from itertools import chain, zip_longest
 
 import msgspec
 
@@ -109,10 +110,14 @@ class CertificateManager(Duty):
         stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
         found = plan(stored, self._wanted(snapshot), issuers, now_ns)
-        rows = found.rows or self._reencrypted(snapshot, stored.values())
-        if not rows:
-            from_ca = [row for row in found.due if row.kind == "cluster"][:BATCH]
-            rows = [self._from_cluster_ca(snapshot, row, issuers.cluster) for row in from_ca]
+        # A row is issued once it is stored. Another namespace's unwritten rows must not hold it back.
+        unwritten = {row.key for row in found.rows}
+        issuable = [row for row in found.due if row.key not in unwritten]
+        from_ca = [row for row in issuable if row.kind == "cluster"]
+        rows = self._reencrypted(snapshot, stored.values()) or [
+            row if row.key in unwritten else self._from_cluster_ca(snapshot, row, issuers.cluster)
+            for row in _round_robin([*found.rows, *from_ca])[:BATCH]
+        ]
         account = stored.get(("", "account", issuers.acme))
         if (
             issuers.acme
@@ -122,10 +127,14 @@ class CertificateManager(Duty):
             rows = [self._new_account(issuers.acme, account), *rows]
         if rows or found.deleted:
             await self._write(rows[:BATCH], found.deleted)
-            return None
+            unwritten.update(row.key for row in rows)
         wait_s = (found.next_ns - now_ns) / SECOND
-        due = [row for row in found.due if row.kind == "acme" and row.key not in self._ordering]
-        if account is None:
+        due = [
+            row
+            for row in issuable
+            if row.kind == "acme" and row.key not in self._ordering and row.key not in unwritten
+        ]
+        if account is None or account.key in unwritten:
             return wait_s
         delays_s = self._announcement_delays_s(stored.values(), account.issuer, now_ns)
         wait_s = min([wait_s, *delays_s.values()])
@@ -254,3 +263,11 @@ class CertificateManager(Duty):
         self, rows: list[StoredCertificate], deleted: Iterable[CertificateKey] = ()
     ) -> None:
         await self._core.propose(WebCertificatesWrite(rows=rows, deleted=list(deleted)))
+
+
+def _round_robin(rows: list[StoredCertificate]) -> list[StoredCertificate]:
+    """Return each namespace's first row, then each one's second, and so on."""
+    by_namespace: dict[str, list[StoredCertificate]] = {}
+    for row in rows:
+        by_namespace.setdefault(row.namespace, []).append(row)
+    return [row for row in chain(*zip_longest(*by_namespace.values())) if row is not None]

@@ -266,3 +266,23 @@ def test_uploads_are_checked_and_accept_files_as_people_save_them():
     ):
         with pytest.raises(InvalidRequestError, match=reason):
             key_pair(chain, key)
+
+
+@pytest.mark.parametrize("kind", ["cluster", "acme"])
+async def test_one_namespaces_certificate_does_not_wait_for_anothers_backlog(ca, kind):
+    async with running(acme=ACME) as world:
+        ca.world = world
+        certificate, key = create_ca("cluster", 365, now_ns=now_ns(world))
+        authority = RootKey(
+            key_id="ca", signing_key_pem=b"", ca_certificate_pem=certificate, ca_key_pem=key
+        )
+        await world.leader.server.core.propose(NodeAuthoritySet(authority=authority))
+        await world.call(namespaces.UPSERT, calls.NamespaceWrite(namespace=Namespace(name="team")))
+        for name in ("one", "two"):
+            hosts = [f"h{number}.{name}.test" for number in range(500)]
+            await world.register(routed_job(name, HostNames=hosts, Certificate="cluster"))
+        await world.register(
+            routed_job(namespace="team", HostNames=[HOST], Certificate=kind), namespace="team"
+        )
+        await world.until(lambda: row(world, kind, namespace="team").chain_pem)
+        assert not any(row(world, "cluster", host).chain_pem for host in hosts)
