@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, Protocol
 
 from aiohttp import web
@@ -24,6 +25,7 @@ from nomadpy.api.request import IDEMPOTENCY
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
 from nomadpy.runtime import logs
+from nomadpy.runtime._response_budget import LARGE_BYTES, RESPONSES
 from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
@@ -120,6 +122,18 @@ class Entry:
         """Return the response for a handler's error."""
         return error_response(error)
 
+    @contextlib.contextmanager
+    def within_budget(self, request: Request, reply: Reply, client: str) -> Iterator[Reply]:
+        """Yield the reply to send: a 429 instead of a large read that exceeds the response budget."""
+        with contextlib.ExitStack() as stack:
+            if len(reply.body) > LARGE_BYTES and request.method == "GET":
+                try:
+                    reply.body = stack.enter_context(RESPONSES.hold(reply.body, client))
+                except NomadError as error:
+                    reply.body = b""
+                    reply = self.error_response(error)
+            yield reply
+
     async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
         """Serve a request that aiohttp has read."""
         if self.api.audit is None:
@@ -145,7 +159,8 @@ class Entry:
                 # A stream failed after its head was sent. The client would read the error as a part of the body.
                 request.transport.close()
             if len(answer.body) > PIECE_BYTES and request.method != "HEAD":
-                return await _send_in_pieces(request, answer)
+                with self.within_budget(request, answer, request.remote or "") as reply:
+                    return await _send_in_pieces(request, reply)
             return to_aiohttp(answer)
         finally:
             if connection is not None:

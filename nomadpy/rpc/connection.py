@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.models.envelope import Answer
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, decode_reply
@@ -37,6 +38,7 @@ from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.streams import Inbox, stream_is_over
 from nomadpy.runtime import logs
+from nomadpy.runtime._response_budget import LARGE_BYTES, RESPONSES
 from nomadpy.runtime.errors import (
     ConnectionLostError,
     DeadlineError,
@@ -98,6 +100,7 @@ class Connection:
         self._out_size = 0
         self._flush_planned = False
         self._send_turn = asyncio.Lock()
+        self._large_reply_turn = asyncio.Lock()
         self._received_recently = False
         self.received_data = False
         """Whether the peer has said anything at all yet."""
@@ -361,14 +364,28 @@ class Connection:
                 stream = self._streams[call_id]
                 await dispatcher.dispatch_stream(call.method, call.body, self._context, stream)
                 stream.ended(None)
-                body = b""
+                await self._reply(call_id, b"")
+                return
+            reply = await dispatcher.dispatch_unencoded(call.method, call.body, self._context)
+            if (
+                isinstance(reply, Answer)
+                and len(reply.body) > LARGE_BYTES
+                and reply.last_contact_ms >= 0
+            ):
+                # Encoding copies the body, which many blocking queries may share, so large reads take turns.
+                with RESPONSES.hold(reply.body, self) as shared:
+                    reply = msgspec.structs.replace(reply, body=shared)
+                    async with self._large_reply_turn:
+                        await self._reply(call_id, dispatcher.encode_reply(call.method, reply))
             else:
-                body = await dispatcher.dispatch(call.method, call.body, self._context)
-            for piece in self._frames.reply(call_id, body):
-                await self._room()
-                self._post(piece)
+                await self._reply(call_id, dispatcher.encode_reply(call.method, reply))
         except NomadError as error:
             self._fail(call_id, error)
+
+    async def _reply(self, call_id: int, body: bytes) -> None:
+        for piece in self._frames.reply(call_id, body):
+            await self._room()
+            self._post(piece)
 
     def _fail(self, call_id: int, error: NomadError) -> None:
         try:

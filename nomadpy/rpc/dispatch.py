@@ -132,10 +132,20 @@ class Dispatcher:
 
     async def dispatch(self, method: str, body: bytes | msgspec.Raw, context: CallContext) -> bytes:
         """Serve a call and return the reply as msgpack. Raises NomadError, nothing else."""
+        return self.encode_reply(method, await self.dispatch_unencoded(method, body, context))
+
+    async def dispatch_unencoded(
+        self, method: str, body: bytes | msgspec.Raw, context: CallContext
+    ) -> object:
+        """Like `dispatch`, but return the reply's struct."""
         row = self._allowed(METHODS.get(method), method, context, stream=False)
         if isinstance(row, Method) and row.in_turns:
             await self._turns.take()
-        reply = await self._run(row, context, decode_request(row, body))
+        return await self._run(row, context, decode_request(row, body))
+
+    @staticmethod
+    def encode_reply(method: str, reply: object) -> bytes:
+        """Return a reply as msgpack. Raises NomadError."""
         try:
             return _encoder.encode(reply)
         except (TypeError, ValueError, OverflowError, RecursionError) as cause:

@@ -19,6 +19,7 @@ from nomadpy.api.dispatch import PIECE_BYTES, Entry
 from nomadpy.api.listener.request_parser import END, HeadRequest
 from nomadpy.api.listener.response_writer import head_of
 from nomadpy.api.listener.slow_clients import SlowClient
+from nomadpy.api.messages import Reply
 from nomadpy.runtime import logs
 from nomadpy.runtime.event_loop import fair_selector
 
@@ -192,16 +193,11 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         try:
             reply = await self._owner.entry.answer(request, handler)
-            head, body = head_of(reply, self._owner.more_headers), reply.body
-            if len(body) <= PIECE_BYTES:
-                transport.write(head + body)
+            if len(reply.body) <= PIECE_BYTES:
+                transport.write(head_of(reply, self._owner.more_headers) + reply.body)
             else:
-                transport.write(head)
-                view = memoryview(body)
-                for start in range(0, len(body), PIECE_BYTES):
-                    if self._drained is not None:
-                        await self._drained
-                    transport.write(view[start : start + PIECE_BYTES])
+                with self._owner.entry.within_budget(request, reply, self._client) as admitted:
+                    await self._write_in_pieces(admitted)
             if self._drained is not None:
                 await self._drained
         except asyncio.CancelledError:
@@ -219,6 +215,14 @@ class Connection(asyncio.Protocol):
             self._loop.call_soon(self._take_waiting)
         else:
             self._is_reading = False
+
+    async def _write_in_pieces(self, reply: Reply) -> None:
+        self._transport.write(head_of(reply, self._owner.more_headers))
+        body = memoryview(reply.body)
+        for start in range(0, len(body), PIECE_BYTES):
+            self._transport.write(body[start : start + PIECE_BYTES])
+            if self._drained is not None:
+                await self._drained
 
     def _cancel_read(self) -> None:
         if self._read is not None and self._read.cancel():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
 import io
 from typing import Any
 
@@ -13,12 +15,14 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
+from nomadpy.runtime._response_budget import LARGE_BYTES
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.kv.validation import check_key
 from nomadpy.server.kv.values import Values
 from nomadpy.server.reads.list_pacing import Steps
 from nomadpy.server.reads.listing import STEP, STEP_BYTES
 from nomadpy.server.reads.query import Found, Scan
+from nomadpy.server.reads.response_cache import Body, SharedBodies
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
@@ -26,6 +30,7 @@ from nomadpy.state.kv import entries, lookup
 from nomadpy.state.tables import sharing
 
 _encode = msgspec.json.Encoder().encode
+_ENTRY_OVERHEAD_BYTES = 90
 
 
 class KVReads:
@@ -34,6 +39,8 @@ class KVReads:
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
         self._keyring = services.keyring
+        self._bodies = SharedBodies()
+        self._encoding = asyncio.Lock()
         services.router.register(kv.GET, self.get)
 
     async def get(self, context: CallContext, request: calls.Read) -> Answer:
@@ -84,9 +91,39 @@ class KVReads:
         values = Values(self._keyring, snapshot)
         if len(found) <= 1:
             return _encode([values.pair(entry) for entry in found])
+        summary = _Summary()
+        await self._queries.pace.finish(summary.scan(found))
+        if summary.size <= LARGE_BYTES:
+            return await self._encode_array(values, found)
+
+        async def encode_in_turn() -> Body:
+            async with self._encoding:
+                return Body(await self._encode_array(values, found))
+
+        # Callers who may see the same keys share the response, whatever their tokens and prefixes.
+        versions = (snapshot.table_index(schema.RESTORED),)
+        return (await self._bodies.get(summary.digest.digest(), versions, encode_in_turn)).body
+
+    async def _encode_array(self, values: Values, found: list[StoredEntry]) -> bytes:
         body = io.BytesIO()
         await self._queries.pace.finish(_write_array(body, values, found))
         return body.getvalue()
+
+
+class _Summary:
+    """A result's approximate size in bytes, and a digest that identifies it."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.digest = hashlib.blake2b()
+
+    def scan(self, found: list[StoredEntry]) -> Steps:
+        for start in range(0, len(found), lookup.SCAN_STEP):
+            batch = found[start : start + lookup.SCAN_STEP]
+            self.size += sum(map(stored_bytes, batch)) + _ENTRY_OVERHEAD_BYTES * len(batch)
+            versions = [(row.namespace, row.key, row.modify_index, row.session) for row in batch]
+            self.digest.update(_encode(versions))
+            yield None
 
 
 def _write_array(body: io.BytesIO, values: Values, found: list[StoredEntry]) -> Steps:

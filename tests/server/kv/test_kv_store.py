@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.models import calls
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
-from nomadpy.rpc.methods import keyring, namespaces, quotas
+from nomadpy.rpc.methods import keyring, kv, namespaces, quotas
 from nomadpy.runtime.errors import (
     CorruptionError,
     IndefiniteError,
@@ -286,3 +286,18 @@ async def test_scanning_a_large_tree_lets_other_work_run(monkeypatch, flag):
             iterations += 1
         assert iterations >= 100
         assert scan.result().body == whole.body
+
+
+async def test_readers_of_a_large_tree_share_one_response_until_it_changes():
+    async with kv_store() as store:
+
+        async def read(prefix):
+            request = calls.Read(id=prefix, flags={"recurse": ""})
+            return (await store.world.call(kv.GET, request)).body
+
+        for name in "abc":
+            await store.put(f"big/{name}", bytes(500_000))
+        first, *others = await asyncio.gather(*map(read, ("big/", "big/", "b")))
+        assert all(other is first for other in others)
+        await store.put("big/a", b"1" * 500_000)
+        assert await read("big/") != first
