@@ -113,7 +113,7 @@ def test_a_one_off_command_gets_no_traffic_and_ends_with_the_cli(shop, stop):
 
 @pytest.mark.long
 def test_a_second_writer_needs_consent(shop):
-    write = "shop", "db", "touch", "/data/row"
+    write = "shop", "db", "sh", "-c", "echo > /data/row"
     assert "can write to shop-data" in shop.cli("stack", "run", *write, status=1)
     assert "Read-only file system" in shop.cli("stack", "run", "-read-only", *write, status=1)
     shop.cli("stack", "run", "-share-volumes", *write)
