@@ -167,13 +167,13 @@ class AllocServices:
         if self._missing:
             return f'"{self._missing[0]}"'
         # Deployments get image health from the driver, because a task need not have a service.
-        declared = (one for one in self._checks.values() if not one.spec.from_image)
-        failing = next((one.described() for one in declared if not one.healthy), "")
+        declared = (check for check in self._checks.values() if not check.spec.from_image)
+        failing = next((check.described() for check in declared if not check.healthy), "")
         return failing or (self._mirror.awaited(self._alloc.id) if self._mirror else "")
 
     def exhausted(self) -> str:
         """Describe a check with `fail_deployment` that has used up its retries, or return ""."""
-        return next((one.exhausted for one in self._checks.values() if one.exhausted), "")
+        return next((check.exhausted for check in self._checks.values() if check.exhausted), "")
 
     # -- what there is ----------------------------------------------------------------------------
 
@@ -271,7 +271,7 @@ class AllocServices:
         return any(one in self._tasks for one in self._covered(name))
 
     def _started_s(self, name: str) -> float:
-        seen = (self._seen[one] for one in self._covered(name) if one in self._seen)
+        seen = (self._seen[task] for task in self._covered(name) if task in self._seen)
         return max((running.started_s for running in seen), default=0.0)
 
     def _image_checked(self, alloc: Allocation, task: str) -> list[str]:

@@ -211,8 +211,8 @@ class Checks:
 
     async def _perform(self, check: Check) -> None:
         began = self._clock.monotonic()
-        first_run_s = check.started_s() + check.spec.initial_delay_s
-        if began < first_run_s:
+        delay_s, period_s = check.spec.initial_delay_s, check.spec.start_period_s
+        if delay_s and began < (first_run_s := check.started_s() + delay_s):
             self._plan(check, first_run_s)
             self._wake.set()
             return
@@ -225,7 +225,7 @@ class Checks:
             return
         # An extra run counts only if it passes, because failure thresholds assume the regular interval.
         if began >= check.regular_run_s or outcome.status == "success":
-            starting = began < check.started_s() + check.spec.start_period_s
+            starting = period_s and began < check.started_s() + period_s
             if starting and not check.has_passed and outcome.status != "success":
                 check.record = msgspec.structs.replace(
                     check.record, outcome=outcome, time_s=self._now_s(), in_a_row=0

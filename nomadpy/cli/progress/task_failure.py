@@ -85,7 +85,9 @@ def health_notes(allocs: Iterable[Row]) -> Iterator[str]:
                 continue
             newest = state["Events"][-1]
             if (alloc.get("DeploymentStatus") or {}).get("Healthy") is False:
-                verdicts = [one for one in state["Events"] if one["Type"] == "Alloc Unhealthy"]
+                verdicts = [
+                    event for event in state["Events"] if event["Type"] == "Alloc Unhealthy"
+                ]
                 newest = verdicts[-1] if verdicts else newest
             text = newest.get("DisplayMessage") or ""
             if newest["Type"] == "Alloc Unhealthy":

@@ -125,9 +125,9 @@ def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
         min_healthy_time=duration(max(1, update.healthy_s)),
     )
     graces = (
-        one.grace_s + (one.failures * one.interval_s if one.fails_update else 0)
+        check.grace_s + (check.failures * check.interval_s if check.fails_update else 0)
         for task in group.containers
-        for one in task.checks
+        for check in task.checks
     )
     needed_s = update.healthy_s + max(graces, default=0) + 60
     if update.deadline_s or needed_s > 300:

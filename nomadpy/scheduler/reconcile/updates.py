@@ -7,7 +7,7 @@
 | task | constraints, kill_timeout, restart, shutdown_delay, scaling, actions, log rotation, services without Connect | driver, config, user, env, resources, artifacts, templates, vault, identities, meta, kill_signal, lifecycle, volume mounts, log disabled, and any field not named here |
 
 Meta counts as the task sees it: job, group and task meta merged. A change of restart.render_templates replaces.
-So does a `strict` check that probes something new: in place, a mistake in it would take every instance out of service at once.
+So does a `strict` check that probes something new: in place, a mistake in it would take every instance out of service.
 """
 
 from __future__ import annotations

@@ -145,7 +145,7 @@ class Inspector:
         rows = self._services.get(alloc.id)
         if not rows or any(row.status for row in rows):
             return False
-        own = (one.services for one in group.tasks or () if one.name == task)
+        own = (member.services for member in group.tasks or () if member.name == task)
         return any(
             check.strict and check.task_name in ("", task)
             for services in (group.services, *own)
@@ -205,7 +205,7 @@ def _started_after(state: TaskState, moment_ns: int) -> bool:
 
 def _was_stable(state: TaskState, failed_ns: int) -> bool:
     """Whether the run that failed had lasted long enough not to be part of a crash loop."""
-    starts = (one.time for one in state.events or () if one.type == "Started")
+    starts = (event.time for event in state.events or () if event.type == "Started")
     began_ns = max((time for time in starts if time <= failed_ns), default=failed_ns)
     return failed_ns - began_ns >= STABLE_NS
 
