@@ -12,6 +12,28 @@ from tests.support.drill.production_site import wait_for_none
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
+def test_a_broken_configuration_file_fails_no_request(production):
+    with production.step("Broken file"), production.edited("web.conf", "=db", "=typo"):
+        production.nomadpy("up", fails=True)
+
+
+def test_a_wrong_secret_fails_no_request_and_is_not_printed(production):
+    with (
+        production.step("Wrong secret"),
+        production.edited("web_password.txt", production.password, "mistyped"),
+    ):
+        output = production.nomadpy("up", fails=True)
+    assert production.password not in output
+    assert "mistyped" not in output
+
+
+def test_a_rollback_restores_the_previous_release_and_fails_no_request(production):
+    with production.step("Rollback"), production.edited("web/release", production.release, "new"):
+        production.nomadpy("up")
+        assert "new" in {reply.release for reply in production.client.replies_since(0)}
+        production.nomadpy("stack rollback ledger")
+
+
 def test_an_update_finishes_after_the_leader_is_killed(production):
     with production.step("Leader kill during an update"):
         production.change_code()

@@ -23,7 +23,7 @@ services:
   web:
     build: web
     restart: always
-    secrets: [db_password]
+    secrets: [{source: web_password, target: db_password}]
     volumes: ["./web.conf:/etc/web.conf:ro"]
     depends_on: {migrate: {condition: service_completed_successfully}}
     healthcheck:
@@ -46,3 +46,4 @@ volumes:
 
 secrets:
   db_password: {file: db_password.txt}
+  web_password: {file: web_password.txt}

@@ -55,7 +55,7 @@ class ProductionSite:
         ]
         self.console, self.storage, self.guarded = self.hosts
         self.project = self.console.home / "ledger"
-        self.release = "1"
+        self.release, self.password = "1", secrets.token_hex()
         self.known_allocations = set()
         self.is_reusable = False
         self._record = record
@@ -105,7 +105,8 @@ class ProductionSite:
 
     def _deploy(self):
         shutil.copytree(ROOT / "tests/drill/application", self.project, dirs_exist_ok=True)
-        (self.project / "db_password.txt").write_text(secrets.token_hex())
+        for name in ("db_password.txt", "web_password.txt"):
+            (self.project / name).write_text(self.password)
         self.nomadpy("volume create journal-volume.hcl")
         self.nomadpy("job run -detach journal.hcl")
         wait(lambda: checks.writers(self.processes(), "journal"), "the exec task to start")
