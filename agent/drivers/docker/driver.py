@@ -203,6 +203,12 @@ class DockerDriver:
             attributes["driver.docker.privileged.enabled"] = "true"
         if self._policy.volumes.enabled:
             attributes["driver.docker.volumes.enabled"] = "true"
+            attributes["driver.docker.volumes.allowed_paths"] = "/"
+        elif paths := [path.rstrip("/") for path in self._policy.volumes.allowed_paths]:
+            attributes["driver.docker.volumes.allowed_paths"] = ",".join(paths)
+        for setting in ("allow_log_drivers", "allow_runtimes", "allow_security_opts"):
+            if (allowed := getattr(self._policy, setting)) is not None:
+                attributes[f"driver.docker.{setting}"] = ",".join(allowed)
         return DriverFingerprint(
             detected=True, healthy=True, description="Healthy", attributes=attributes
         )
@@ -270,7 +276,7 @@ class DockerDriver:
         self._dangling.watch()
 
     def _sources(self, task: TaskConfig) -> BindSources:
-        return BindSources(task, self._private)
+        return BindSources(task, self._private, policy=self._policy.volumes)
 
     async def _give_secrets(self, container: str, task: TaskConfig) -> None:
         await give_secrets(self._engine, container, task.paths.secrets)

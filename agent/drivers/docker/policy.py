@@ -18,6 +18,8 @@ SELinux, and replace or run other namespaces' images. The safe values are:
 
 from __future__ import annotations
 
+import posixpath
+
 import msgspec
 
 from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS
@@ -38,10 +40,31 @@ class LoggingConfig(_Block, frozen=True, kw_only=True):
 
 
 class VolumesPolicy(_Block, frozen=True, kw_only=True):
-    """`volumes`: whether paths outside the allocation and named volumes may be mounted."""
+    """`volumes`: whether paths outside the allocation and named volumes may be mounted.
+
+    allowed_paths: the host directories that may be mounted without `enabled`, with everything below them.
+    """
 
     enabled: bool = False
     selinuxlabel: str = ""
+    allowed_paths: list[str] = []
+
+    def __post_init__(self) -> None:
+        for path in self.allowed_paths:
+            is_plain = posixpath.normpath(path) == path.rstrip("/") and not set(path) & set(",:*")
+            if not path.startswith("/") or not is_plain:
+                raise ValueError(
+                    f"allowed_paths has {path!r}; list absolute directories other than /, without "
+                    "`..`, commas, colons or wildcards"
+                )
+
+    def allowed_root(self, real_path: str) -> str:
+        """Return the outermost allowed directory that contains a resolved path, or "".
+
+        The entries are not resolved, because a task could have replaced a nested one with a symlink.
+        """
+        roots = sorted(path.rstrip("/") for path in self.allowed_paths)
+        return next((root for root in roots if f"{real_path}/".startswith(f"{root}/")), "")
 
 
 class DanglingPolicy(_Block, frozen=True, kw_only=True):

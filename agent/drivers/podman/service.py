@@ -153,7 +153,9 @@ class PodmanService(DockerDriver):
         return "" if parent.startswith("/") and parent.endswith(".slice") else parent
 
     def _sources(self, task: TaskConfig) -> BindSources:
-        return BindSources(task, self._private, rootless=self._is_rootless)
+        return BindSources(
+            task, self._private, rootless=self._is_rootless, policy=self._policy.volumes
+        )
 
     async def _give_secrets(self, container: str, task: TaskConfig) -> None:
         """In a user namespace, only the container's process shows which host user it runs as."""

@@ -8,6 +8,7 @@ from typing import Any
 from nomadpy.agent.alloc_dir.mount_stage import MountStage, opened_exactly
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, is_within
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
+from nomadpy.agent.drivers.docker.policy import VolumesPolicy
 from nomadpy.agent.drivers.isolation.host_sources import host_source
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
 
@@ -20,9 +21,17 @@ class BindSources:
     Pins inside the allocation last until `release_sources`, because `docker cp` mounts them again.
     """
 
-    def __init__(self, task: TaskConfig, private: PrivatePaths, *, rootless: bool = False) -> None:
+    def __init__(
+        self,
+        task: TaskConfig,
+        private: PrivatePaths,
+        *,
+        rootless: bool = False,
+        policy: VolumesPolicy | None = None,
+    ) -> None:
         """rootless: the runtime cannot reach the agent's directories, so sources are checked but not pinned."""
         self._rootless = rootless
+        self._policy = policy or VolumesPolicy()
         self._task = task
         self._private = private
         self._stage = MountStage(task.paths.task)
@@ -74,12 +83,31 @@ class BindSources:
             return self._own_source(path, root, create=create)
         enclosing = volume.enclosing if volume else ""
         private = self._private.resolved()
+        if volume is None and not self._policy.enabled:
+            create = create and not private.is_private(path)
+            enclosing = self._allowed_root(path, shared=shared, create=create)
         found = host_source(
             path, self._stage, private, shared=shared, enclosing=enclosing, rootless=self._rootless
         )
         if is_within(found, self._stage.path):
             self._host_pins.append(found)
         return found
+
+    def _allowed_root(self, path: str, *, shared: bool, create: bool) -> str:
+        """Return the directory to pin `path` within, since another task can swap its parts for symlinks."""
+        root = self._policy.allowed_root(path)
+        if not root:
+            return ""
+        if shared:
+            raise DriverError(
+                f"cannot mount {path}: shared propagation needs volumes {{ enabled = true }}"
+            )
+        if path != root and (self._rootless or os.geteuid() != 0):
+            raise DriverError(
+                f"cannot mount {path}: unless the agent and the runtime run as root, only {root} itself can be mounted"
+            )
+        with opened_exactly(path, create=create):
+            return root
 
     def _own_source(self, path: str, root: str, *, create: bool) -> str:
         first, _, rest = os.path.relpath(path, root).partition("/")

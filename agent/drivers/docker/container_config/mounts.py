@@ -186,13 +186,20 @@ def _mount(
 def _host_path(
     source: str, task: TaskConfig, policy: DockerPolicy, resolve: Callable[[str], str]
 ) -> str:
-    """An absolute source; outside the allocation's directory only when volumes are enabled."""
+    """An absolute source; outside the allocation's directory only if the operator allows it."""
     path = posixpath.normpath(posixpath.join(task.paths.task, source))
     root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
     real, real_root = resolve(path), resolve(root)
     if policy.volumes.enabled:
         return real
     first = posixpath.relpath(real, real_root).partition("/")[0]
+    if first == ".." and policy.volumes.allowed_root(real):
+        return real
+    if first == ".." and policy.volumes.allowed_paths:
+        raise ConfigRefusedError(
+            f"cannot mount host path {source!r}: with symlinks resolved, it is outside volumes "
+            f"{{ allowed_paths }} ({', '.join(policy.volumes.allowed_paths)})"
+        )
     if first == "..":
         raise ConfigRefusedError(
             f"volumes are not enabled; cannot mount host path {source!r} outside the allocation"
