@@ -11,6 +11,7 @@ from nomadpy.agent.dns.consul_directory import TOP as CONSUL
 from nomadpy.agent.dns.consul_directory import UnknownDatacenterError
 from nomadpy.agent.dns.directory import ADDRESS, ZONES, Directory, Entry, Place, hexadecimal
 from nomadpy.agent.dns.messages import MessageError, Question, Record
+from nomadpy.models.network.service_tags import CLUSTER_ZONE
 
 TTL_S = 2
 MAX_PLACES = 500
@@ -27,6 +28,11 @@ def is_ours(question: Question) -> bool:
     """Whether the query is answered locally rather than forwarded."""
     labels = question.labels
     return len(labels) > 1 and labels[-1] == _TOP and labels[-2] in ZONES
+
+
+def is_kubernetes(question: Question) -> bool:
+    """Whether the query is for a Kubernetes service name."""
+    return question.labels[-3:] == ("svc", CLUSTER_ZONE, "local")
 
 
 def is_consul(question: Question) -> bool:
@@ -49,11 +55,13 @@ def answer(
     question: Question, directory: Directory, came_to: str, shuffle: Shuffle, *, stream: bool
 ) -> bytes:
     """Build the response, truncated to fit a datagram unless it is for TCP. came_to: the address that was queried."""
-    if refused := _refusal(question, known=is_ours(question), stream=stream):
+    if refused := _refusal(
+        question, known=is_ours(question) or is_kubernetes(question), stream=stream
+    ):
         return refused
     zone, labels = question.labels[-2], question.labels[:-2]
     entry = directory.find(zone, labels, came_to)
-    return _response(question, entry, (zone, _TOP), shuffle, stream=stream)
+    return _response(question, entry, question.labels[-2:], shuffle, stream=stream)
 
 
 def answer_consul(
@@ -121,7 +129,8 @@ def _records(
     places = places[:MAX_PLACES]
     if kind == messages.SRV:
         places = [one for one in places if one.port or entry.with_ports]
-        targets = {one.address: _target(one, question.labels[-1]) for one in places}
+        top = CONSUL if is_consul(question) else _TOP
+        targets = {one.address: _target(one, top) for one in places}
         return (
             [messages.service_record(one.port, targets[one.address], one.weight) for one in places],
             [messages.address_record(target, address) for address, target in targets.items()],

@@ -10,6 +10,8 @@
 | `NAME[.NAMESPACE].virtual.nomad` | the service's virtual address |
 | `NAME.STACK.NAMESPACE.virtual.nomad` | that of the service `STACK-NAME`, with hyphens for the dots and underscores in NAME |
 | `[PREFIX.]NAME[.NAMESPACE].alloc.nomad` | as for `service`, but the allocations' addresses in the cluster network |
+| `tasks.NAME.STACK.NAMESPACE.virtual.nomad` | the allocations of that service, as in Swarm |
+| `[HOST.]NAME.NAMESPACE.svc.cluster.local` | as in Kubernetes; see models/network/service_tags.py |
 | `HEX.addr.nomad` | the address itself; targets of SRV |
 """
 
@@ -17,6 +19,7 @@ from __future__ import annotations
 
 import functools
 import ipaddress
+import re
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
@@ -24,12 +27,21 @@ from msgspec.structs import replace
 
 from nomadpy.agent.proxy.table import ServiceKey
 from nomadpy.models.network.policy import VIRTUAL_ZONE
+from nomadpy.models.network.service_tags import (
+    CLUSTER_ZONE,
+    HEADLESS_TAG,
+    HOSTNAME_TAG,
+    NOT_READY_TAG,
+    SRV_TAG,
+)
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 SERVICE, PROXY, ADDRESS, ALLOC = "service", "proxy", "addr", "alloc"
-ZONES = (SERVICE, PROXY, ADDRESS, ALLOC, VIRTUAL_ZONE)
+ZONES = (SERVICE, PROXY, ADDRESS, ALLOC, VIRTUAL_ZONE, CLUSTER_ZONE)
 """The zones under `nomad`. All other names are forwarded."""
 DEFAULT = "default"
+_SRV = re.compile(re.escape(SRV_TAG) + r"(.+)=([0-9]{1,5})")
+_MAX_PORTS = 20
 _PROTOCOLS = ("_tcp", "_udp")
 
 
@@ -87,7 +99,9 @@ class Directory:
     def _addresses(self) -> frozenset[str]:
         """As labels. Clients seldom ask for them, since they come with the ports."""
         known = {one.address for instances in self._services.values() for one in instances}
-        return frozenset(map(hexadecimal, known))
+        known |= {row.alloc_address for instances in self._services.values() for row in instances}
+        known |= {place.address for places in self._virtual.values() for place in places}
+        return frozenset(map(hexadecimal, known - {""}))
 
     @functools.cached_property
     def _allocations(self) -> Directory:
@@ -117,6 +131,8 @@ class Directory:
             return self._allocations.find(SERVICE, labels, came_to)
         if zone == VIRTUAL_ZONE:
             return self._find_virtual(labels)
+        if zone == CLUSTER_ZONE:
+            return self._find_kubernetes(labels)
         if zone == ADDRESS:
             known = len(labels) == 1 and (
                 labels[0] in self._addresses or labels[0] == hexadecimal(came_to)
@@ -139,9 +155,36 @@ class Directory:
         if len(labels) > 2:
             *name, stack, namespace = labels
             labels = ("-".join((stack, *name)).replace("_", "-"), namespace)
+            if name[0] == "tasks" and name[1:] and (namespace, labels[0]) not in self._virtual:
+                service = "-".join((stack, *name[1:])).replace("_", "-")
+                return self._allocations.find(SERVICE, (service, namespace), "")
         if places := self._virtual.get((labels[1] if len(labels) == 2 else DEFAULT, labels[0])):
             return Entry(places)
         return _NOTHING if len(labels) == 1 and labels[0] in self._virtual_namespaces else None
+
+    def _find_kubernetes(self, labels: tuple[str, ...]) -> Entry | None:
+        if len(labels) < 3 or labels[-1] != "svc":
+            return None
+        *prefix, name, namespace, _ = labels
+        instances = [row for row in self._services.get((namespace, name), ()) if row.alloc_address]
+        if len(prefix) == 1:
+            # Members of a cluster have to find each other before they are healthy.
+            named = [row for row in instances if HOSTNAME_TAG + prefix[0] in row.tags]
+            places = [Place(row.alloc_address, 0) for row in _healthy(named) or named]
+            return Entry(places) if places else None
+        tags = dict.fromkeys(tag for row in instances for tag in row.tags)
+        places = self._virtual.get((namespace, name), [])
+        if HEADLESS_TAG in tags:
+            ready = instances if NOT_READY_TAG in tags else _healthy(instances)
+            places = [Place(row.alloc_address, 0) for row in ready]
+        ports = [
+            int(match[2])
+            for match in map(_SRV.fullmatch, tags)
+            if match and int(match[2]) < 65536 and (not prefix or match[1] == ".".join(prefix))
+        ]
+        if ports or prefix:
+            places = [Place(place.address, port) for place in places for port in ports[:_MAX_PORTS]]
+        return Entry(places, ports_only=bool(prefix)) if places else None
 
     def _named(self, zone: str, labels: tuple[str, ...], came_to: str) -> list[Place] | None:
         """Of NAME or NAME.NAMESPACE."""

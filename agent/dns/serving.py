@@ -19,6 +19,7 @@ from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import ALL, policy_names, readable
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.proxy.transparent import virtual_addresses
+from nomadpy.models.network.service_tags import CLUSTER_ZONE
 from nomadpy.models.nodes.proxy import ConsulNames, ProxiedService
 from nomadpy.runtime.entropy import SystemEntropy
 
@@ -152,9 +153,13 @@ class NameServer:
         if self._consul_only or (self._settings.consul and answers.is_consul(question)):
             find = functools.partial(self._find_consul, owner, came_to)
             return answers.answer_consul(question, find, self._shuffle, stream=stream)
-        if self._forwards and not answers.is_ours(question):
+        is_foreign = self._forwards and not answers.is_ours(question)
+        if is_foreign and not answers.is_kubernetes(question):
             return None
         directory = self._directory(owner or self._callers.get(origin.source))
+        if is_foreign and directory.find(CLUSTER_ZONE, question.labels[:-2], came_to) is None:
+            # The host's resolver may know a Kubernetes cluster that has it.
+            return None
         return answers.answer(question, directory, came_to, self._shuffle, stream=stream)
 
     # -- datagrams --------------------------------------------------------------------------------

@@ -57,6 +57,7 @@ from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.jobs.resources import NetworkResource, PortMapping
+from nomadpy.models.network.service_tags import PORT_ALIASES_KEY, parse_port_aliases
 from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime import logs
@@ -119,6 +120,8 @@ class NetworkHook(AllocHook):
             if record.isolated:
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
                 await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
+                if aliases := _port_aliases(subject.alloc):
+                    await asyncio.to_thread(self._networks.alias_ports, record, aliases)
                 if is_transparent(subject.alloc):
                     virtual = [Diversion(transparent.NETWORK, "tcp", 0, transparent.PORT)]
                     await asyncio.to_thread(self._networks.divert, record, "virtual", virtual)
@@ -386,6 +389,8 @@ class NetworkHook(AllocHook):
             namespace=self._networks.namespace(alloc.id), status=status, hostname=hostname
         )
         env = {**variables(alloc, status), **upstream_variables(alloc)}
+        if record.bridge == BRIDGE:
+            env["NOMAD_ALLOC_IP"] = status.address
         return Prepared(env=env, mounts=mounts, network=network)
 
     def _write_resolv_conf(
@@ -406,6 +411,13 @@ class NetworkHook(AllocHook):
         if not valid_hostname(hostname) or len(hostname) > HOSTNAME_LENGTH:
             raise SetupError(f"{hostname!r} is not a valid hostname: change network {{ hostname }}")
         return hostname
+
+
+def _port_aliases(alloc: Allocation) -> list[tuple[str, int, int]]:
+    try:
+        return parse_port_aliases((task_env.group_of(alloc).meta or {}).get(PORT_ALIASES_KEY, ""))
+    except ValueError as error:
+        raise SetupError(f"invalid group metadata: {error}") from error
 
 
 def check_free(ports: list[PortMapping]) -> None:

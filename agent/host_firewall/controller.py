@@ -126,6 +126,7 @@ class HostFirewall:
         self, table: Table, failed: Collection[Listener]
     ) -> tuple[set[Port], set[Port]]:
         """Return the ports that serve tasks, and those that also serve other hosts."""
+        public = {*(table.dns_port_addresses or ())} - {*LOOPBACK, *table.addresses} | {*ANYWHERE}
         listeners = [
             listener
             for listener in (*split(table)[0], *name_listeners(table))
@@ -136,7 +137,7 @@ class HostFirewall:
             listeners += [Listener("tcp", ANYWHERE[0], port) for port in ingress_ports]
         return (
             {(each.protocol, each.port) for each in listeners if each.address not in LOOPBACK},
-            {(each.protocol, each.port) for each in listeners if each.address in ANYWHERE},
+            {(each.protocol, each.port) for each in listeners if each.address in public},
         )
 
     async def _watch(self) -> None:

@@ -148,6 +148,10 @@ class AllocNetworks:
         if ports:
             self._firewall.redirect(self.namespace(record.container), ports)
 
+    def alias_ports(self, record: Record, aliases: list[tuple[str, int, int]]) -> None:
+        """See Firewall.alias_ports, for the namespace of an allocation. Raises PluginError."""
+        self._firewall.alias_ports(self.namespace(record.container), aliases)
+
     def redirect_to_loopback(
         self, record: Record, addresses: list[str], port: int, to: int
     ) -> None:

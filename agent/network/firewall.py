@@ -161,6 +161,15 @@ class Firewall:
                 rule += ["--to-destination", f"{address}:{instead}"]
                 self._run(["iptables", "-w", "-t", "nat", "-A", "OUTPUT", *rule], inside)
 
+    def alias_ports(self, inside: str, aliases: list[tuple[str, int, int]]) -> None:
+        """Redirect a namespace's incoming connections, by protocol, port and target port. Raises PluginError."""
+        nat = ["iptables", "-w", "-t", "nat"]
+        present = (self._run([*nat, "-S", "PREROUTING"], inside) or "").splitlines()
+        for protocol, port, target in aliases:
+            rule = f"-A PREROUTING -p {protocol} -m {protocol} --dport {port} -j DNAT --to-destination :{target}"
+            if rule not in present:
+                self._run([*nat, *rule.split()], inside)
+
     def redirect_to_loopback(self, inside: str, addresses: list[str], port: int, to: int) -> None:
         """Within a namespace, send connections for these IPv4 addresses to a port on 127.0.0.1. Raises PluginError."""
         present = self._run(["iptables", "-w", "-t", "nat", "-S", "OUTPUT"], inside) or ""

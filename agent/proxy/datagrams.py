@@ -8,6 +8,7 @@ import socket
 import struct
 from collections.abc import Callable
 
+from nomadpy.agent.proxy.client_address import can_preserve, dial_as
 from nomadpy.agent.proxy.services import Service
 from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector
@@ -109,6 +110,13 @@ class Datagrams:
         if instance is None:
             return None
         family = socket.AF_INET6 if ":" in instance.address else socket.AF_INET
+        if (local := service.around.preserving.get(instance.id)) and can_preserve(client[0]):
+            try:
+                sock = dial_as(client[0], local, socket.SOCK_DGRAM)
+            except OSError:
+                service.failed(instance)
+                return None
+            return self._begin(service, client, instance, sock)
         try:
             sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         except OSError:
@@ -120,6 +128,11 @@ class Datagrams:
             sock.close()
             service.failed(instance)
             return None
+        return self._begin(service, client, instance, sock)
+
+    def _begin(
+        self, service: Service, client: Address, instance: ProxiedInstance, sock: socket.socket
+    ) -> Flow:
         flow = self._flows[client] = Flow(client, instance, sock, service.begin(instance))
         self._selector.handle(sock.fileno(), READ, functools.partial(self._from_instance, flow))
         return flow

@@ -6,10 +6,11 @@ import ipaddress
 import os
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import psutil
 
+from nomadpy.agent.network.names import RESOLV_CONF, servers
 from nomadpy.agent.overlay.membership import BRIDGE
 from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table
 from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
@@ -94,6 +95,30 @@ def local_addresses(bridge: str) -> tuple[str, ...]:
                 if entry.family in (socket.AF_INET, socket.AF_INET6) and "%" not in entry.address:
                     found[entry.address] = None
     return tuple(found)
+
+
+def dns_port_addresses(reserved: Collection[str]) -> tuple[str, ...]:
+    """Return where a service may listen on port 53. reserved: the addresses of cluster DNS.
+
+    A wildcard listener would conflict with cluster DNS and systemd-resolved. A job must not stand in for the host's
+    own resolver on loopback either.
+    """
+    try:
+        with open(RESOLV_CONF, encoding="utf-8", errors="replace") as file:
+            resolvers = servers(file.read())
+    except OSError:
+        resolvers = []
+    uses_loopback = not resolvers or not {*LOOPBACK, *ANYWHERE}.isdisjoint(resolvers)
+    excluded = {*reserved, *(LOOPBACK if uses_loopback else ())}
+    return tuple(
+        entry.address
+        for name, entries in sorted(psutil.net_if_addrs().items())
+        if name != BRIDGE and not _DOCKER.fullmatch(name)
+        for entry in entries
+        if entry.family in (socket.AF_INET, socket.AF_INET6)
+        and "%" not in entry.address
+        and entry.address not in excluded
+    )
 
 
 def docker_bridges() -> tuple[str, ...]:

@@ -220,6 +220,7 @@ class ProxyProcess:
             }
             for namespace in {one.namespace for one in table.residents if one.transparent}
         }
+        self._around.preserving = table.preserving
         self._around.identities = table.identities
         self._web.certificate = table.web_certificate
         self._web.reject_plain_http = table.reject_plain_http

@@ -13,12 +13,13 @@ from collections.abc import Callable, Mapping
 
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.balance import choose, steady
+from nomadpy.agent.proxy.client_address import can_preserve, dial_as
 from nomadpy.agent.proxy.cooldowns import Cooldowns
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
 from nomadpy.agent.proxy.stats import ServiceStats
-from nomadpy.agent.proxy.table import Resident, may_connect, port_here
+from nomadpy.agent.proxy.table import LocalInstance, Resident, may_connect, port_here
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.runtime.event_loop.relay_selector import WRITE, RelaySelector
 
@@ -29,6 +30,7 @@ RETRY_S = 0.2
 MAX_WAITING = 10_000
 """The maximum number of connections per service that can wait for an instance."""
 _LATE = 0
+_SO_PEERNAME = 28
 _MAX_DISCARDED = 256 * 1024
 _UNAVAILABLE = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _NO_RESPONSE = (errno.ETIMEDOUT, errno.EHOSTUNREACH)
@@ -38,7 +40,7 @@ class Surroundings:
     """State shared by all services in the proxy process.
 
     tasks: runs connections to other proxies. alarm: called when a connection waits for a service with no instances.
-    residents: this node's allocations by ID. identities: see Table.
+    residents: this node's allocations by ID. identities, preserving: see Table.
     """
 
     def __init__(
@@ -51,6 +53,7 @@ class Surroundings:
         self.certificates = peers.Certificates()
         self.residents: Mapping[str, Resident] = {}
         self.identities: Mapping[str, str] = {}
+        self.preserving: Mapping[str, LocalInstance] = {}
 
 
 class Service:
@@ -249,6 +252,8 @@ class Opening:
             try:
                 if here is not None:
                     there = dial_inside(*here)
+                elif spec.allow is None and instance.id in around.preserving:
+                    there = self._dial_as_client(instance, around.preserving[instance.id])
                 elif spec.allow is None:
                     there = dial(instance.address, instance.port)
                 else:
@@ -263,6 +268,18 @@ class Opening:
             self._there = there
             self._timer = around.loop.call_later(CONNECT_S, self._done, instance, _LATE)
             around.selector.handle(there.fileno(), WRITE, functools.partial(self._done, instance))
+
+    def _dial_as_client(self, instance: ProxiedInstance, local: LocalInstance) -> socket.socket:
+        client = ""
+        if self._client.family == socket.AF_INET:
+            # Unlike getpeername, this works after a reset, when the client's request can still be read.
+            peer = self._client.getsockopt(socket.SOL_SOCKET, _SO_PEERNAME, 16)
+            client = socket.inet_ntoa(peer[4:8])
+        if not can_preserve(client):
+            return dial(instance.address, instance.port)
+        sock = dial_as(client, local, socket.SOCK_STREAM)
+        prepare(sock)
+        return sock
 
     def refuse(self) -> None:
         """Close the client's connection with an error."""

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from nomadpy.agent.dns.settings import INSIDE, DnsSettings
+from nomadpy.agent.dns.settings import INSIDE, PORT, DnsSettings
 from nomadpy.agent.proxy import transparent
 from nomadpy.models.nodes.proxy import ConsulNames, LookupGrant, ProxiedInstance, ProxiedService
 
@@ -74,7 +74,7 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     addresses: its addresses in that namespace. ports: internal ports by service name. secrets: its tasks' secrets
     directories, one of which has a certificate. namespace, job, group, tasks: what workload policies are bound to;
     job is the parent of a dispatched or periodic job. gateway: the address that its tasks send DNS queries to.
-    transparent: whether it has a transparent proxy.
+    transparent: whether it has a transparent proxy. mapped_ports: the internal port behind each host ADDRESS:PORT.
     """
 
     alloc_id: str
@@ -92,6 +92,15 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     gateway: str = ""
     transparent: bool = False
     exposed: list[ExposedPath] = []
+    mapped_ports: dict[str, int] = {}
+
+
+class LocalInstance(msgspec.Struct, frozen=True):
+    """Where an instance on this node listens, inside its allocation's network namespace."""
+
+    namespace_path: str
+    address: str
+    port: int
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -110,6 +119,9 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     lookups: None unless service lookups are restricted. unattributed: the namespaces then open to callers that are
     not residents. partial: the agent is still restoring allocations, so residents may be missing; see `completed`.
+
+    preserving: the instances that see their clients' addresses, by ID. dns_port_addresses: where a service may listen on
+    port 53, or None for anywhere.
     """
 
     services: list[ProxiedService] = []
@@ -129,6 +141,8 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     lookups: list[LookupGrant] | None = None
     unattributed: tuple[str, ...] = ()
     partial: bool = False
+    preserving: dict[str, LocalInstance] = {}
+    dns_port_addresses: tuple[str, ...] | None = None
 
 
 def completed(table: Table, previous: Table) -> Table:
@@ -141,6 +155,7 @@ def completed(table: Table, previous: Table) -> Table:
     return msgspec.structs.replace(
         table,
         residents=[*table.residents, *missing],
+        preserving=previous.preserving | table.preserving,
         dns=names.dns,
         names=names.names,
         consul=names.consul,
@@ -198,6 +213,10 @@ def split(table: Table) -> tuple[dict[Listener, ServiceKey], list[Listener]]:
 
 def _own_listeners(table: Table, service: ProxiedService) -> list[Listener]:
     addresses = ANYWHERE if service.publish else table.addresses
+    if service.port == PORT and table.dns_port_addresses is not None:
+        addresses = tuple(
+            at for at in table.dns_port_addresses if service.publish or at in addresses
+        )
     return [Listener(service.protocol, address, service.port) for address in addresses]
 
 

@@ -168,6 +168,10 @@ def resident_of(
             for task, service in services
             if service.meshed and (port := _port(alloc, task, service.port_label))
         },
+        mapped_ports={
+            f"{port.host_ip}:{port.value}": port.to if port.to > 0 else port.value
+            for port in task_env.ports_of(alloc, "")
+        },
         secrets=secrets,
         upstreams=[listener for _, listener in _upstreams(alloc)],
         transparent=is_transparent(alloc),

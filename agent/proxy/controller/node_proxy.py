@@ -13,15 +13,18 @@ from typing import NoReturn
 import msgspec
 
 from nomadpy.agent.dns.feed import NameFeed
+from nomadpy.agent.dns.settings import PORT as DNS_PORT
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.meter import measure
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.local_destinations import LocalDestinations
+from nomadpy.agent.proxy.controller.return_routes import ReturnRoutes
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
 from nomadpy.agent.proxy.host_names import Names
+from nomadpy.agent.proxy.listen_addresses import dns_port_addresses
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
 from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures
 from nomadpy.agent.proxy.table import Resident, Table
@@ -104,6 +107,7 @@ class NodeProxy:
         self._traffic = TrafficReports(caller, proof)
         self._known: ProxyTable | None = None
         self._names = Names()
+        self._return_routes = ReturnRoutes()
         self._local = LocalDestinations() if deny_local else None
         self._changes = ChangeNotifier()
         self._fed = ChangeNotifier()
@@ -198,7 +202,7 @@ class NodeProxy:
         table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
         table = await self._name_feed.add_to(table)
         here = (self._proof().node_id, self._in_cluster_network())
-        table = reachable_from(table, *here)
+        table = await self._with_published_ports(reachable_from(table, *here), residents)
         if self.ingress is not None:
             routes = [reachable_route(one, *here) for one in known.routes]
             table = await self.ingress.take(routes, table)
@@ -225,6 +229,16 @@ class NodeProxy:
             # The process exits on its own.
             self._runs = False
         return status.pid, table
+
+    async def _with_published_ports(self, table: Table, residents: list[Resident]) -> Table:
+        if self._residents.names and any(service.port == DNS_PORT for service in table.services):
+            reserved = [resident.gateway for resident in residents]
+            if table.dns is not None:
+                reserved += [address for address, port in table.dns.listen if port == DNS_PORT]
+            addresses = await asyncio.to_thread(dns_port_addresses, reserved)
+            table = msgspec.structs.replace(table, dns_port_addresses=addresses)
+        preserving = await self._return_routes.prepare(table.services, residents)
+        return msgspec.structs.replace(table, preserving=preserving)
 
     async def _open_firewall(self, table: Table) -> None:
         """Call this before `Residents.served`, which lets waiting tasks start."""

@@ -26,7 +26,11 @@ CLUSTER_IMAGES = "cluster-images"
 SEEDED_VOLUMES = "seeded-volumes"
 IMAGE_MOUNTS = "image-mounts"
 ATTACHED_TASKS = "attached-tasks"
-FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES},{SEEDED_VOLUMES},{IMAGE_MOUNTS},{ATTACHED_TASKS}"
+CLUSTER_NAMES = "cluster-names"
+"""`cluster.local` and `tasks.` names, port aliases and NOMAD_ALLOC_IP."""
+SHARED_DNS_PORT = "shared-dns-port"
+"""A proxy on port 53 leaves the bridges to cluster DNS."""
+FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES},{SEEDED_VOLUMES},{IMAGE_MOUNTS},{CLUSTER_NAMES},{SHARED_DNS_PORT},{ATTACHED_TASKS}"
 
 
 PRESSURE_ATTRIBUTE = "unique.pressure"

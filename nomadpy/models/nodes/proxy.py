@@ -83,6 +83,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     claimed_at: int = 0
     virtual_address: str = ""
     open_to: list[str] = []
+    preserves_client: bool = False
 
 
 class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):

@@ -16,8 +16,9 @@ from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import holds_alone, ports_of
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.nodes.host_ports import (
+    BRIDGES,
     CLAIMS_FORMAT,
     DEFAULT_AGENT_PORTS,
     ON_DEMAND,
@@ -27,7 +28,7 @@ from nomadpy.models.nodes.host_ports import (
     proxy_ports,
     static_ports,
 )
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, SHARED_DNS_PORT, Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
 from nomadpy.state.claim_index import LISTENER, PROXY_PORT, STATIC_PORT, keys
@@ -36,6 +37,8 @@ from nomadpy.state.reads import Reads
 from nomadpy.state.tables import ingress, proxies
 from nomadpy.state.tables.proxies import MayRead, job_named, no_other_namespace
 
+_SHARED_DNS_PORT_FORMAT = 11
+_SHARE_DNS = "unless it is published on all addresses and the cluster is fully upgraded"
 _MOVE_INGRESS = 'or move the ingress with the client option "proxy.web_port" or "ingress.http_port"'
 
 
@@ -132,7 +135,10 @@ class _Check:
             return
         holders: dict[int, str] = {}
         for own in _reported(self._reads.nodes()):
-            if own.use not in ON_DEMAND or (
+            if own.address == BRIDGES:
+                if not self._can_share(own.port):
+                    holders.setdefault(own.port, f"is used for {own.description}, {_SHARE_DNS}")
+            elif own.use not in ON_DEMAND or (
                 own.use in self._ingress_used and ("tcp", own.port) in wanted
             ):
                 holders.setdefault(own.port, f"is used for {own.description}")
@@ -147,6 +153,18 @@ class _Check:
         for port in ports:
             if port in holders:
                 yield f"proxy port {port} {holders[port]}: choose another port"
+
+    def _can_share(self, port: int) -> bool:
+        """Whether the job publishes the port of cluster DNS, and every node keeps it off its bridges."""
+        blocks = (service.proxy for service in proxied_services_of(self._job))
+        return (
+            self._reads.log_format() >= _SHARED_DNS_PORT_FORMAT
+            and {proxy.publish for proxy in blocks if proxy and proxy.port == port} == {True}
+            and all(
+                SHARED_DNS_PORT in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
+                for node in self._reads.nodes()
+            )
+        )
 
     def ingress(self, uses: frozenset[str]) -> Iterator[str]:
         """Conflicts of a job's first host name, which makes every node listen on its ingress port."""

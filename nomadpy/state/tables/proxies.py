@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.jobs.service import Service, ServiceProxy, ServiceRegistration
 from nomadpy.models.network.policy import FALLBACK_TAG
+from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.models.nodes.proxy import (
     DEFAULT_WAIT_S,
@@ -132,6 +133,7 @@ def _proxied(reads: Reads, namespace: str, service: Service) -> ProxiedService:
         host_names=[name.lower() for name in proxy.host_names or ()],
         instances=_instances(reads, namespace, service.name, meshed=service.meshed, block=service),
         meshed=service.meshed,
+        preserves_client=proxy.publish and CLIENT_ADDRESS_TAG in (service.tags or ()),
     )
 
 

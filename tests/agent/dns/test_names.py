@@ -15,6 +15,7 @@ from nomadpy.agent.dns import answers
 from nomadpy.agent.dns.directory import Directory
 from nomadpy.agent.dns.messages import PAYLOAD, SERVER_FAILURE, Question, refusal
 from nomadpy.agent.dns.settings import DnsSettings, dns_settings, with_gateways
+from nomadpy.agent.proxy import listen_addresses
 from nomadpy.agent.proxy.table import Table, listeners, name_listeners
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
@@ -278,3 +279,20 @@ def test_a_question_with_two_opt_records_is_a_format_error() -> None:
     twice = once[:11] + b"\x02" + once[12:] + once[-11:]
     found = dns.message.from_wire(reply(twice))
     assert (found.rcode(), found.edns, len(found.question)) == (dns.rcode.FORMERR, 0, 1)
+
+
+@pytest.mark.parametrize("publish", [True, False])
+@pytest.mark.parametrize(("resolver", "on_loopback"), [("127.0.0.53", True), ("127.0.0.1", False)])
+def test_a_service_on_port_53_replaces_neither_cluster_dns_nor_the_hosts_resolver(
+    resolver, on_loopback, publish, tmp_path, monkeypatch
+) -> None:
+    (tmp_path / "resolv.conf").write_text(f"nameserver {resolver}\n")
+    monkeypatch.setattr(listen_addresses, "RESOLV_CONF", tmp_path / "resolv.conf")
+    table = Table(
+        services=[ProxiedService(namespace="default", name="dns", port=53, publish=publish)],
+        addresses=("127.0.0.1", GATEWAY),
+        dns_port_addresses=listen_addresses.dns_port_addresses([GATEWAY]),
+    )
+    addresses = {listener.address for listener in listeners(table)}
+    assert addresses.isdisjoint([GATEWAY, "0.0.0.0"])
+    assert ("127.0.0.1" in addresses) == on_loopback

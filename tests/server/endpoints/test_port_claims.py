@@ -13,7 +13,7 @@ from nomadpy.models.access.namespace import ClaimRules, Namespace
 from nomadpy.models.cluster.regions import Shared, SharedRows
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.nodes.host_ports import AGENT_PORTS_ATTRIBUTE
-from nomadpy.models.nodes.node import NodePool
+from nomadpy.models.nodes.node import FEATURES, FEATURES_ATTRIBUTE, NodePool
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.rpc.methods import jobs, namespaces, node_pools
 from nomadpy.runtime.errors import ValidationError
@@ -136,6 +136,18 @@ async def test_a_proxy_cannot_have_a_port_of_any_agent():
         for port, use in ((53, "cluster DNS"), (4649, "proxies"), (5000, "HTTP"), (5001, "RPC")):
             with pytest.raises(ValidationError, match=f"proxy port {port} is used for .*{use}"):
                 await world.register(proxied("web", port))
+
+
+async def test_port_53_can_be_published_once_every_node_keeps_it_off_its_bridges():
+    async with running() as world:
+        node = await node_with(world)
+        await node.register(attributes={**node.node.attributes, FEATURES_ATTRIBUTE: ""})
+        with pytest.raises(ValidationError, match="fully upgraded"):
+            await world.register(proxied("dns", 53, Publish=True))
+        await node.register(attributes={**node.node.attributes, FEATURES_ATTRIBUTE: FEATURES})
+        with pytest.raises(ValidationError, match="unless it is published"):
+            await world.register(proxied("dns", 53))
+        await world.register(proxied("dns", 53, Publish=True))
 
 
 async def test_the_scheduler_skips_ports_that_the_agent_has_on_the_same_address():

@@ -1,0 +1,39 @@
+"""The service tags and metadata that give imported jobs their source's network behavior."""
+
+from __future__ import annotations
+
+import re
+
+__all__: list[str] = []
+
+CLIENT_ADDRESS_TAG = "nomadpy.client-address"
+"""A published port passes the client's address to the instances on the same node."""
+HEADLESS_TAG = "nomadpy.headless"
+"""The service's `cluster.local` name resolves to its allocations instead of its virtual address."""
+NOT_READY_TAG = "nomadpy.not-ready"
+"""That name also includes instances whose checks fail."""
+HOSTNAME_TAG = "nomadpy.hostname="
+"""Followed by the instance's own label under that name."""
+SRV_TAG = "nomadpy.srv."
+"""Followed by `_NAME._PROTOCOL=PORT`."""
+
+CLUSTER_ZONE = "cluster"
+"""`cluster.nomad` mirrors `cluster.local` for search domains, whose misses must not be forwarded."""
+
+PORT_ALIASES_KEY = "nomadpy_port_aliases"
+"""Group metadata such as "tcp/80=8080 udp/53=5353", which redirects incoming connections."""
+MAX_PORT_ALIASES = 100
+_ALIAS = re.compile(r"(tcp|udp)/([0-9]{1,5})=([0-9]{1,5})")
+
+
+def parse_port_aliases(text: str) -> list[tuple[str, int, int]]:
+    """Return the protocol, port and target port of each alias. Raises ValueError."""
+    aliases = []
+    for word in text.split():
+        match = _ALIAS.fullmatch(word)
+        if match is None or not all(0 < int(port) < 65536 for port in match.groups()[1:]):
+            raise ValueError(f"{PORT_ALIASES_KEY} has {word[:40]!r}; use the form tcp/80=8080")
+        aliases.append((match[1], int(match[2]), int(match[3])))
+    if len(aliases) > MAX_PORT_ALIASES:
+        raise ValueError(f"{PORT_ALIASES_KEY} has more than {MAX_PORT_ALIASES} entries")
+    return aliases
