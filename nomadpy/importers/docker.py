@@ -7,9 +7,7 @@ import shlex
 from nomadpy.importers.source import Field
 
 SHELL = ["/bin/sh", "-c"]
-NEEDS_VOLUMES = (
-    "this is a host path, so the client's docker plugin needs volumes { enabled = true }"
-)
+NEEDS_VOLUMES = "this is a host path, so the client's docker plugin needs it in volumes { allowed_paths }, or volumes { enabled = true }"
 NEEDS_PRIVILEGED = "the client's docker plugin needs allow_privileged = true"
 MAX_KILL_TIMEOUT_S = 30
 """The default of a node's `client.max_kill_timeout`."""

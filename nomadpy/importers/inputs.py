@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os.path
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nomadpy.hcl.text_files import read_text
+from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field, field_of
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import Cluster, ImageSource
@@ -52,6 +54,13 @@ class Inputs:
     """Replace COMPOSE_PROFILES."""
     services: Sequence[str] = ()
     """Compose services that are active whatever their profiles are."""
+    joins_network: Callable[[str, tuple[str, ...]], bool] = lambda _name, _namespaces: False
+    """Returns whether the Kubernetes or Swarm stack with this name and these namespaces uses the cluster network."""
+
+    def stack_name(self, first_job: str) -> str:
+        """Return the stack's name, which defaults to that of the first file or job."""
+        stem = os.path.basename(self.paths[0]).partition(".")[0].strip("-")
+        return slug(self.name or stem or first_job)
 
     def content(self, path: str, named_by: Field | None = None) -> bytes:
         """The bytes of a file. Raises InvalidRequestError."""
@@ -85,8 +94,10 @@ class Inputs:
         except ValueError as problem:
             raise InvalidRequestError(f"{path} {problem}") from problem
 
-    def parse(self, path: str, named_by: Field | None = None) -> list[Field]:
-        """The documents of a file in JSON or YAML; at least one."""
+    def parse(
+        self, path: str, named_by: Field | None = None, tags: Sequence[str] = ()
+    ) -> list[Field]:
+        """The documents of a file in JSON or YAML; at least one. tags: the custom YAML tags to accept."""
         text = self.text(path, named_by)
         name = "standard input" if path == "-" else path
         if _is_json(text) or (text.strip() and path.lower().endswith(".json")):
@@ -96,7 +107,7 @@ class Inputs:
                     f"{name} is not a single JSON value; wrap multiple values in a list"
                 )
         else:
-            nodes = read_yaml_documents(text, name)
+            nodes = read_yaml_documents(text, name, tags)
         if not nodes:
             raise InvalidRequestError(f"{name} is empty")
         return [field_of(node, name) for node in nodes]

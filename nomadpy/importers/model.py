@@ -19,6 +19,8 @@ MARK = "\0"
 """Encloses a reference. No input holds this character."""
 MHZ_PER_CORE = 1000
 MIB = 1024 * 1024
+DRAIN_S = 2
+"""How long a deregistered instance keeps serving, while the other nodes learn of it."""
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 """As Linux calls them, and as nodes do."""
 
@@ -218,6 +220,8 @@ class Port:
     inside: int = 0
     static: int = 0
     protocols: set[str] = field(default_factory=set)
+    is_public: bool = False
+    """Whether the files ask for a dynamic host port."""
 
     def map_from(self, static: int, source_field: Field) -> None:
         """Take this port of the node, and report at `said` when it replaces another. 0 changes nothing."""
@@ -276,6 +280,7 @@ class Endpoint:
     routes: list[Ingress] = field(default_factory=list)
     fallback: bool = False
     """Whether failing instances get connections while none is healthy."""
+    tags: list[str] = field(default_factory=list)
 
 
 class Rule(NamedTuple):
@@ -389,3 +394,5 @@ class Workload:
     priority: int = 0
     schedule: Schedule | None = None
     policy: NetworkPolicy | None = None
+    in_cluster_network: bool = False
+    """Whether it belongs to a Kubernetes or Swarm stack that uses the cluster network."""

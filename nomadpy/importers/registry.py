@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os.path
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
@@ -13,7 +12,7 @@ from nomadpy.importers.ecs import services as ecs
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import Stack, stack_of
 from nomadpy.importers.kubernetes import workloads as kubernetes
-from nomadpy.importers.model import Workload, slug
+from nomadpy.importers.model import Workload
 from nomadpy.importers.report import Finding, findings
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -47,6 +46,5 @@ def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
         raise InvalidRequestError(f"{', '.join(inputs.paths)}: found no {chosen.runs}")
     for one in workloads:
         one.namespace = one.namespace or inputs.namespace or "default"
-    stem = os.path.basename(inputs.paths[0]).partition(".")[0].strip("-")
-    stack = stack_of(slug(inputs.name or stem or workloads[0].id), workloads)
+    stack = stack_of(inputs.stack_name(workloads[0].id), workloads)
     return stack, findings(inputs.reported, chosen.reasons)

@@ -9,13 +9,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from typing import NamedTuple
 
+from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.source import Field
 
 NOT_TAKEN = "not taken"
+_MAX_REPEATS = 3
+_MAX_UNSET_NAMES = 10
 
 
 class Finding(NamedTuple):
-    """One line of the report. `kind` is "not taken" (printed as "not imported") or "differs"."""
+    """One line of the report. `kind` is "not taken" (printed as "not imported"), "differs" or "skipped"."""
 
     place: str
     path: str
@@ -39,6 +42,31 @@ def findings(
     }
     found = (one for document in documents for one in _within(document, set(), by_key))
     return list(dict.fromkeys(found))
+
+
+def condensed(report: list[Finding]) -> list[Finding]:
+    """Merge a remark that many fields share into one line. Each field that is not imported keeps its own."""
+    groups: dict[object, list[Finding]] = {}
+    for finding in report:
+        groups.setdefault(finding[2:], []).append(finding)
+    lines = []
+    for finding in report:
+        group = groups[finding[2:]]
+        if finding.kind == NOT_TAKEN or len(group) <= _MAX_REPEATS:
+            lines.append(finding)
+        elif finding is group[0]:
+            lines.append(finding._replace(reason=f"{finding.reason} (also {_listed(group[1:])})"))
+    return lines
+
+
+def _listed(group: list[Finding]) -> str:
+    if group[0].reason != UNSET:
+        return ", ".join(dict.fromkeys(finding.path or finding.place for finding in group))
+    names = list(
+        dict.fromkeys(finding.path.rpartition(".")[2] or finding.place for finding in group)
+    )
+    hidden = len(names) - _MAX_UNSET_NAMES
+    return ", ".join(names[:_MAX_UNSET_NAMES]) + (f" and {hidden} more" if hidden > 0 else "")
 
 
 def _within(field: Field, known: set[str], reasons: Mapping[str, str]) -> Iterator[Finding]:

@@ -39,6 +39,8 @@ class Field:
         """Whether it is accounted for, with all that it holds."""
         self.asked: set[str] = set()
         """The keys that were looked for in it."""
+        self.tag = ""
+        """Its custom YAML tag, such as `!override`."""
         self.remarks: list[tuple[str, str]] = []
         if isinstance(value, str) and _UNWRITABLE.search(value):
             raise self.error("contains a null character or an unpaired surrogate")
@@ -168,6 +170,17 @@ class Field:
         if self:
             self.remarks.append(("differs", how))
 
+    def approximate(self, how: str) -> None:
+        """Like `differs`, for a field whose value is not needed."""
+        self.read = True
+        self.differs(how)
+
+    def omit(self, reason: str) -> None:
+        """If the field is present, report that it is left out with no effect on what runs."""
+        self.read = True
+        if self:
+            self.remarks.append(("skipped", reason))
+
     def ignore(self, *keys: str) -> None:
         """Mark keys that have no effect, such as a status or a format version, as read."""
         for key in keys:
@@ -210,4 +223,5 @@ def field_of(node: Node, file: str, path: str = "", line: int = 0) -> Field:
     for one in node.entries:
         key = Field(one.key, file, one.place.line, path).text()
         entries[key] = field_of(one.node, file, below(path, key), one.place.line)
+        entries[key].tag = one.tag
     return Field(entries, file, line, path)

@@ -72,6 +72,8 @@ class Deployed:
     mounts: Mapping[str, Mapping[str, Backing]] = field(default_factory=dict)
     """The current jobs' mounts, by task and container path."""
     has_record: bool = False
+    reserved_mb: Mapping[str, int] = field(default_factory=dict)
+    """The memory that each current task reserves."""
 
     def generation(self, volume: str) -> str:
         """Return the name under which a volume's current data is stored, or "" if it has none."""

@@ -17,6 +17,8 @@ class Cluster(NamedTuple):
 
     network: bool = True
     borrow_mb: int = 0
+    allowed_paths: frozenset[str] = frozenset()
+    """The host directories in the nodes' `allowed_paths`."""
 
 
 class ImageSource(NamedTuple):

@@ -6,10 +6,18 @@ import json
 from collections.abc import Callable, Collection
 from typing import Any
 
-from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.importers.docker_needs import CAPS, PRIVILEGED, VOLUMES, Need, needs_of
+from nomadpy.importers.docker_needs import (
+    ALLOW_LISTS,
+    ALLOWED_PATHS,
+    CAPS,
+    PRIVILEGED,
+    VOLUMES,
+    Need,
+    needs_of,
+)
+from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import Cluster
 from nomadpy.models.images import PREFIX
@@ -44,12 +52,19 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
             "and without network isolation."
         )
     found = readable(client, f"/v1/namespace/{escaped(namespace)}")
-    sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in _docker_nodes(client) or ()]
+    nodes = _docker_nodes(client) or []
+    sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in nodes]
+    drivers = [node["Drivers"]["docker"]["Attributes"] or {} for node in nodes]
+    paths = frozenset(
+        path for row in drivers for path in row.get(ALLOWED_PATHS, "").split(",") if path
+    )
     # Quotas do not count borrowed memory.
     if found is None or found.get("Quota") or not sizes:
-        return Cluster(bool(network))
+        return Cluster(bool(network), allowed_paths=paths)
     # A power of two, so that small differences between nodes do not change the jobs.
-    return Cluster(bool(network), borrow_mb=1 << max(0, min(sizes).bit_length() - 2))
+    return Cluster(
+        bool(network), borrow_mb=1 << max(0, min(sizes).bit_length() - 2), allowed_paths=paths
+    )
 
 
 def supports_release_files(client: Client, namespace: str) -> bool:
@@ -119,18 +134,18 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
         missing += [(job, one) for one in min(lacking, key=len, default=[])]
     if not missing:
         return ""
-    attributes = {need.attribute for _, need in missing}
-    settings = ["allow_privileged = true"] if PRIVILEGED in attributes else []
-    if CAPS in attributes:
-        allowed = nodes[0].get(CAPS, ",".join(DEFAULT_CAPS)).split(",")
-        allowed += [need.value for _, need in missing if need.attribute == CAPS]
-        settings.append(f"allow_caps = {json.dumps(sorted(set(allowed) - {''}))}")
-    if VOLUMES in attributes:
-        settings += ["volumes {", "  enabled = true", "}"]
+    jobs: dict[str, dict[str, None]] = {}
+    for job, need in missing:
+        jobs.setdefault(need.what, {})[job] = None
+    # The settings are for the node that needs the fewest, and cover everything that these jobs lack there.
+    refused = {job for job, _ in missing}
+    needs = [need for job, listed in wanted if job in refused for need in listed]
+    closest = max(nodes, key=lambda node: sum(need.is_met(node) for need in needs))
+    settings = _settings([need for need in needs if not need.is_met(closest)], closest)
     return "\n".join(
         [
             "No changes were made, because no node allows the following:",
-            *(one_line(f"  {job}: {need.what}") for job, need in dict.fromkeys(missing)),
+            *(one_line(f"  {', '.join(names)}: {what}") for what, names in jobs.items()),
             "To allow it for every job on a node, add this to the client's configuration and restart it:",
             '  plugin "docker" {',
             "    config {",
@@ -139,6 +154,23 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
             "  }",
         ]
     )
+
+
+def _settings(needs: list[Need], node: dict[str, str]) -> list[str]:
+    def extended(attribute: str, values: list[str]) -> str:
+        allowed = {*node.get(attribute, "").split(","), *values} - {""}
+        return f"{attribute.rpartition('.')[2]} = {json.dumps(sorted(allowed))}"
+
+    settings = ["allow_privileged = true"] * any(need.attribute == PRIVILEGED for need in needs)
+    for attribute in (CAPS, *ALLOW_LISTS):
+        if values := [need.value for need in needs if need.attribute == attribute]:
+            settings.append(extended(attribute, values))
+    if paths := [need.path for need in needs if need.attribute == VOLUMES]:
+        # System paths are often symlinks, which `allowed_paths` does not follow.
+        needs_all = any(why_not_data(path, "") or set(path) & set(",*$") for path in paths)
+        setting = "enabled = true" if needs_all else extended(ALLOWED_PATHS, paths)
+        settings += ["volumes {", f"  {setting}", "}"]
+    return settings
 
 
 def _needs(group: Row) -> list[Need]:

@@ -44,6 +44,11 @@ class StackState(NamedTuple):
                 for job in self.jobs.values()
                 for task, mounts in mounts_of(job).items()
             },
+            reserved_mb={
+                task["Name"]: (task.get("Resources") or {}).get("MemoryMB", 0)
+                for job in self.jobs.values()
+                for _, task in tasks_of(job)
+            },
             has_record=bool(self.record.paths),
         )
 

@@ -4,6 +4,8 @@ import pytest
 
 from nomadpy.agent.dns.directory import Directory
 from nomadpy.importers.docker_needs import CAPS, VOLUMES, needs_of
+from nomadpy.importers.report import condensed
+from nomadpy.importers.stack_storage import Deployed, StackStorage
 from nomadpy.importers.target import Cluster
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.errors import InvalidRequestError
@@ -63,7 +65,7 @@ def test_two_versions_never_write_to_the_same_data(mount, canaries):
 @pytest.mark.parametrize(
     ("fields", "borrow_mb", "expected"),
     [
-        ("", 4096, (300, 4096, 4096, 1000)),
+        ("", 4096, (64, 4096, 4096, 1000)),
         ("", 0, (1024, 0, None, None)),
         ("mem_limit: 32m", 4096, (32, 0, None, None)),
     ],
@@ -142,8 +144,8 @@ def test_an_included_project_has_its_own_directory_and_variables():
         "db/e": "C=3",
     }
     assert project("include: [db/c.yaml]", files).env() == {"A": "1", "B": "2", "C": "3"}
-    with pytest.raises(InvalidRequestError, match=r"services\.db, which is already defined"):
-        project("include: [db/c.yaml]\nservices: {db: {image: j}}", files)
+    overridden = project("include: [db/c.yaml]\nservices: {db: {environment: {A: 4}}}", files)
+    assert overridden.env() == {"A": "4", "B": "2", "C": "3"}
     with pytest.raises(InvalidRequestError, match="forms a cycle"):
         project("include: [file0]")
 
@@ -185,6 +187,41 @@ def test_the_error_for_forbidden_options_has_the_settings_that_allow_them():
     wanted = [("s-a", list(needs_of(found.group().tasks[0].config)))]
     error = unmet(wanted, [{CAPS: "chown"}, {CAPS: "chown", VOLUMES: "true"}])
     assert 'allow_privileged = true\n      allow_caps = ["chown", "net_admin"]\n    }' in error
-    assert "enabled = true" in unmet(wanted, [{CAPS: "all"}])
+    assert 'allowed_paths = ["/srv"]' in unmet(wanted, [{CAPS: "all"}])
     allowing = {CAPS: "all", VOLUMES: "true", "driver.docker.privileged.enabled": "true"}
     assert not unmet(wanted, [{CAPS: ""}, allowing])
+
+
+def test_an_override_file_can_replace_and_remove_settings():
+    base = "services: {a: {image: i, ports: ['80:80'], environment: [A=1, B=2]}, b: {image: i}}"
+    override = (
+        "services: {a: {ports: !override ['81:80'], environment: {A: !reset null}}, b: !reset {}}"
+    )
+    result = imported("compose", base, override, options={"compose_semantics": True})
+    assert [row.proxy.port for row in result.group().services if row.proxy] == [81]
+    assert (result.env(), len(result.stack.jobs)) == ({"B": "2"}, 1)
+
+
+def test_a_deployed_service_keeps_its_memory_reservation():
+    storage = StackStorage(Deployed(reserved_mb={"a": 300}))
+    result = service("", "b: {image: i}", cluster=Cluster(True, 512), storage=lambda _: storage)
+    assert [result.group(at).tasks[0].resources.memory_mb for at in (0, 1)] == [300, 64]
+
+
+def test_unset_pass_through_variables_take_one_line_of_the_report():
+    result = service(f"mem_limit: 32m, environment: {[f'V{number}' for number in range(400)]}")
+    [line] = condensed(result.report)
+    assert str(line).endswith("V10 and 389 more)")
+
+
+@pytest.mark.parametrize(
+    ("path", "is_met"), [("/srv/a/b", True), ("/srv/ab", False), ("/srv/a/..", False)]
+)
+def test_an_allowed_directory_covers_only_the_paths_below_it(path, is_met):
+    [need] = needs_of({"volumes": [f"{path}:/data"]})
+    assert need.is_met({"driver.docker.volumes.allowed_paths": "/media,/srv/a"}) == is_met
+
+
+def test_the_first_of_two_includes_wins_as_in_compose():
+    files = {name: f"services: {{db: {{image: i, environment: [A={name}]}}}}" for name in "ab"}
+    assert project("include: [a, b]", files).env() == {"A": "a"}

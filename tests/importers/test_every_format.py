@@ -118,13 +118,16 @@ def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
 def test_a_field_that_is_added_anywhere_is_used_reported_or_refused(name: str) -> None:
     documents = data_of(name)
     before = sample(name, as_text(documents))
+    whole = [
+        row.path for row in before.report if row.kind != "differs" or "no size limit" in row.reason
+    ]
     for holder, key in places(documents):
         # The selector of a controller only repeats the labels of its template.
         if isinstance(holder[key], dict) and key not in ("selector", "matchLabels", "x-small"):
             holder[key]["surprise"] = "MQ=="
             with contextlib.suppress(InvalidRequestError):
                 after = sample(name, as_text(documents))
-                assert after != before or is_reported(documents, holder[key], before.missing), key
+                assert after != before or is_reported(documents, holder[key], whole), key
             del holder[key]["surprise"]
 
 

@@ -16,13 +16,14 @@ from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, now_ns, say, warn
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.stacks.conversion import Conversion
+from nomadpy.cli.stacks.networking import CLUSTER_NETWORK, joins_network
 from nomadpy.cli.stacks.plan import ALLOW_DATA_LOSS, Plan
 from nomadpy.cli.stacks.release import StackRelease
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import ALIASES, FORMATS, convert
-from nomadpy.importers.report import NOT_TAKEN, Finding
+from nomadpy.importers.report import NOT_TAKEN, Finding, condensed
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import Cluster
 from nomadpy.runtime.errors import NomadError
@@ -64,6 +65,7 @@ APPLYING = (
             "mode",
         ),
         text("out", "Write the job, variable, and volume files to this directory.", "dir"),
+        CLUSTER_NETWORK,
         *APPLYING,
     ),
     operands=(2, None),
@@ -118,12 +120,17 @@ def converted(
         if (network := has_network(call.client)) is None:
             warn(
                 "Cannot read the cluster network's status, which needs node:read, "
-                "so the jobs get no network_policy blocks."
+                "so the jobs get no network_policy blocks unless their stack uses -cluster-network."
             )
         inputs.cluster = Cluster(bool(network))
     is_compose = ALIASES.get(format_.lower(), format_.lower()) == "compose"
     if call.options.on("map-host-dirs") and not is_compose:
         raise UsageError("-map-host-dirs applies only to the compose format")
+    if call.options.on("cluster-network") and not (
+        is_compose or format_.lower() in ("kubernetes", "k8s")
+    ):
+        raise UsageError("-cluster-network applies only to the compose and kubernetes formats")
+    inputs.joins_network = functools.cache(functools.partial(joins_network, call, live=live))
     if live and is_compose:
         conversion = Conversion(call, inputs)
         draft, report = conversion.draft()
@@ -166,7 +173,7 @@ def single_namespace(call: Call) -> str:
 def show_report(call: Call, report: list[Finding]) -> None:
     """Print the report. With -strict, raise CliError if any field was not converted."""
     if report:
-        warn(each_line(map(str, report)))
+        warn(each_line(map(str, condensed(report))))
     if call.options.on("strict") and any(one.kind == NOT_TAKEN for one in report):
         raise CliError(
             "No changes were made because some fields cannot be converted. Remove them or omit -strict."

@@ -11,6 +11,7 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
 from nomadpy.cli.core.output import age, say, section, short, table
 from nomadpy.cli.files.application import COMPOSE_FILES
+from nomadpy.cli.stacks.networking import CLUSTER_NETWORK
 from nomadpy.cli.stacks.release import read_history, services_table
 from nomadpy.cli.stacks.removal import close_record
 from nomadpy.importers.model import slug
@@ -32,6 +33,7 @@ _WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stoppe
             "path",
         ),
         many("compose-file", "An alias for -c.", "path"),
+        CLUSTER_NETWORK,
         *APPLYING,
     ),
     operands=(0, 1),

@@ -76,7 +76,7 @@ class Bind:
     def convert(self) -> list[Mount] | list[File]:
         """Return what the container gets. Raises InvalidRequestError."""
         is_clock = self._inputs.compose_semantics and self._path in _CLOCK_FILES
-        is_local = is_clock or not self._mount.source.startswith("/")
+        is_local = is_clock or not self._mount.source.startswith("/") or self._is_project_file()
         size = self._inputs.size(self._path) if is_local else None
         holds_no_data = self._mount.read_only or is_clock or not self._inputs.compose_semantics
         if size is not None and size <= MAX_CARRIED_BYTES and holds_no_data:
@@ -101,6 +101,18 @@ class Bind:
                 (NOT_TAKEN, "its contents are not copied to the node; add them to the image")
             )
         return self._as_host_path(host_path or self._absolute)
+
+    def _is_project_file(self) -> bool:
+        """Whether it is a path such as ${PWD}/app.conf, which is then copied like ./app.conf."""
+        is_copied = any(backing.kind == "files" for backing in self._running)
+        return (
+            self._inputs.compose_semantics
+            and (self._storage.map_host_dirs or is_copied)
+            and self._absolute.startswith(f"{os.path.abspath(self._project.folder)}/")
+            and not self._absolute.endswith((".sock", ".socket"))
+            and self._inputs.is_file(self._path)
+            and not self._deployed_host_path()
+        )
 
     def _file(self, size: int) -> list[Mount] | list[File]:
         converted: list[Mount] | list[File] = []

@@ -30,6 +30,7 @@ def image_of(project: Project, name: str, service: Field) -> str:
             return tag
         return provide(ImageSource(ours, tag, local_only=policy == "never"))
     service.accept(pull_policy="build")
+    service.accept(pull_policy="never")
     inline = "" if build.is_text else build["dockerfile_inline"].text()
     platform = service["platform"].text()
     words = [*([f"--platform={platform}"] if platform else []), *_arguments(project, build)]

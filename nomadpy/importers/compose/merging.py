@@ -7,6 +7,7 @@ import re
 from nomadpy.importers.source import Field, below
 
 PLAIN_NAME = re.compile(r"[\w./-]+")
+TAGS = ("!override", "!reset")
 _REPLACED = ("command", "entrypoint", "healthcheck.test")
 """Lists that a later file replaces; it adds to all others."""
 _ONE_OR_MANY = ("env_file", "dns", "dns_search", "tmpfs")
@@ -49,6 +50,8 @@ def _make_host_list(hosts: Field) -> None:
 
 def merge(base: Field, later: Field, keys: tuple[str, ...] = ()) -> Field:
     """The result may be `base`, modified. keys: those that lead from the document to both fields."""
+    if later.tag or base.tag == "!reset":
+        return later
     setting = ".".join(keys[2:]) if keys[:1] == ("services",) else ""
     if setting == "logging" and _changes_driver(base, later):
         # Docker refuses the options of another driver.
@@ -61,6 +64,15 @@ def merge(base: Field, later: Field, keys: tuple[str, ...] = ()) -> Field:
     if setting in _ONE_OR_MANY or (base.is_list and later.is_list and setting not in _REPLACED):
         return Field(_joined(base.each(), later.each(), setting), base.file, base.line, base.path)
     return later
+
+
+def drop_reset(document: Field) -> None:
+    """Remove the fields that are tagged `!reset`, once all files are merged."""
+    for field in document.walk():
+        if isinstance(field.value, dict):
+            field.value = {
+                key: child for key, child in field.value.items() if child.tag != "!reset"
+            }
 
 
 def _changes_driver(base: Field, later: Field) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Endpoint, NetworkPolicy, Workload, slug
+from nomadpy.importers.model import DRAIN_S, Endpoint, NetworkPolicy, Workload, slug
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.validation.network_policy import MAX_ENTRIES
 from nomadpy.models.network.policy import VIRTUAL_ZONE
@@ -15,9 +15,15 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
     """Replace the upstreams that `ports.connect` prepared with virtual addresses."""
     stack, namespace = slug(project.inputs.name), project.inputs.namespace or "default"
     bridged = {name: one for name, one in workloads.items() if one.groups[0].network == "bridge"}
+    is_swarm = not project.inputs.compose_semantics
+    for workload in workloads.values():
+        workload.in_cluster_network = is_swarm
     dots = max(
         (n.count(".") for one in bridged.values() for n in one.groups[0].own_names), default=0
     )
+    if is_swarm:
+        # For tasks.SERVICE.
+        dots += 1
     for name, workload in bridged.items():
         group, service = workload.groups[0], workload.origin
         group.dns_searches = [f"{stack}.{namespace.lower()}.{VIRTUAL_ZONE}.nomad"]
@@ -28,29 +34,33 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
             group.dns_options += container.options.pop("dns_options")
             if len(bridged) > 1 and container.options.pop("dns_servers"):
                 service["dns"].skip("only the node's DNS server knows the other services' names")
-        if group.count == 1 and not group.hostname:
+        if group.count == 1 and not group.hostname and not is_swarm:
             # A program that listens on its service name needs its own address, not the virtual one.
             group.hostname = slug(name)
-        _use_virtual_addresses(stack, workload)
+        if is_swarm and group.endpoints and workload.type in ("service", "system"):
+            group.shutdown_delay_s = DRAIN_S
+        _use_virtual_addresses(stack, workload, fallback=not is_swarm)
     _add_policies(project, namespace, bridged)
 
 
-def _use_virtual_addresses(stack: str, workload: Workload) -> None:
+def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) -> None:
     group = workload.groups[0]
     names = {}
     for name in group.own_names:
         service = slug(stack, name, longest=63)
         if service == re.sub(r"[._]", "-", f"{stack}-{name}".lower()):
-            names[service] = Endpoint(service, "", original=service, fallback=True)
+            names[service] = Endpoint(service, "", original=service, fallback=fallback)
         else:
             workload.origin.differs(f'the name "{name}" does not resolve; use "{service}"')
     public = [one for one in group.endpoints if one.published or one.routes]
     for one in public:
         suffix = ("port", one.published or one.port, "udp" * one.udp)
         one.service = slug(workload.id, *suffix, longest=63)
-        one.label, one.hosts, one.fallback = str(one.port), [], True
+        one.label, one.hosts, one.fallback = str(one.port), [], fallback
     group.endpoints, group.own_names = [*names.values(), *public], []
-    group.ports = {label: port for label, port in group.ports.items() if port.static}
+    group.ports = {
+        label: port for label, port in group.ports.items() if port.static or port.is_public
+    }
 
 
 def _add_policies(project: Project, namespace: str, workloads: dict[str, Workload]) -> None:
@@ -77,7 +87,7 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
             egress=() if all(internal) else None,
         )
         for endpoint in workload.groups[0].endpoints if all(internal) else ():
-            if endpoint.published:
+            if endpoint.published and project.inputs.compose_semantics:
                 endpoint.published = 0
                 workload.origin["ports"].differs("ports are not published on an internal network")
 
@@ -86,7 +96,7 @@ def _networks(project: Project, service: Field) -> dict[str, Field]:
     """Return the definitions of a service's networks, by name."""
     found = {}
     for name in service["networks"].entries() or ["default"]:
-        if name != "default":
+        if name != "default" and project.inputs.compose_semantics:
             project.declared("networks", name, service["networks"])
         found[name] = project.root["networks"][name]
         found[name].ignore("name", "attachable", "labels")

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, Endpoint, Group, Secret, Workload, slug
 from nomadpy.importers.source import Field
+from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG
 
 MAX_RANGE = 100
 USUAL_PORTS = {
@@ -33,7 +34,7 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
     """Give the workloads, by the names of their services, ports and endpoints."""
     mentioned = {one for workload in workloads.values() for one in _mentions(workload.groups[0])}
     links = [one.partition(":") for s in project.services.values() for one in s["links"].texts()]
-    routed = project.inputs.compose_semantics and project.inputs.cluster.network
+    routed = project.in_cluster_network
     for name, workload in workloads.items():
         service, group = workload.origin, workload.groups[0]
         hosts = _names(name, service, group, routed=routed)
@@ -47,6 +48,13 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
         mappings |= {_Mapping(port): service for port in sorted(guessed)}
         for mapping, entry in mappings.items():
             _add(mapping, entry, workload, hosts)
+        if project.inputs.compose_semantics:
+            _preserve_client_addresses(service, group)
+        else:
+            for entry in service["ports"]:
+                for mapping in _mappings(entry, routed=routed):
+                    if not mapping.outside and not mapping.address:
+                        group.ports[group.port(mapping.inside)].is_public = True
         may_serve = project.inputs.compose_semantics or workload.type in ("service", "system")
         if not routed and len(workloads) > 1 and may_serve:
             ports = ", ".join(map(str, sorted({one.inside for one in mappings})))
@@ -54,6 +62,16 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
                 f"other services can reach it only on these ports: {ports}; add any others to `expose`"
                 if ports
                 else "the service declares no ports; add `expose` if other services connect to it"
+            )
+
+
+def _preserve_client_addresses(service: Field, group: Group) -> None:
+    for endpoint in group.endpoints:
+        if endpoint.published and not endpoint.local:
+            endpoint.tags.append(CLIENT_ADDRESS_TAG)
+            service["ports"].differs(
+                "an instance sees the client's address only for IPv4 connections to its own node; "
+                "other clients appear to come from a private address"
             )
 
 

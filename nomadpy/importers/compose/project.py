@@ -8,7 +8,7 @@ import hashlib
 import os.path
 from collections.abc import Sequence
 
-from nomadpy.importers.compose.merging import content_of, merge, normalize
+from nomadpy.importers.compose.merging import TAGS, content_of, drop_reset, merge, normalize
 from nomadpy.importers.compose.variables import read_env, substitute
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
@@ -35,6 +35,7 @@ class Project:
             defaults |= self.env_file(path)
             self.variables = defaults | dict(inputs.environment)
         self.root = self._assemble(self._load(inputs.paths))
+        drop_reset(self.root)
         inputs.reported.append(self.root)
         self.root.ignore("version", "name")
         named = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
@@ -48,6 +49,14 @@ class Project:
         }
         self.storage = inputs.storage(inputs.name)
         self.storage.definitions = self._mount_definitions
+
+    @functools.cached_property
+    def in_cluster_network(self) -> bool:
+        """Whether its services connect through the cluster network instead of upstreams."""
+        inputs = self.inputs
+        if inputs.compose_semantics:
+            return inputs.cluster.network
+        return inputs.joins_network(slug(inputs.name), (inputs.namespace or "default",))
 
     def scoped(self, name: str) -> str:
         """The name of a service or volume in the cluster."""
@@ -77,7 +86,7 @@ class Project:
         return self.root[section][name]
 
     def _load(self, paths: list[str], named_by: Field | None = None) -> list[Field]:
-        documents = [one for path in paths for one in self.inputs.parse(path, named_by)]
+        documents = [one for path in paths for one in self.inputs.parse(path, named_by, TAGS)]
         for document in documents:
             for holder in (document, *document["services"].entries().values()):
                 holder.ignore(*(key for key in holder.entries() if key.startswith("x-")))
@@ -96,8 +105,9 @@ class Project:
             if depth == MAX_INCLUDE_DEPTH:
                 raise entry.error(f"forms a cycle or is nested more than {MAX_INCLUDE_DEPTH} deep")
             included = self._include(entry, depth + 1)
+            drop_reset(included)
             for section in _SECTIONS:
-                _adopt(root, section, included.entries().pop(section, None), entry)
+                _adopt(root, section, included.entries().pop(section, None))
             included.ignore("version", "name")
             self.inputs.reported.append(included)
         return root
@@ -168,7 +178,7 @@ class Project:
         profiles = service["profiles"].texts()
         if profiles and not is_wanted and not active.intersection([*profiles, "*"]):
             selector = "-profile" if self.inputs.profiles else "COMPOSE_PROFILES"
-            service.skip(f"none of its profiles is in {selector}")
+            service.omit(f"none of its profiles is in {selector}")
             return False
         return True
 
@@ -197,12 +207,16 @@ def _mounts_digest(document: Field) -> str:
     return hashlib.sha256(repr(values).encode()).hexdigest()[:8]
 
 
-def _adopt(root: Field, section: str, included: Field | None, entry: Field) -> None:
-    """Add an included file's definitions to a section. Only identical ones may be defined twice."""
+def _adopt(root: Field, section: str, included: Field | None) -> None:
+    """Add an included file's definitions to a section. Those that it already has override them."""
     if not included:
         return
     if not root[section]:
         root.entries()[section] = Field({}, included.file, included.line, section)
-    for name, one in included.entries().items():
-        if content_of(root[section].entries().setdefault(name, one)) != content_of(one):
-            raise entry.error(f"defines {section}.{name}, which is already defined; rename one")
+    definitions = root[section].entries()
+    for name, base in included.entries().items():
+        override = definitions.get(name)
+        if override is None:
+            definitions[name] = base
+        elif content_of(override) != content_of(base):
+            definitions[name] = merge(base, override, (section, name))

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.docker_needs import needs_of
+from nomadpy.importers.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.importers.model import (
     ARCHITECTURES,
+    DRAIN_S,
     Container,
     Group,
     Mount,
@@ -18,12 +19,12 @@ from nomadpy.importers.source import Field
 from nomadpy.importers.target import RESERVED_MB
 
 DEFAULT_RESERVATION_MB = 300
+"""A deployed service that reserves this much keeps doing so, because a change would replace it."""
+_IDLE_RESERVATION_MB = 64
 _BORROWER_OOM_SCORE = 1000
 """When a node runs out of memory, the kernel kills these tasks before any that has a limit."""
 _STARTUP_S = 5
 """How long a new instance without a health check runs before it replaces the old one."""
-_DRAIN_S = 2
-"""How long a deregistered instance keeps serving, while the other nodes learn of it."""
 
 
 def share_networks(project: Project, workloads: dict[str, Workload]) -> None:
@@ -79,7 +80,7 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
             _report_clean_exit(workload.origin, group.restart)
         if workload.type != "service":
             continue
-        group.shutdown_delay_s = _DRAIN_S if serves else 0
+        group.shutdown_delay_s = DRAIN_S if serves else 0
         if not deploy["update_config"]:
             overlap = serves and not any(map(_has_exclusive_state, group.containers))
             group.update = Update(
@@ -118,7 +119,9 @@ def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
     unlimited = [one for one in containers if one.memory_limit_mb < 0]
     for one in unlimited:
         if borrow_mb:
-            one.memory_mb = one.memory_mb or DEFAULT_RESERVATION_MB
+            deployed_mb = project.storage.deployed.reserved_mb.get(one.name)
+            default_mb = deployed_mb if deployed_mb == DEFAULT_RESERVATION_MB else None
+            one.memory_mb = one.memory_mb or default_mb or _IDLE_RESERVATION_MB
             one.memory_limit_mb, one.borrows = max(borrow_mb, one.memory_mb), True
             one.options["oom_score_adj"] = _BORROWER_OOM_SCORE
         else:
@@ -144,7 +147,11 @@ def add_placement(project: Project, workload: Workload) -> None:
     for container in group.containers:
         paths = [one.source for one in container.mounts if one.kind == "host"]
         for need in needs_of({**container.options, "volumes": paths}):
-            group.rules.append(Rule(f"attr.{need.attribute}", "regexp", need.pattern))
+            if project.inputs.cluster.allowed_paths.intersection(need.allowing_paths):
+                directories = ",".join([*need.allowing_paths, "/"])
+                group.rules.append(Rule(f"attr.{ALLOWED_PATHS}", "set_contains_any", directories))
+            elif need.attribute not in ALLOW_LISTS:
+                group.rules.append(Rule(f"attr.{need.attribute}", "regexp", need.pattern))
     if workload.type in ("service", "batch") and _uses_host_paths(group):
         # An empty volume pins all such services to one node, where they share the paths as they do in Compose.
         group.containers[0].mounts.append(Mount("volume", project.scoped("host-paths"), ""))

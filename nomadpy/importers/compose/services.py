@@ -31,7 +31,7 @@ from nomadpy.importers.source import Field
 
 REASONS = {
     "build": "only `nomadpy up` builds images, so the image must be in a registry that the nodes can reach",
-    "develop": "files are not watched; run `nomadpy up` again after a change",
+    "pid ipc uts cgroup userns_mode": "namespaces are not shared with the host or other services; use a job file for that",
     "networks": "only services in the cluster network are isolated, with `nomadpy up` or -semantics=compose",
     "ipam ipv4_address ipv6_address": "addresses are assigned by the cluster; services reach each other by name",
     "devices platform": "Swarm ignores it; use `nomadpy up` or -semantics=compose",
@@ -88,6 +88,9 @@ def read(inputs: Inputs) -> list[Workload]:
         connect(project, found)
         for service in project.services.values():
             report_labels(service)
+    if project.in_cluster_network:
+        join_network(project, found)
+    _omit_unused(project)
     return list(found.values())
 
 
@@ -99,8 +102,16 @@ def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
     semantics.limit_memory(project, workloads)
     for workload in workloads.values():
         semantics.add_placement(project, workload)
-    if project.inputs.cluster.network:
-        join_network(project, workloads)
+
+
+def _omit_unused(project: Project) -> None:
+    """Report what Compose does not act on either."""
+    for service in project.services.values():
+        service["develop"].omit("files are not watched; run `nomadpy up` again after a change")
+    for section in ("volumes", "secrets", "configs"):
+        for definition in project.root[section].children():
+            if definition.value and not any(part.read or part.asked for part in definition.walk()):
+                definition.omit("no active service uses it")
 
 
 def _waits(project: Project, service: Field) -> list[Wait]:
@@ -108,6 +119,10 @@ def _waits(project: Project, service: Field) -> list[Wait]:
     for name, entry in service["depends_on"].entries().items():
         required = entry["required"].flag(True)
         entry.accept(restart="false")
+        if not entry["restart"].read:
+            entry["restart"].approximate(
+                "the service keeps running when its dependency is updated, and can reconnect to the same address"
+            )
         if name in project.services:
             found.append(
                 Wait(project.scoped(name), entry["condition"].choice(CONDITIONS, "running"))
@@ -134,6 +149,8 @@ def _container(project: Project, name: str, service: Field) -> Container:
     )
     _health(service["healthcheck"], container, restarts=swarm)
     if not swarm:
+        if service["network_mode"].value == "host":
+            container.options["hostname"] = service["hostname"].text()
         container.options["devices"] = list(filter(None, map(_device, service["devices"])))
     add_storage(project, service, container)
     return container
@@ -229,6 +246,7 @@ def _health(health: Field, container: Container, *, restarts: bool) -> None:
             restarts=restarts,
             fails_update=True,
         )
+        health["start_interval"].approximate("the start period has no interval of its own")
         check.start_period_s = check.grace_s
         if restarts:
             health.differs(

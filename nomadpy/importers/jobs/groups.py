@@ -24,6 +24,7 @@ from nomadpy.importers.model import (
 )
 from nomadpy.models.network.policy import FALLBACK_TAG
 from nomadpy.models.nodes.node import (
+    CLUSTER_NAMES,
     FEATURES_ATTRIBUTE,
     ORDERED_PRESTART,
     REDIRECTED_UPSTREAMS,
@@ -55,7 +56,9 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
             condition=wait.condition,
             on_failure=failure,
         )
-    block.blocks += map(rule_block, dict.fromkeys([*group.rules, *_agent_features(group, names)]))
+    block.blocks += map(
+        rule_block, dict.fromkeys([*group.rules, *_agent_features(group, workload, names)])
+    )
     for attribute in dict.fromkeys(group.spreads):
         block.add("spread", attribute=reference(attribute))
     block.blocks += [*_policies(group, workload), *_storage(group), _network(group)]
@@ -84,11 +87,13 @@ def rule_block(rule: Rule) -> Block:
     )
 
 
-def _agent_features(group: Group, names: Names) -> list[Rule]:
+def _agent_features(group: Group, workload: Workload, names: Names) -> list[Rule]:
     """Return the constraint that keeps a group off clients that would run it incorrectly."""
     needed = [ORDERED_PRESTART] if any(one.after for one in group.containers) else []
     if any(one.seeded for task in group.containers for one in task.mounts):
         needed.append(SEEDED_VOLUMES)
+    if workload.in_cluster_network:
+        needed.append(CLUSTER_NAMES)
     if names.upstreams:
         needed.append(REDIRECTED_UPSTREAMS)
     return [Rule(f"attr.{FEATURES_ATTRIBUTE}", "set_contains", ",".join(needed))] if needed else []
@@ -186,7 +191,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
     name = workload.id if len(workload.groups) == 1 else slug(workload.id, group.name)
     for at, endpoint in enumerate(group.endpoints or ([Endpoint(name, "")] if checks else [])):
         address = {"port": endpoint.label, "address_mode": "alloc" * endpoint.label.isdigit()}
-        tags = [FALLBACK_TAG] if endpoint.fallback else []
+        tags = [FALLBACK_TAG, *endpoint.tags] if endpoint.fallback else endpoint.tags
         service = Block("service", name=endpoint.service, **address, tags=tags)
         if endpoint.published or endpoint.web_names:
             service.add(
@@ -212,7 +217,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
             yield routed
         if endpoint.members:
             member = member_service(endpoint.service, reference("NOMAD_ALLOC_INDEX"))
-            yield Block("service", name=member, port=endpoint.label)
+            yield Block("service", name=member, **address)
     if names.upstreams:
         yield _upstreams(name, workload.namespace, names)
 

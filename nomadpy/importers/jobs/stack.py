@@ -27,6 +27,8 @@ STACK_KEY = "nomadpy_stack"
 """In the meta of a job: the name of its stack."""
 JOB_FILE_KEY = "nomadpy_job_file"
 """In the meta of a job that was not imported, whose variables therefore belong to the user."""
+NETWORK_KEY = "nomadpy_network"
+"""In the meta of a job: its Kubernetes or Swarm stack uses the cluster network."""
 MAX_JOBS = 500
 MAX_VARIABLE_BYTES = 64 * 1024
 
@@ -135,7 +137,8 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
         type=workload.type,
         namespace="" if workload.namespace == "default" else workload.namespace,
         priority=workload.priority or None,
-        meta={STACK_KEY: stack.name},
+        meta={STACK_KEY: stack.name}
+        | ({NETWORK_KEY: "cluster"} if workload.in_cluster_network else {}),
     )
     if schedule := workload.schedule:
         block.add(

@@ -38,7 +38,9 @@ def read_claim(objects: Objects, claim: Field) -> CsiVolume | None:
         # A volume has one mode here: prefer one that can write, and then one for several nodes.
         modes.sort(key=lambda mode: (mode.endswith("reader-only"), mode))
         return volume._replace(access_mode=next(iter(modes), volume.access_mode), size_bytes=size)
-    spec["resources"].skip("the volume is a directory on a single node and has no size limit")
+    spec["resources"].approximate(
+        "the volume is a directory on a single node and has no size limit"
+    )
     if any(mode.endswith("Many") for mode in spec["accessModes"].texts()):
         spec["accessModes"].differs("all pods that use the volume run on its node")
     return None

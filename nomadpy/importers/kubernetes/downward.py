@@ -20,6 +20,8 @@ def fact(pod: Pod, origin: Field, container: Field) -> str | None:
     group, node = pod.group, reference("attr.unique.network.ip-address")
     path = source["fieldPath"].text()
     if path in ("status.podIP", "status.podIPs") and group.network != "host":
+        if pod.in_cluster_network:
+            return reference("NOMAD_ALLOC_IP")
         # Tasks are told their address along with a port.
         return reference(f"NOMAD_ALLOC_IP_{next(iter(group.ports), '') or group.port(0)}")
     for name in ("labels", "annotations"):

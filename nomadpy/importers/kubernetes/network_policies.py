@@ -16,6 +16,7 @@ from nomadpy.importers.model import NetworkPolicy, Workload
 from nomadpy.importers.source import Field
 
 EVERYONE = "*"
+_NAME_LABEL = "kubernetes.io/metadata.name"
 
 
 def add_network_policies(objects: Objects, targets: Targets, *, has_network: bool) -> None:
@@ -51,6 +52,7 @@ class _Peers:
         self._namespace = namespace
         self._targets = targets
         self._labels = labels
+        self._is_routed = any(pod.in_cluster_network for _, pod in targets)
 
     def callers(self, rule: Field) -> Iterator[str]:
         """Yield the `allow_from` entries of an ingress rule."""
@@ -62,6 +64,9 @@ class _Peers:
             if peer["ipBlock"]:
                 peer.skip("callers cannot be selected by address")
                 continue
+            if self._is_routed and (entries := self._whole_namespaces(peer)):
+                yield from entries
+                continue
             found = [
                 f"{job.namespace}/{job.id}" for job, pod in self._targets if self._is(peer, pod)
             ]
@@ -71,11 +76,30 @@ class _Peers:
                 peer.differs("only the pods in the imported files are allowed")
             yield from found
 
+    def jobs(self, entries: set[str]) -> set[str]:
+        """Return the imported jobs that `allow_from` entries match."""
+        names = ((f"{job.namespace}/{job.id}", f"{job.namespace}/*") for job, _ in self._targets)
+        return {name for name, wildcard in names if name in entries or wildcard in entries}
+
+    def _whole_namespaces(self, peer: Field) -> list[str]:
+        """Return the entries for a peer that selects namespaces by name, which also cover other imports."""
+        selector = peer["namespaceSelector"]
+        if any(part.value for part in peer["podSelector"].children()) or list(
+            selector["matchExpressions"]
+        ):
+            return []
+        if not selector:
+            return [f"{self._namespace}/*"]
+        labels = selector["matchLabels"].mapping()
+        if not labels:
+            return [EVERYONE]
+        return [f"{labels[_NAME_LABEL]}/*"] if set(labels) == {_NAME_LABEL} else []
+
     def _is(self, peer: Field, pod: Pod) -> bool:
         spaces = peer["namespaceSelector"]
         labels = {
             **self._labels.get(pod.namespace, {}),
-            "kubernetes.io/metadata.name": pod.namespace,
+            _NAME_LABEL: pod.namespace,
         }
         is_near = _matches(spaces, labels) if spaces else pod.namespace == self._namespace
         return _matches(peer["podSelector"], pod.labels) and is_near
@@ -104,8 +128,14 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
     public = {one.label for one in endpoints if one.published or one.routes or one.udp}
     for endpoint in endpoints:
         if endpoint.label not in public:
-            endpoint.allow = sorted(callers | {f"{workload.namespace}/{workload.id}"})
-    if not is_open and (public or set(pod.group.ports) - {one.label for one in endpoints}):
+            endpoint.allow = sorted(peers.jobs(callers) | {f"{workload.namespace}/{workload.id}"})
+    if pod.in_cluster_network:
+        is_exposed = any(endpoint.published or endpoint.routes for endpoint in endpoints)
+        if not is_open and (is_exposed or any(port.static for port in pod.group.ports.values())):
+            inbound[0].differs(
+                f'it does not restrict the published ports and routes of job "{workload.id}"'
+            )
+    elif not is_open and (public or set(pod.group.ports) - {one.label for one in endpoints}):
         inbound[0].differs(
             f'job "{workload.id}" has ports that anyone who reaches its node can use: those that are '
             "published, routed, UDP or in no Service"

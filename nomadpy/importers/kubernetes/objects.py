@@ -14,9 +14,14 @@ _QUANTITY = re.compile(
 )
 _UNITS = {"": 1, "m": 1e-3, "k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 _UNITS |= {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40}
+_DEPLOY_HOOKS = ("pre-install", "post-install", "pre-upgrade", "post-upgrade")
 _UNUSED = {
     **dict.fromkeys(
         ("ConfigMap", "Secret", "PersistentVolumeClaim"), "no pod in the imported files uses it"
+    ),
+    **dict.fromkeys(
+        ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
+        "it grants access to the Kubernetes API, which does not exist here",
     ),
     **dict.fromkeys(
         ("PersistentVolume", "StorageClass"),
@@ -49,6 +54,12 @@ class Objects:
         start = len(document.path)
         for one in document.walk():
             one.path = f"{kind}/{name} {one.path[start:].lstrip('.')}".strip()
+        if hooks := _helm_hooks(metadata):
+            if hooks.isdisjoint(_DEPLOY_HOOKS):
+                document.omit("Helm does not create this hook when it installs or upgrades a chart")
+                return
+            if kind in ("Job", "Pod"):
+                document.differs("the hook runs alongside the other jobs, not before or after them")
         first = self._all.setdefault((kind, self.namespace(document), name), document)
         if first is not document:
             raise document.error(f"is also defined at {first.place}; remove one")
@@ -78,11 +89,21 @@ class Objects:
             self._used.add(found)
         return found
 
+    def used(self) -> list[Field]:
+        """Return the objects that count as used."""
+        return [document for document in self._all.values() if document in self._used]
+
     def report_unused(self) -> None:
         """Report every object that nothing references."""
         for (kind, _, _), one in self._all.items():
             if one not in self._used:
                 one.skip(_UNUSED.get(kind, "this kind is not supported"))
+
+
+def _helm_hooks(metadata: Field) -> set[str]:
+    annotations = metadata["annotations"].value
+    hook = annotations.get("helm.sh/hook") if isinstance(annotations, dict) else None
+    return set(hook.text().lower().replace(",", " ").split()) if hook and hook.is_text else set()
 
 
 def name_of(document: Field) -> str:

@@ -26,6 +26,11 @@ class Pod:
     claims: dict[str, str] = field(default_factory=dict)
     ports: dict[str, str] = field(default_factory=dict)
     unassigned: list[tuple[Endpoint, Field]] = field(default_factory=list)
+    in_cluster_network: bool = False
+    services: dict[Field, dict[str, int]] = field(default_factory=dict)
+    """The Services that select it, with their ports by SRV name."""
+    subdomain: str = ""
+    """The Service that governs its StatefulSet."""
 
     def port(self, port: Field) -> str:
         """The label of a port that is given by its number or name."""

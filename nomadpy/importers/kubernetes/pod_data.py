@@ -115,6 +115,7 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
         container.mounts.append(_part(mount, entry, pod))
     elif set(volume.entries()) <= {"name", "emptyDir"}:
         volume["emptyDir"].accept(medium="")
+        volume["emptyDir"]["sizeLimit"].approximate("the directory has no size limit of its own")
         container.mounts.append(_part(mount, entry, pod))
     else:
         entry.skip("this volume type is not supported")

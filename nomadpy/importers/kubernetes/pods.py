@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement
@@ -9,6 +11,10 @@ from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.pod_data import add_environment, add_mounts, expand
 from nomadpy.importers.model import MIB, Check, Container, slug
 from nomadpy.importers.source import Field
+
+_SLEEP = re.compile(
+    r"(?:(?:/usr)?(?:/bin/)?(?:ba)?sh -c )?(?:/usr)?(?:/bin/)?sleep ([0-9]{1,5})s?;?"
+)
 
 
 def read_pod(pod: Pod) -> None:
@@ -18,6 +24,11 @@ def read_pod(pod: Pod) -> None:
         dnsPolicy="ClusterFirst",
         schedulerName="default-scheduler",
         automountServiceAccountToken="false",
+        hostPID="false",
+        hostIPC="false",
+        hostUsers="true",
+        shareProcessNamespace="false",
+        priorityClassName="",
     )
     if spec["hostNetwork"].flag():
         group.network, group.hostname = "host", ""
@@ -77,7 +88,18 @@ def _container(pod: Pod, spec: Field) -> Container:
     _resources(spec, container)
     add_mounts(pod, spec, container)
     _probes(pod, spec, container)
+    _pre_stop(pod, spec["lifecycle"]["preStop"])
     return container
+
+
+def _pre_stop(pod: Pod, hook: Field) -> None:
+    """A hook that only sleeps keeps the pod serving after it is deregistered, as `shutdown_delay` does."""
+    command = hook["exec"]["command"]
+    delay_s = hook["sleep"]["seconds"].integer()
+    if match := _SLEEP.fullmatch(" ".join(str(word.value) for word in command.each()).strip()):
+        command.read, delay_s = True, int(match[1])
+    delay_s = min(delay_s, round(pod.spec["terminationGracePeriodSeconds"].number(30)))
+    pod.group.shutdown_delay_s = max(pod.group.shutdown_delay_s, delay_s)
 
 
 def _security(own: Field, shared: Field, container: Container) -> None:
@@ -86,8 +108,14 @@ def _security(own: Field, shared: Field, container: Container) -> None:
         container.user = ":".join(str(one.integer()) for one in (user, group) if one)
     for context in (own, shared):
         context["seccompProfile"].accept(type="RuntimeDefault")
+        context.accept(runAsNonRoot="false", procMount="Default")
         if user.integer():
             context.ignore("runAsNonRoot")
+        elif not user and not context["runAsNonRoot"].read:
+            context["runAsNonRoot"].approximate(
+                "the container runs as its image's user, even if that is root; set runAsUser"
+            )
+    shared.ignore("fsGroupChangePolicy", *(key for key in ("runAsUser", "runAsGroup") if own[key]))
     container.options |= {
         "privileged": privileged(own["privileged"]),
         "readonly_rootfs": own["readOnlyRootFilesystem"].flag(),

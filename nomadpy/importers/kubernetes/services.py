@@ -28,12 +28,32 @@ def add_service(service: Field, targets: Targets) -> None:
         sessionAffinity="None",
         internalTrafficPolicy="Cluster",
         externalTrafficPolicy="Cluster",
+        publishNotReadyAddresses="false",
+        ipFamilyPolicy="SingleStack",
+        type="ClusterIP",
     )
+    spec.accept(ipFamilyPolicy="PreferDualStack", clusterIP="")
+    for family in spec["ipFamilies"].each():
+        family.read = family.value == "IPv4"
+    if chosen:
+        _check_targets(list(spec["ports"]), [pod for _, pod in chosen])
     for workload, pod in chosen:
         domains = ["", *(f".{pod.namespace}{end}" for end in ("", ".svc", ".svc.cluster.local"))]
         hosts = [name + domain for domain in domains]
-        endpoints = [_endpoint(spec, port, pod) for port in spec["ports"]]
-        if spec["clusterIP"].value == "None":
+        served = [port for port in spec["ports"] if _has_target(port, pod)]
+        if list(spec["ports"]) and not served:
+            continue
+        endpoints = [_endpoint(spec, port, pod) for port in served]
+        is_headless = spec["clusterIP"].value == "None"
+        # Pods that lack the first port must not register another one under its name.
+        has_first = is_headless or served[:1] == list(spec["ports"])[:1]
+        pod.services[service] = {
+            f"_{endpoint.port_name}._{'udp' if endpoint.udp else 'tcp'}": (
+                pod.group.ports[endpoint.label].inside if is_headless else endpoint.port
+            )
+            for endpoint in endpoints
+        }
+        if is_headless:
             # A headless service leads to the pods themselves, with all their ports.
             udp = {one.label for one in endpoints if one.udp} - {
                 one.label for one in endpoints if not one.udp
@@ -46,11 +66,28 @@ def add_service(service: Field, targets: Targets) -> None:
             ]
         governs = workload.origin["spec"]["serviceName"]
         for at, one in enumerate(endpoints):
-            one.service = slug(name, one.port, "udp" * one.udp) if at else slug(name)
+            one.service = (
+                slug(name, one.port, "udp" * one.udp) if at or not has_first else slug(name)
+            )
             one.hosts, one.original = hosts, name
             if governs.value == name:
                 one.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
         pod.group.endpoints += endpoints
+
+
+def _check_targets(ports: list[Field], pods: list[Pod]) -> None:
+    """Charts list the ports of disabled sidecars, but a Service with no working port is a mistake."""
+    unserved = [port for port in ports if not any(_has_target(port, pod) for pod in pods)]
+    if ports and unserved == ports:
+        raise ports[0]["targetPort"].invalid("a port number or the name of a container port")
+    for port in unserved:
+        port.omit("no selected pod has a port with the name in targetPort")
+
+
+def _has_target(port: Field, pod: Pod) -> bool:
+    """As in Kubernetes, a pod without the named port is not an endpoint of it."""
+    target = port["targetPort"].text()
+    return not target or target.isdecimal() or target in pod.ports
 
 
 def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
@@ -59,7 +96,7 @@ def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
     target = port["port"] if port["targetPort"].text() in ("", "0") else port["targetPort"]
     found = Endpoint("", pod.port(target), port["port"].port(), port_name=port["name"].text())
     found.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
-    if found.udp:
+    if found.udp and not pod.in_cluster_network:
         port.differs("pods must use the published UDP port; they cannot reach it by name")
     kind = spec["type"].choice(_TYPES, "ClusterIP")
     if kind == "NodePort" and port["nodePort"].port():

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.kubernetes.bookkeeping import (
+    account_for_metadata,
+    account_for_pod,
+    account_for_service_accounts,
+)
 from nomadpy.importers.kubernetes.claims import read_claim
 from nomadpy.importers.kubernetes.ingress import add_ingress
+from nomadpy.importers.kubernetes.network import join_network
 from nomadpy.importers.kubernetes.network_policies import add_network_policies
 from nomadpy.importers.kubernetes.objects import Objects, name_of, share
 from nomadpy.importers.kubernetes.pod import Pod
@@ -23,15 +29,11 @@ REASONS = {
     "annotations labels": "only pod labels are imported, as group metadata",
     "serviceAccountName serviceAccount": "tasks use workload identities, and there is no Kubernetes API",
     "imagePullSecrets": "add an auth block to the task or the docker plugin",
-    "tolerations": "nodes have no taints; use node pools to separate jobs",
     "storageClassName volumeName": "the volume is a directory on one node; for CSI, import the StorageClass or PersistentVolume too",
-    "lifecycle": "container lifecycle hooks are not supported; use a poststart or poststop task",
+    "lifecycle preStop postStart": "the only supported hook is a preStop sleep; use a poststart or poststop task",
     "podAffinity": "put tasks that must run together in the same group",
     "priorityClassName": "set priority in the job",
     "clusterIP clusterIPs loadBalancerIP": "services have names and ports but no dedicated IP addresses",
-    "revisionHistoryLimit successfulJobsHistoryLimit failedJobsHistoryLimit ttlSecondsAfterFinished": (
-        "retention is controlled by the servers' garbage collection settings"
-    ),
     "startingDeadlineSeconds": "a missed launch runs once",
     "whenUnsatisfiable maxSkew": "spreading is a preference, not a requirement",
 }
@@ -46,21 +48,31 @@ _REFERRING = {
 def read(inputs: Inputs) -> list[Workload]:
     """Objects may stand in any order, and in any of the files."""
     objects = Objects(inputs)
-    found = [_workload(objects, one) for one in objects.of_kind(*_KINDS)]
+    documents = objects.of_kind(*_KINDS)
+    routed = bool(documents) and inputs.joins_network(
+        inputs.stack_name(name_of(documents[0])),
+        tuple(sorted(set(map(objects.namespace, documents)))),
+    )
+    found = [_workload(objects, document, routed=routed) for document in documents]
     for kind, add in _REFERRING.items():
         for one in objects.of_kind(kind):
             add(one, [pair for pair in found if pair[1].namespace == objects.namespace(one)])
     publish_ports(found)
     add_service_links(found)
-    add_network_policies(objects, found, has_network=inputs.cluster.network)
+    add_network_policies(objects, found, has_network=routed or inputs.cluster.network)
+    if routed:
+        join_network(found)
     for one in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(one) for _, pod in found):
             one.skip("no pod in the imported files belongs to it")
+    account_for_service_accounts(objects)
+    for document in objects.used():
+        account_for_metadata(document["metadata"])
     objects.report_unused()
     return [workload for workload, _ in found]
 
 
-def _workload(objects: Objects, document: Field) -> tuple[Workload, Pod]:
+def _workload(objects: Objects, document: Field, *, routed: bool) -> tuple[Workload, Pod]:
     kind, name, spec = document["kind"].text(), slug(name_of(document)), document["spec"]
     owner = spec["jobTemplate"]["spec"] if kind == "CronJob" else spec
     template = document if kind == "Pod" else owner["template"]
@@ -71,10 +83,12 @@ def _workload(objects: Objects, document: Field) -> tuple[Workload, Pod]:
     pod = Pod(
         objects, objects.namespace(document), template["spec"], group, labels, template["metadata"]
     )
+    pod.in_cluster_network = routed
     workload = Workload(name, document, [group], namespace=pod.namespace)
     pod.spec.accept(restartPolicy="Always")
     _KINDS[kind](spec, workload, pod)
     read_pod(pod)
+    account_for_pod(pod, spec, owner)
     if owner["completionMode"].choice({"Indexed": True, "NonIndexed": False}, False):
         for container in group.containers:
             container.env["JOB_COMPLETION_INDEX"] = reference("NOMAD_ALLOC_INDEX")
@@ -106,7 +120,10 @@ def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
     _rolling(spec, pod.group)
     if spec["podManagementPolicy"].text() != "Parallel" and pod.group.count > 1:
         spec["replicas"].differs("the instances start in parallel, not in order")
+    pod.subdomain = spec["serviceName"].text()
+    spec["persistentVolumeClaimRetentionPolicy"].accept(whenDeleted="Retain", whenScaled="Retain")
     for claim in spec["volumeClaimTemplates"]:
+        account_for_metadata(claim["metadata"])
         name = pod.claims[name_of(claim)] = slug(name_of(claim), workload.id)
         if csi := read_claim(pod.objects, claim):
             pod.group.csi[name] = csi

@@ -5,8 +5,9 @@ YAML parses 1.10 as a number and `yes` as true, but the intended type depends on
 
 from __future__ import annotations
 
+import copy
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from json import JSONDecoder
 from typing import Any, NamedTuple
 
@@ -48,6 +49,7 @@ class Entry(NamedTuple):
     key: str
     place: Place
     node: Node
+    tag: str = ""
 
 
 class Fields(NamedTuple):
@@ -201,11 +203,14 @@ def read_yaml(text: str, name: str) -> Node:
     return first
 
 
-def read_yaml_documents(text: str, name: str) -> list[Node]:
-    """Return the tree of each document of a YAML text. Raises InvalidRequestError as `read_yaml` does."""
+def read_yaml_documents(text: str, name: str, tags: Sequence[str] = ()) -> list[Node]:
+    """Return the tree of each document of a YAML text. Raises InvalidRequestError as `read_yaml` does.
+
+    tags: the custom tags that the values of a map may have.
+    """
     try:
         loader = _Loader(text)
-        reader = _Yaml(loader, name)
+        reader = _Yaml(loader, name, tags)
         return [reader.node(one, MAX_DEPTH) for one in _documents(loader)]
     except yaml.MarkedYAMLError as cause:
         mark = cause.problem_mark
@@ -239,7 +244,8 @@ def _yaml_hint(text: str, line: int, problem: str) -> str:
 class _Yaml:
     """Converts PyYAML nodes to this module's tree."""
 
-    def __init__(self, loader: _Loader, name: str) -> None:
+    def __init__(self, loader: _Loader, name: str, tags: Sequence[str]) -> None:
+        self._tags = tags
         self._loader = loader
         self._name = name
         self._left = MAX_ALIASED_NODES
@@ -282,7 +288,12 @@ class _Yaml:
                 raise InvalidRequestError(
                     f"{self._name}:{where.line},{where.column}: keys must be strings"
                 )
-            own.append(Entry(key.value, where, self.node(value, depth - 1)))
+            tag = value.tag if value.tag in self._tags else ""
+            own.append(
+                Entry(
+                    key.value, where, self.node(_untagged(value) if tag else value, depth - 1), tag
+                )
+            )
         explicit = {entry.key for entry in _unique(own, self._name)}
         # The map's own keys override merged ones, and earlier merge sources override later ones.
         for entry in merged:
@@ -290,6 +301,15 @@ class _Yaml:
                 explicit.add(entry.key)
                 own.append(entry)
         return tuple(own)
+
+
+def _untagged(raw: yaml.Node) -> yaml.Node:
+    plain = copy.copy(raw)
+    if isinstance(raw, yaml.ScalarNode):
+        plain.tag = _TAG + ("null" if not raw.style and raw.value in ("", "~", "null") else "str")
+    else:
+        plain.tag = _TAG + ("seq" if isinstance(raw, yaml.SequenceNode) else "map")
+    return plain
 
 
 def _unique(entries: Iterator[Entry] | list[Entry], name: str) -> tuple[Entry, ...]:
