@@ -2,7 +2,8 @@
 
 It is healthy once every long-running task has run for min_healthy_time without restarting, setup tasks have
 succeeded, and, if the job requires it, service and image checks have passed for the same period. It is unhealthy if
-a task fails, a check that fails deployments uses up its retries, or the deadline passes first. The decision is final.
+a task fails, a check that fails deployments uses up its retries, a Compose service's update keeps crashing, or the
+deadline passes first. The decision is final.
 """
 
 from __future__ import annotations
@@ -15,10 +16,12 @@ from nomadpy.agent.runner import lifecycle
 from nomadpy.jobspec.parsing.durations import format_duration
 from nomadpy.models.allocations._health_events import OUT_OF_RETRIES
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
+from nomadpy.models.jobs._stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
 
 _SECOND = 1_000_000_000
+_COMPOSE_RESTARTS = 5
 
 
 class HealthRule(msgspec.Struct, frozen=True, kw_only=True):
@@ -27,6 +30,8 @@ class HealthRule(msgspec.Struct, frozen=True, kw_only=True):
     min_healthy_ns: int
     deadline_ns: int
     checks: bool = False
+    max_restarts: int = 0
+    """How many restarts of a task make it unhealthy, or 0 for no limit."""
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +56,7 @@ def rule_for(alloc: Allocation, group: TaskGroup) -> HealthRule | None:
             min_healthy_ns=group.update.min_healthy_time,
             deadline_ns=group.update.healthy_deadline,
             checks=how == "checks",
+            max_restarts=0 if group.update.progress_deadline else _restart_limit(alloc),
         )
     elif not alloc.deployment_id and group.migrate is not None and job.type == "service":
         how = group.migrate.health_check
@@ -62,6 +68,17 @@ def rule_for(alloc: Allocation, group: TaskGroup) -> HealthRule | None:
     else:
         return None
     return None if how == "manual" or rule.deadline_ns <= 0 else rule
+
+
+def _restart_limit(alloc: Allocation) -> int:
+    """With `restart: always` a task never fails, so a fail-fast update from `up` counts its crashes.
+
+    A first deployment has no limit, because many services exit until their database has initialized.
+    """
+    meta = (alloc.job.meta if alloc.job else None) or {}
+    is_canary = alloc.deployment_status is not None and alloc.deployment_status.canary
+    is_imported = STACK_KEY in meta and JOB_FILE_KEY not in meta
+    return _COMPOSE_RESTARTS if is_imported and (is_canary or alloc.previous_allocation) else 0
 
 
 def is_decided(status: AllocDeploymentStatus | None) -> bool:
@@ -78,6 +95,7 @@ class HealthWatch:
         self._deadline_s = now_s + rule.deadline_ns / _SECOND
         self._good_since: float | None = None
         self._runs: dict[str, str] = {}
+        self._earlier_restarts: dict[str, int] = {}
         self._fetching_since: float | None = None
 
     def observe(
@@ -102,6 +120,10 @@ class HealthWatch:
             return Finding(healthy=False, reason=f"Unhealthy because of failed task {failed[0]}")
         if exhausted:
             return Finding(healthy=False, reason=f"{exhausted} {OUT_OF_RETRIES}")
+        for name, state in states.items():
+            restarts = state.restarts - self._earlier_restarts.setdefault(name, state.restarts)
+            if 0 < self._rule.max_restarts <= restarts:
+                return Finding(healthy=False, reason=f"Task {name} restarted {restarts} times")
         # A restart changes started_at, which resets the healthy time.
         runs = {t.name: states[t.name].started_at for t in self._tasks}
         running = all(self._is_good(t, states[t.name]) for t in self._tasks)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import shlex
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
@@ -115,8 +116,10 @@ def remove(client: Client, jobs: list[Row], report: Report) -> None:
         report(f'Removed job "{one_line(stub["ID"])}"')
 
 
-def add_instance_volumes(client: Client, job: Row, group_name: str, report: Report) -> None:
-    """Create the per-instance volumes that an imported job lacks after scaling up. Raises CliError."""
+def add_instance_volumes(
+    client: Client, job: Row, group_name: str, count: int, report: Report
+) -> None:
+    """Create the per-instance volumes that an imported job needs to run `count` instances. Raises CliError."""
     if not stack_name(job) or JOB_FILE_KEY in job["Meta"]:
         return
     for group in (group for group in job["TaskGroups"] if group["Name"] == group_name):
@@ -126,7 +129,7 @@ def add_instance_volumes(client: Client, job: Row, group_name: str, report: Repo
             if request["Type"] == "host"
         ]
         own = [request["Source"] for request in requests if request["PerAlloc"]]
-        if not own:
+        if not own or count > min(MAX_MEMBERS, (group.get("Scaling") or {}).get("Max") or count):
             return
         existing = {volume["Name"] for volume in host_volumes(client, job["Namespace"])}
         shared = existing & {request["Source"] for request in requests}
@@ -138,7 +141,7 @@ def add_instance_volumes(client: Client, job: Row, group_name: str, report: Repo
         # A gap is a lost volume, which must not silently become an empty one.
         indexes = [index_of(name) for name in existing if name.partition("[")[0] in own]
         first_new = max(indexes, default=-1) + 1
-        for index in range(first_new, min(group["Count"], MAX_MEMBERS)):
+        for index in range(first_new, count):
             names = frozenset({*shared, *(f"{name}[{index}]" for name in own)})
             _create_volumes(client, VolumeSet(job["Namespace"], names, rules, False), report)
 
@@ -182,7 +185,10 @@ def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> N
         if stored is None or not one.supplied <= set(stored["Items"]):
             if one.namespace in new_namespaces:
                 commands.append(f"nomadpy namespace apply {shlex.quote(one.namespace)}")
-            commands.append(supply_command(one))
+            missing = dataclasses.replace(
+                one, supplied=one.supplied - set((stored or {}).get("Items", ()))
+            )
+            commands.append(supply_command(missing))
     if commands:
         head = (
             "No changes were made: the files reference secrets that they do not define. "

@@ -53,6 +53,10 @@ def test_the_docker_driver_passes_its_tests_on_docker_28(current_docker):
     run_tests("tests/agent/drivers/docker", DOCKER_HOST=current_docker.endpoint)
 
 
+def test_stack_data_is_uploaded_and_seeded_on_docker_28(current_programs):
+    run_tests("tests/e2e/test_stack_data.py", "-k", "an_update_and_its_rollback or registry")
+
+
 def test_csi_plugins_work_in_privileged_containers(current_programs):
     wrapper = ["unshare", "--mount", "sh", "-ec", PRIVATE_DEVICES, "sh"]
     run_tests("tests/e2e/csi_container_checks.py", wrapper=wrapper)

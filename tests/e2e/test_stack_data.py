@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.support.agent.image_registry import registry
 from tests.support.compose_site import App, compose_site, service
 from tests.support.docker_daemon import IMAGE
 from tests.support.lan_hosts import wait
@@ -67,9 +68,7 @@ def test_a_bad_file_fails_one_service_and_a_rollback_restores_the_others(app):
         command = ["sh", "-c", "sh /app.conf && exec sleep 3600"]
         services = {
             "api": service(environment={"V": version}, secrets=["token"]),
-            "web": service(
-                "./app.conf:/app.conf:ro", command=command, restart="no", depends_on=["api"]
-            ),
+            "web": service("./app.conf:/app.conf:ro", command=command, depends_on=["api"]),
         }
         app.define(services, secrets={"token": {"external": True}})
         return app.cli("up", status=status)
@@ -87,6 +86,9 @@ def test_a_bad_file_fails_one_service_and_a_rollback_restores_the_others(app):
     web = app.allocations("web")
     printed = " ".join(deploy("3", "false", status=1).split())
     assert "file /app.conf: changed" in printed
+    allocations = app.site.api.get(f"/v1/job/{app.name}-web/allocations")
+    [canary] = (alloc for alloc in allocations if alloc["ID"] not in web)
+    assert 5 <= canary["TaskStates"]["web"]["Restarts"] < 10, "it must not wait for the deadline"
     assert f"{app.name}-api 3 healthy" in printed
     assert f"{app.name}-web 2 " in printed
     assert (app.allocations("web"), app.sh("web", "cat /app.conf")) == (web, "true")
@@ -139,6 +141,44 @@ def test_job_scale_gives_new_instances_their_own_anonymous_volumes(app):
     app.sh("a", "echo own > /own/row; echo shared > /shared/row")
     app.cli("job", "scale", f"{app.name}-a", "2")
     assert app.sh("a", "ls /own; cat /shared/row", index=1) == "shared"
+
+
+@pytest.mark.long
+def test_a_registry_images_volume_is_kept_even_when_the_local_docker_is_unavailable(app):
+    with registry() as served:
+        image = served.push("db", "1", volumes=("/db",))
+        app.define({"a": service(image=image, environment=["V"], healthcheck={})})
+        assert f"Pulling {image}" in app.cli("up", V="1")
+        app.sh("a", "echo row > /db/row")
+        printed = app.cli("up", V="2", DOCKER_HOST=f"unix://{app.directory}/none")
+    assert "Cannot check whether" in printed
+    assert app.sh("a", "echo $V $(cat /db/row)") == "2 row"
+
+
+@pytest.mark.long
+def test_a_moved_image_volume_is_not_detached_without_the_flag(app):
+    app.define({"a": service(build=".")})
+    app.write("Dockerfile", f"FROM {IMAGE}\nVOLUME /db/data\n")
+    app.cli("up")
+    app.write("Dockerfile", f"FROM {IMAGE}\nVOLUME /db\n")
+    assert "from /db/data" in app.cli("up", status=1)
+    app.cli("up", "-allow-data-loss")
+    assert len(app.volumes()) == 2
+
+
+@pytest.mark.long
+def test_only_the_variables_of_retained_releases_are_kept(app):
+    app.define({"a": service(secrets=["key"], scale=0)}, secrets={"key": {"environment": "KEY"}})
+    for value in range(14):
+        app.cli("up", KEY=str(value))
+    # Unused variables are kept for an hour.
+    later = "from nomadpy.stacks import release_files as r; r._UNUSED_NS = 0; import runpy; runpy.run_module('nomadpy', run_name='__main__')"
+    app.run(sys.executable, "-c", later, "up", KEY="13")
+    stored = app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
+    assert len(stored) == 10
+    app.cli("stack", "rollback", app.name, "5")
+    app.cli("job", "scale", f"{app.name}-a", "1")
+    assert app.sh("a", "cat /run/secrets/key") == "4"
 
 
 @pytest.mark.long
@@ -224,5 +264,8 @@ def test_a_rollback_does_not_revert_a_release_variable_that_was_edited(app):
         app.cli("up", KEY=value)
     listed = app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
     path = max(listed, key=lambda variable: variable["CreateIndex"])["Path"]
+    job_rollback = "job", "rollback", f"{app.name}-a"
+    assert "reverts the secret /run/secrets/key" in app.cli(*job_rollback, "-dry-run")
     app.cli("var", "put", "-force", path, "key=rotated")
+    assert path in app.cli(*job_rollback, status=1)
     assert path in app.cli("stack", "rollback", app.name, status=1)

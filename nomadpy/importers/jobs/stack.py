@@ -20,13 +20,20 @@ from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import check
+from nomadpy.models.jobs._stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
-STACK_KEY = "nomadpy_stack"
-"""In the meta of a job: the name of its stack."""
-JOB_FILE_KEY = "nomadpy_job_file"
-"""In the meta of a job that was not imported, whose variables therefore belong to the user."""
+__all__ = [
+    "JOB_FILE_KEY",
+    "MAX_JOBS",
+    "MAX_VARIABLE_BYTES",
+    "STACK_KEY",
+    "JobText",
+    "Stack",
+    "stack_of",
+]
+
 NETWORK_KEY = "nomadpy_network"
 """In the meta of a job: its Kubernetes or Swarm stack uses the cluster network."""
 MAX_JOBS = 500

@@ -49,13 +49,19 @@ class Registry:
         says: str = "",
         stop_signal: str = "",
         health: dict[str, Any] | None = None,
+        volumes: tuple[str, ...] = (),
     ) -> str:
         """Make an image whose file /says has this text; returns its name. health: its HEALTHCHECK."""
         layer = _layer(says)
         config = {
             "architecture": "amd64",
             "os": "linux",
-            "config": {"Env": ["PATH=/bin"], "StopSignal": stop_signal, "Healthcheck": health},
+            "config": {
+                "Env": ["PATH=/bin"],
+                "StopSignal": stop_signal,
+                "Healthcheck": health,
+                "Volumes": {path: {} for path in volumes} or None,
+            },
             "rootfs": {"type": "layers", "diff_ids": [_digest(layer)]},
         }
         packed, settings = gzip.compress(layer, mtime=0), json.dumps(config).encode()

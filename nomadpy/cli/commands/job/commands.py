@@ -220,13 +220,13 @@ def scale(call: Call) -> int:
         body["JobModifyIndex"] = index
     if call.options.on("policy-override"):
         body["PolicyOverride"] = True
+    _add_instance_volumes(call, stub, group, int(count))
     answer = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
-    _add_instance_volumes(call, stub, group)
     _show_warnings(answer)
     return _follow(call, answer.get("EvalID", ""), "Job scaled")
 
 
-def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str) -> None:
+def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str, count: int) -> None:
     """Give a stack's new instances their volumes."""
     from nomadpy.stacks.requests import readable
 
@@ -235,7 +235,7 @@ def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str) -> None:
         if any(task_group.get("Volumes") for task_group in job.get("TaskGroups") or ()):
             from nomadpy.stacks.apply import add_instance_volumes
 
-            add_instance_volumes(call.client, job, group, say)
+            add_instance_volumes(call.client, job, group, count, say)
     except CliError as error:
         warn(f"{error}\nNew instances that need their own volumes wait for them.")
 
