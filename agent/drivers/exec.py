@@ -434,7 +434,9 @@ def _binds(
     """The task's own mounts: the shared directory, plus those from volumes and plugins."""
     given = [
         container_spec.Bind(
-            source=mount.host_path,
+            source=stage.pin(mount.host_path)
+            if mount.host_path == task.paths.logs
+            else mount.host_path,
             target=mount.task_path,
             read_only=mount.read_only,
             propagation=mount.propagation,

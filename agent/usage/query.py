@@ -72,7 +72,7 @@ def run_query(database: sqlite3.Connection, request: NodeUsageRequest) -> list[N
     aggregates = ", ".join(_AGGREGATES[name] for name in request.metrics)
     rows = database.execute(
         f"SELECT series, (time - :start) / :step AS slot, {aggregates} "  # noqa: S608 - constants only
-        f"FROM points CROSS JOIN selected USING (source) WHERE {_IN_WINDOW} "
+        f"FROM points CROSS JOIN selected USING (source) WHERE {_IN_WINDOW} AND time >= not_before "
         "GROUP BY series, slot ORDER BY series, slot",
         bounds,
     )
@@ -98,15 +98,16 @@ def _select_sources(database: sqlite3.Connection, request: NodeUsageRequest) -> 
     }
     jobs = frozenset(request.jobs)
     numbers: dict[SeriesKey, int] = {}
-    selected = [
-        (source_id, numbers.setdefault(_key(Source(*fields), request.by, jobs), len(numbers)))
-        for source_id, *fields in database.execute(_SOURCES, filters)
-    ]
+    selected = []
+    for source_id, *fields in database.execute(_SOURCES, filters):
+        source = Source(*fields)
+        series = numbers.setdefault(_key(source, request.by, jobs), len(numbers))
+        selected.append((source_id, series, (request.not_before_s or {}).get(source.namespace, 0)))
     database.execute(
-        "CREATE TEMP TABLE IF NOT EXISTS selected (source INTEGER PRIMARY KEY, series)"
+        "CREATE TEMP TABLE IF NOT EXISTS selected (source INTEGER PRIMARY KEY, series, not_before)"
     )
     database.execute("DELETE FROM selected")
-    database.executemany("INSERT INTO selected VALUES (?, ?)", selected)
+    database.executemany("INSERT INTO selected VALUES (?, ?, ?)", selected)
     return list(numbers)
 
 

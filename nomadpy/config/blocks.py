@@ -149,7 +149,8 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     how often servers compare state checksums (0 for never). `federated_regions` lists the
     regions whose servers can connect. With `restrict_privileged_ports`, a job outside the
     default namespace can claim a port below 1024 only if its namespace lists that port. With
-    `require_declared_ports`, such a job can expose only host ports that its `network` block declares.
+    `require_declared_ports`, such a job can expose only host ports that its `network` block declares. With
+    `isolate_namespace_history`, a new namespace does not see usage or volume backups from before it was created.
     `ingress_tags` lists the load balancers whose service tags create ingress routes: `traefik` and `fabio`.
     `image_limit_mb` limits the size of each namespace's uploaded images.
     `auto_finalize_after` is how long all servers must run a new version before the upgrade is
@@ -225,6 +226,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     job_tracked_versions: int = 6
     restrict_privileged_ports: bool = False
     require_declared_ports: bool = False
+    isolate_namespace_history: bool = False
     ingress_tags: list[str] = []
     image_limit_mb: int = 20 * 1024
     oidc_issuer: str = ""

@@ -87,6 +87,18 @@ DEFAULTS = (
         "jobs in any namespace can publish a port on which one of the host's own services listens",
     ),
     ClusterDefault(
+        ("server", "isolate_namespace_history"),
+        True,
+        "server",
+        "a new namespace can read the usage history and volume backups of a deleted one with the same name",
+    ),
+    ClusterDefault(
+        (*_OPTIONS, "logs.read_only"),
+        "true",
+        "client",
+        "containers can change or replace their log files",
+    ),
+    ClusterDefault(
         ("telemetry", "require_token"),
         True,
         "agent",

@@ -94,7 +94,8 @@ class NodeUsageRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Client.Usage: a query that a server has authorized.
 
     `namespaces` of None means all of them. Empty `jobs` and `services` do not filter. With
-    `totals`, averages are multiplied by hours, so that MHz become MHz-hours.
+    `totals`, averages are multiplied by hours, so that MHz become MHz-hours. `not_before_s` maps
+    namespaces to the Unix time before which their points are left out.
     """
 
     node_id: str = ""
@@ -105,6 +106,7 @@ class NodeUsageRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     jobs: tuple[str, ...] = ()
     services: tuple[str, ...] = ()
     totals: bool = False
+    not_before_s: dict[str, int] | None = None
 
 
 class NodeSeries(msgspec.Struct, frozen=True):

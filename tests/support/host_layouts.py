@@ -41,6 +41,7 @@ capability {
 DRIVERS = ("docker", "exec", "raw_exec")
 SCRIPT = (
     "cd $NOMAD_TASK_DIR; cat /etc/hosts /etc/resolv.conf $NOMAD_SECRETS_DIR/key >/dev/null;"
+    " [ $NOMAD_TASK_NAME = raw_exec ] || ! echo > /alloc/logs/forged || exit 1;"
     " while echo $NOMAD_TASK_NAME $(cat conf/version) >> data/log; do sleep 0.2; done"
 )
 

@@ -75,6 +75,10 @@ SCHEMA: Schema = {
             'separated by commas. Use "*" for all namespaces, or "" to stop sharing.',
             "namespaces",
         ),
+        Flag(
+            "adopt-history",
+            "Give the namespace the usage history and volume backups of an earlier one with the same name.",
+        ),
         Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
     ),
     operands=(1, 1),
@@ -102,6 +106,8 @@ def apply(call: Call) -> int:
         if "shared-with" in given:
             names = (name.strip() for name in call.options.text("shared-with").split(","))
             namespace["SharedWith"] = [name for name in names if name]
+    if call.options.on("adopt-history"):
+        namespace["HistoryStart"] = 0
     call.client.put("/v1/namespace", namespace, doing="applying namespace")
     say(f'Successfully applied namespace "{namespace.get("Name")}"!')
     return 0

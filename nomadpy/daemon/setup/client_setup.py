@@ -18,6 +18,7 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.fingerprint.consul import consul_attributes
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
+from nomadpy.agent.hooks import _read_only_logs
 from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
@@ -165,6 +166,7 @@ class ClientParts:
             node_settings = settings_of(config.client.options, kept)
             deny_local = is_on(config.client.options, DENY_LOCAL)
             manage_firewall = is_on(config.client.options, MANAGE, default=True)
+            protects_logs = is_on(config.client.options, _read_only_logs.OPTION)
             ingress = ingress_settings(config.client.options)
             dns = dns_settings(config.client.options, node_settings.kept)
         except ValueError as error:
@@ -231,6 +233,7 @@ class ClientParts:
                 tasks=(
                     TaskApiHook(self._task_sockets),
                     *containers,
+                    *([_read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
                 ),
             ),
         )

@@ -45,7 +45,8 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     The Vault and Consul configurations are stored but unused. The port and host name configurations and `shared_with` are
     extensions, and are omitted when unset. `shared_with` lists the namespaces that can resolve this one's Consul service names
-    and read its KV keys.
+    and read its KV keys. `history_start` is also an extension: only management tokens see usage and volume backups from before
+    that time, in Unix nanoseconds. Servers set it, and writing 0 clears it.
     """
 
     name: str = always(str)
@@ -64,6 +65,7 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     port_configuration: ClaimRules | None = None
     host_name_configuration: ClaimRules | None = None
     shared_with: list[str] | None = None
+    history_start: int | None = None
 
     @property
     def has_claim_rules(self) -> bool:

@@ -28,6 +28,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 MAX_DESCRIPTION = 256
 MAX_CLAIM_RULES = 1000
 MAX_SHARED_WITH = 1000
+_HISTORY_FORMAT = 11
 _HOST_PATTERN = re.compile(r"[a-zA-Z0-9*._-]{0,252}[a-zA-Z0-9*]")
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 
@@ -85,6 +86,7 @@ class Namespaces:
             raise ValidationError(
                 needs_finalization("shared_with", SHARING_FORMAT, self._core.log_format())
             )
+        namespace = msgspec.structs.replace(namespace, history_start=self._history_start(namespace))
         return await commit(
             self._core,
             commands.NamespaceUpsert(
@@ -92,6 +94,14 @@ class Namespaces:
             ),
             request.options,
         )
+
+    def _history_start(self, namespace: Namespace) -> int | None:
+        core = self._core
+        if namespace.history_start == 0 or core.log_format() < _HISTORY_FORMAT:
+            return None
+        if (stored := core.snapshot().namespace(namespace.name)) is not None:
+            return stored.history_start
+        return core.clock.now_ns() if core.settings.isolate_namespace_history else None
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an empty namespace."""

@@ -140,6 +140,12 @@ class Usage:
     async def _collect(
         self, context: CallContext, query: NodeUsageRequest, nodes: list[Node]
     ) -> tuple[MergedSeries, list[UnreachableNode]]:
+        if not context.principal.rights.management:
+            rows = map(self._core.snapshot().namespace, query.namespaces or ())
+            starts = {
+                row.name: row.history_start // _SECOND for row in rows if row and row.history_start
+            }
+            query = msgspec.structs.replace(query, not_before_s=starts)
         merged = MergedSeries(query)
         if query.namespaces == ():
             return merged, []

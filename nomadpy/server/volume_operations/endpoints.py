@@ -37,14 +37,18 @@ class VolumeOperationEndpoints:
         register(host_volumes.MOVE, self.move)
         register(host_volumes.CANCEL, self.cancel)
 
-    async def list_backups(self, _: CallContext, request: calls.Read) -> Answer:
+    async def list_backups(self, context: CallContext, request: calls.Read) -> Answer:
         """List the backups of all volumes with this one's name."""
-        return written(await self._backups(self._volume(request)), self._core.snapshot().index)
+        return written(
+            await self._visible_backups(context, self._volume(request)), self._core.snapshot().index
+        )
 
-    async def delete_backup(self, _: CallContext, request: calls.Write) -> Answer:
+    async def delete_backup(self, context: CallContext, request: calls.Write) -> Answer:
         """Delete the backup in the `backup` flag."""
         volume = self._volume(request)
         check_idle(volume)
+        if self._history_start(context, volume):
+            await self._require_backup(context, volume, _backup_id(request))
         await self._backups(volume, delete=_backup_id(request))
         return Answer()
 
@@ -53,15 +57,11 @@ class VolumeOperationEndpoints:
         volume = self._intact(request)
         return await self._start(volume, VolumeOperation(id="", kind="backup", step="backup"))
 
-    async def restore(self, _: CallContext, request: calls.Write) -> Answer:
+    async def restore(self, context: CallContext, request: calls.Write) -> Answer:
         """Start replacing an unused volume's files with the backup in the `backup` flag."""
         volume, backup_id = self._volume(request), _backup_id(request)
         check_idle(volume)
-        if all(one.id != backup_id for one in await self._backups(volume)):
-            raise NotFoundError(
-                f'no volume named "{volume.name}" has a backup "{backup_id}"; list them with '
-                "`nomadpy volume backup list`"
-            )
+        await self._require_backup(context, volume, backup_id)
         operation = VolumeOperation(id="", kind="restore", step="restore", backup_id=backup_id)
         return await self._start(volume, operation)
 
@@ -136,6 +136,36 @@ class VolumeOperationEndpoints:
         if volume.restore_incomplete:
             raise ConflictError("a restore of the volume did not finish; restore it again")
         return volume
+
+    async def _require_backup(
+        self, context: CallContext, volume: HostVolume, backup_id: str
+    ) -> None:
+        if any(backup.id == backup_id for backup in await self._visible_backups(context, volume)):
+            return
+        message = f'no volume named "{volume.name}" has a backup "{backup_id}"; list them with `nomadpy volume backup list`'
+        if self._history_start(context, volume):
+            message += (
+                ". For backups from before the namespace was created, ask an operator to run"
+                f" `nomadpy namespace apply -adopt-history {volume.namespace}`"
+            )
+        raise NotFoundError(message)
+
+    async def _visible_backups(
+        self, context: CallContext, volume: HostVolume
+    ) -> list[VolumeBackup]:
+        """Leave out the backups of an earlier namespace with the same name."""
+        start_ns = self._history_start(context, volume)
+        return [
+            backup
+            for backup in await self._backups(volume)
+            if backup.time >= start_ns or backup.volume_id == volume.id
+        ]
+
+    def _history_start(self, context: CallContext, volume: HostVolume) -> int:
+        namespace = self._core.snapshot().namespace(volume.namespace)
+        if namespace is None or context.principal.rights.management:
+            return 0
+        return namespace.history_start or 0
 
     async def _backups(self, volume: HostVolume, delete: str = "") -> list[VolumeBackup]:
         request = VolumeBackupsRequest(node_id=volume.node_id, volume_id=volume.id, delete=delete)

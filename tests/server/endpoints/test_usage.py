@@ -185,3 +185,25 @@ async def test_a_response_that_is_too_large_only_when_merged_is_rejected(add_nod
             await add_node(world, stack, name, task("web"))
         with pytest.raises(InvalidRequestError, match="use a larger step"):
             await get(world)
+
+
+async def test_a_recreated_namespace_sees_earlier_usage_only_after_adopting_it(add_node):
+    async with (
+        managed(isolate_namespace_history=True) as admin,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        await add_node(admin.world, stack, "n1", task("predecessor", namespace="red"))
+        await admin.policy("red", 'namespace "red" { policy = "read" }')
+        red = (await admin.token("red"))["SecretID"]
+
+        async def series_after(token, **fields):
+            await admin.write(
+                namespaces.UPSERT, NamespaceWrite(namespace=Namespace(name="red", **fields))
+            )
+            return len((await get(admin.world, token=token, namespace="red"))["Series"])
+
+        assert await series_after(red) == 0
+        assert await series_after(red, description="edited") == 0
+        assert await series_after(admin.secret) == 1
+        assert await series_after(red, history_start=0) == 1
+        assert await series_after(red) == 1

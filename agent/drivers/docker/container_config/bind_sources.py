@@ -74,8 +74,9 @@ class BindSources:
     def _source(self, path: str, *, shared: bool, create: bool) -> str:
         """create: a missing source becomes a directory, as Docker does for `volumes`."""
         task, paths = self._task, self._task.paths
+        given = (mount.host_path for mount in task.mounts if mount.host_path != paths.logs)
         # No container can replace these: `_own_source` fixes them wherever their parent is mounted.
-        if path in (paths.alloc, paths.local, paths.secrets, *(m.host_path for m in task.mounts)):
+        if path in (paths.alloc, paths.local, paths.secrets, *given):
             return path
         root = os.path.realpath(os.path.dirname(paths.task))
         volume = next((volume for volume in task.volumes if volume.path == path), None)
