@@ -7,6 +7,7 @@ other allocations.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
@@ -15,7 +16,7 @@ from nomadpy.models.csi.volume import csi_requests
 from nomadpy.models.jobs.constraint import Affinity, Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import host_requests, source_of
-from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, pressure_of
 from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.scheduler.capacity import devices
 from nomadpy.scheduler.capacity.devices import DeviceRequest
@@ -70,6 +71,17 @@ def ready_nodes(snapshot: Snapshot, job: Job) -> ReadyNodes:
             nodes.append(node)
             by_datacenter[node.datacenter] = by_datacenter.get(node.datacenter, 0) + 1
     return ReadyNodes(nodes, in_pool, by_datacenter)
+
+
+def nodes_under_pressure(snapshot: Snapshot, job: Job) -> dict[str, int]:
+    """Count the live nodes in the job's pool and datacenters that report pressure, by reason."""
+    return Counter(
+        f"node pressure ({pressure})"
+        for node in pool_nodes(snapshot, job.node_pool)
+        if (pressure := pressure_of(node))
+        and node.status == "ready"
+        and in_datacenters(node.datacenter, job.datacenters)
+    )
 
 
 def pool_nodes(snapshot: Snapshot, pool: str) -> Iterable[Node]:

@@ -21,7 +21,7 @@ from nomadpy.scheduler.capacity.fit import Amount
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
-from nomadpy.scheduler.placement.feasibility import requirements
+from nomadpy.scheduler.placement.feasibility import nodes_under_pressure, requirements
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
 from nomadpy.scheduler.placement.ranking import (
@@ -227,7 +227,18 @@ class GroupPlacer:
     def failure(self) -> AllocationMetric:
         """Return why no node could be chosen."""
         self._catch_up()
-        return self._metrics([])
+        metrics, view = self._metrics([]), self._cluster.view
+        if view.under_pressure is None:
+            view.under_pressure = nodes_under_pressure(self._cluster.snapshot, self._job)
+        if not view.under_pressure:
+            return metrics
+        count = sum(view.under_pressure.values())
+        return msgspec.structs.replace(
+            metrics,
+            nodes_evaluated=metrics.nodes_evaluated + count,
+            nodes_filtered=metrics.nodes_filtered + count,
+            constraint_filtered={**(metrics.constraint_filtered or {}), **view.under_pressure},
+        )
 
     def over_quota(self, limits: list[str]) -> AllocationMetric:
         """Return that a quota stands in the way, whatever the nodes have. limits: those that do not suffice."""

@@ -101,13 +101,15 @@ class NodeView:
     """The ready nodes in one pool and a set of datacenters, sorted by ID. A "place" is an index into `rows`.
 
     rankings: cached rankings for these nodes, keyed by their inputs. log: the places whose rows changed, in order;
-    each consumer tracks how far it has read.
+    each consumer tracks how far it has read. under_pressure: the nodes that pressure keeps out of the view, counted
+    when a placement first fails.
     """
 
     def __init__(self, rows: list[NodeRow], in_pool: int, by_datacenter: dict[str, int]) -> None:
         self.rows = rows
         self.in_pool = in_pool
         self.by_datacenter = by_datacenter
+        self.under_pressure: dict[str, int] | None = None
         self.place = {row.node.id: place for place, row in enumerate(rows)}
         self.log: list[int] = []
         self._held = _summed(row.beside for row in rows)

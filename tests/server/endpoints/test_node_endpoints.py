@@ -25,6 +25,7 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
     ValidationError,
 )
+from nomadpy.server.deployments.waits import no_room_text
 from nomadpy.server.scheduling import new_evaluations
 from tests.server.endpoints.test_snapshots import restore, save
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, running
@@ -50,6 +51,11 @@ async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
         await world.register(job("second"))
         await world.settled()
         assert [a.job_id for a in node.wanted()] == ["first"]
+        (blocked,) = (
+            e for e in world.state.evals_by_job("default", "second") if e.status == "blocked"
+        )
+        reason = no_room_text(blocked.failed_tg_allocs["group"])
+        assert reason == "1 excluded by node pressure (disk at least 95% full)"
         found = world.state.node(node.id)
         assert found is not None
         assert (found.status, found.scheduling_eligibility) == ("ready", "eligible")
