@@ -153,6 +153,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     `isolate_namespace_history`, a new namespace does not see usage or volume backups from before it was created.
     `ingress_tags` lists the load balancers whose service tags create ingress routes: `traefik` and `fabio`.
     `image_limit_mb` limits the size of each namespace's uploaded images.
+    `raft_reserve_mb` is the disk space that is preallocated for the Raft log, except in dev mode.
     `auto_finalize_after` is how long all servers must run a new version before the upgrade is
     finalized (0 for never).
     """
@@ -229,6 +230,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     isolate_namespace_history: bool = False
     ingress_tags: list[str] = []
     image_limit_mb: int = 20 * 1024
+    raft_reserve_mb: int = 2
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * _S
     log_file: str = ""

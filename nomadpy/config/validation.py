@@ -238,6 +238,8 @@ def _server(config: Config) -> list[str]:
         )
     if server.job_max_count < 0:
         refuse("job_max_count", "must not be negative; 0 means no limit")
+    if not 0 <= server.raft_reserve_mb <= 16384:
+        refuse("raft_reserve_mb", "must be between 0 and 16384; 0 reserves no disk space")
     if server.image_limit_mb < 0:
         refuse("image_limit_mb", "must not be negative; 0 disables image uploads")
     if not 1 <= server.raft_multiplier <= 10:

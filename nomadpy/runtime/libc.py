@@ -29,6 +29,8 @@ PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
 
 _MFD_CLOEXEC = 1
+_FALLOC_FL_KEEP_SIZE = 1
+_SYS_QUOTACTL_FD = 443
 _LANDLOCK_CREATE_RULESET_VERSION = 1
 _SYS_LANDLOCK_CREATE_RULESET = 444
 _SYS_SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206}
@@ -65,6 +67,20 @@ def setns(descriptor: int, kind: int, subject: str = "") -> None:
 def unshare(kind: int, subject: str = "") -> None:
     """Move the calling thread into a new namespace. Errors name `subject`."""
     _call("unshare", kind, subject=subject)
+
+
+def preallocate(descriptor: int, offset: int, length: int) -> None:
+    """Allocate disk blocks for a range of a file without changing its size."""
+    span = ctypes.c_long(offset), ctypes.c_long(length)
+    _call("fallocate", descriptor, _FALLOC_FL_KEEP_SIZE, *span)
+
+
+def quotactl_fd(descriptor: int, command: int, quota_id: int, data: bytes) -> bytes:
+    """Call quotactl_fd(2), and return `data` as the kernel left it."""
+    buffer = ctypes.create_string_buffer(data, len(data))
+    numbers = map(ctypes.c_ulong, (_SYS_QUOTACTL_FD, descriptor, command, quota_id))
+    _call("syscall", *numbers, buffer, subject="quotactl_fd")
+    return buffer.raw
 
 
 def sethostname(name: str) -> None:

@@ -303,10 +303,11 @@ def test_address_changes(cluster):
 
 
 def test_full_disks(cluster):
-    with cluster.runbook("Full disk (leader)", writes_may_fail=True):
+    with cluster.runbook("Full disk (leader)", writes_may_fail=True) as load:
         leader = cluster.leader()
         leader.fill_disk()
-        wait(lambda: "exited with code 73" in leader.journal(), "the server to exit")
+        load.wait_until_steady()
+        assert "exited with code 73" not in leader.journal()
         leader.free_disk()
     client = cluster.clients[0]
 

@@ -24,6 +24,7 @@ from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.daemon.setup.transit_keys import open_keyring
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.keys import create_root_key
+from nomadpy.raft.storage._reserve import ReservingFiles
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.rpc.tls_network import TLSNetwork
@@ -57,12 +58,13 @@ def build_server(
     home = Path(config.server.data_dir) / "raft"
     RealFiles().make_directory(str(home))
     server_id = _persistent_id(home / SERVER_ID_FILE, entropy.uuid)
+    reserve_mb = 0 if config.dev_mode else config.server.raft_reserve_mb
     process = ServerProcess(
         with_authorities(server_settings(config, server_id, rpc, http)),
         raft_config(config, server_id, rpc),
         network=network,
         listen=listen,
-        files=RealFiles(),
+        files=ReservingFiles(str(home), reserve_mb << 20),
         clock=clock,
         entropy=entropy,
         make_root_key=functools.partial(_make_root_key, config, entropy, clock),

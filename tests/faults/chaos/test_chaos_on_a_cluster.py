@@ -216,13 +216,13 @@ def test_stale_reads_at_a_server_that_is_cut_off_are_found_out(operator: Operato
     assert operator.run("nomadpy operator api /v1/status/leader") != leader
 
 
-def test_a_server_runs_again_after_a_full_disk(operator: Operator, small_disk: Path) -> None:
+def test_a_server_keeps_running_on_a_full_disk(operator: Operator, small_disk: Path) -> None:
     before = operator.pid("server-3")
     with operator.start(f"{CHAOS} -workload counter -schedule disk-full=server-3@1s+4s") as chaos:
         until(lambda: not shutil.disk_usage(small_disk).free, seconds=60, what="a full disk")
         assert json.loads(chaos.communicate()[0])["ExitCode"] == 0
     assert shutil.disk_usage(small_disk).free
-    assert operator.pid("server-3") != before
+    assert operator.pid("server-3") == before
 
 
 def test_a_leader_with_a_wrong_clock_writes_wrong_times(operator: Operator) -> None:
