@@ -75,6 +75,7 @@ log = logs.get(__name__)
 
 DISK_OPTION = "ephemeral_disk.enforce"
 """The client option that controls eviction; "false" only warns allocations that exceed their disk size."""
+_VOLUMES_OPTION = "host_volumes.enforce"
 CHECKS_ALLOWED = "service_checks.allow"
 """The client option that lists networks that checks may reach in addition to their allocation's addresses."""
 ADDRESS_ATTRIBUTE = "unique.network.ip-address"
@@ -157,6 +158,14 @@ class Agent:
             else Pressure(config.pressure, host_stats, self._changed)
         )
         self.metadata = Metadata(config.meta, self._state, self._changed)
+        volume_rule = config.options.get(_VOLUMES_OPTION, "").lower()
+        if volume_rule not in ("", "0", "1", "false", "true"):
+            log.warning(
+                "option must be true or false; using false",
+                option=_VOLUMES_OPTION,
+                value=volume_rule,
+            )
+        enforce_sizes = volume_rule in ("1", "true")
         self.volumes = HostVolumes(
             self._state,
             volumes_dir=config.host_volumes_dir,
@@ -166,6 +175,7 @@ class Agent:
             static=config.host_volumes,
             changed=self._changed,
             users=self._users_of_volume,
+            enforce_sizes=enforce_sizes,
         )
         self._backups: BackupTasks | None = None
         if config.volume_backups is not None:
@@ -250,6 +260,8 @@ class Agent:
             clock=clock,
             disk_enforced=disk_rule not in ("0", "false", "pressure"),
             disk_evict_percent=full_percent if disk_rule == "pressure" else 0.0,
+            volumes=self.volumes.meter,
+            volume_stop_percent=full_percent if enforce_sizes else 0.0,
             host_stats=host_stats,
             services=self.services,
             artifacts=Fetcher(
@@ -393,6 +405,7 @@ class Agent:
             self.loaded.set()
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.volumes.run(), name="host-volumes")
+                group.create_task(self.volumes.meter.run(), name="host-volume-usage")
                 group.create_task(self.devices.run(self._changed), name="devices")
                 group.create_task(self._templates.watches.run(), name="template inputs")
                 group.create_task(self._vaults.run(), name="vault")

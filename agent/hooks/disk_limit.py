@@ -1,4 +1,4 @@
-"""Warn about allocations that exceed their ephemeral disk size, and evict them if enforcement is on.
+"""Warn about allocations that exceed the size of their ephemeral disk or host volumes, and evict them if enforcement is on.
 
 Usage covers the whole allocation directory: `alloc`, including logs, and each task's files. The client option
 `ephemeral_disk.enforce` controls what happens after the warning:
@@ -8,6 +8,9 @@ Usage covers the whole allocation directory: `alloc`, including logs, and each t
 | `true`, or not set | immediately, unless its group has the default size, which few jobs were written for |
 | `pressure` | when the node's disk is nearly full and no other allocation exceeds its size by more |
 | `false` | never |
+
+Host volumes count as causes of disk pressure, so a minor offender is not evicted for a disk that a volume filled. With
+`host_volumes.enforce`, the writers of such a volume fail if it exceeds its declared size.
 """
 
 from __future__ import annotations
@@ -19,6 +22,8 @@ from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.node.pressure import used_percent
 from nomadpy.agent.task_env import group_of
+from nomadpy.agent.volumes._usage import VolumeMeter, VolumeUsage
+from nomadpy.agent.volumes.volume_mounts import writes_to
 from nomadpy.jobspec.canonical.defaults import EPHEMERAL_DISK
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock
@@ -89,7 +94,7 @@ class DiskUse:
 
 
 class DiskLimitHook(AllocHook):
-    """The `size` of the group's `ephemeral_disk`."""
+    """The `size` of the group's `ephemeral_disk`, and the sizes of the host volumes that it writes to."""
 
     name = "disk-limit"
 
@@ -101,10 +106,13 @@ class DiskLimitHook(AllocHook):
         enforced: bool = True,
         evict_percent: float = 0.0,
         host_stats: Callable[[], Awaitable[HostStats]] | None = None,
+        volumes: VolumeMeter | None = None,
+        volume_stop_percent: float = 0.0,
     ) -> None:
         """enforced: whether exceeding an explicit size fails an allocation immediately.
 
         evict_percent: how full the disk must be for the worst offender to fail; 0 for never. host_stats: measures that.
+        volume_stop_percent: how full an oversized volume's disk must be for its writers to fail; 0 for never.
         """
         self._directories = directories
         self._clock = clock
@@ -112,14 +120,19 @@ class DiskLimitHook(AllocHook):
         self._enforced = enforced
         self._evict_percent = evict_percent
         self._host_stats = host_stats
+        self._volumes = volumes
+        self._volume_stop_percent = volume_stop_percent
         self._excess: dict[str, int] = {}
         self._evicted_s = float("-inf")
+        self._evicted_excess = 0
+        self._recent_volumes: dict[str, tuple[VolumeUsage, float]] = {}
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         alloc_id = subject.alloc.id
         use = DiskUse(self._directories, self._clock, alloc_id, self._disk)
         reported_mb = 0
+        reported_volumes: set[str] = set()
         try:
             while True:
                 disk = group_of(subject.alloc).ephemeral_disk
@@ -142,19 +155,108 @@ class DiskLimitHook(AllocHook):
                         f"Evicted because the node's disk is at least {self._evict_percent:g}% full. {message}"
                     )
                     return
+                if reason := await self._check_volumes(subject, reported_volumes):
+                    subject.fail(reason)
+                    return
                 await asyncio.sleep(LOOK_EVERY_S)
         finally:
             self._excess.pop(alloc_id, None)
 
     async def _must_evict(self, alloc_id: str) -> bool:
+        if not await self._is_worst_offender(alloc_id):
+            return False
+        if self._volumes is not None:
+            # A volume may have filled the disk since it was last measured.
+            await self._volumes.refresh()
+            if not await self._is_worst_offender(alloc_id):
+                return False
+        self._evicted_s, self._evicted_excess = self._clock.monotonic(), self._excess[alloc_id]
+        return True
+
+    async def _is_worst_offender(self, alloc_id: str) -> bool:
         if not self._evict_percent or self._host_stats is None:
             return False
-        if used_percent(await self._host_stats()).get("disk", 0.0) < self._evict_percent:
+        stats = await self._host_stats()
+        disk = stats.alloc_dir_stats
+        if disk is None or used_percent(stats).get("disk", 0.0) < self._evict_percent:
             return False
+        largest = self._largest_volume_excess(await self._alloc_device(alloc_id))
+        excess = self._excess[alloc_id]
+        return (
+            self._clock.monotonic() - self._evicted_s >= EVICT_EVERY_S
+            and excess >= max(self._excess.values())
+            and _causes_pressure(excess, largest, disk.used, disk.available)
+        )
+
+    async def _check_volumes(self, subject: HookedAlloc, reported: set[str]) -> str:
+        """Warn about oversized volumes that are not in `reported` yet. Return why the allocation must fail, or ""."""
+        if self._volumes is None or not group_of(subject.alloc).volumes:
+            return ""
+        oversized = self._oversized(subject)
+        reported.intersection_update(volume.name for volume in oversized)
+        for volume in oversized:
+            if volume.name not in reported:
+                reported.add(volume.name)
+                subject.say(_volume_message(volume))
+            elif await self._fills_disk(volume, subject.alloc.id):
+                # Files may have been deleted since it was last measured.
+                await self._volumes.refresh()
+                for current in self._oversized(subject):
+                    if await self._fills_disk(current, subject.alloc.id):
+                        return (
+                            f"Stopped because the disk is at least {self._volume_stop_percent:g}% full. "
+                            f"{_volume_message(current)}. Its data was kept"
+                        )
+        return ""
+
+    def _oversized(self, subject: HookedAlloc) -> list[VolumeUsage]:
+        return [
+            volume
+            for volume in self._usages()
+            if volume.limit_bytes and volume.excess_bytes and writes_to(subject.alloc, volume.name)
+        ]
+
+    async def _fills_disk(self, volume: VolumeUsage, alloc_id: str) -> bool:
+        disk, percent = volume.disk, self._volume_stop_percent
+        if not percent or not disk.size or 100 * disk.used < percent * disk.size:
+            return False
+        rivals = [self._largest_volume_excess(disk.device)]
+        if disk.device == await self._alloc_device(alloc_id):
+            rivals += self._excess.values()
+            if self._clock.monotonic() - self._evicted_s < EVICT_EVERY_S:
+                rivals.append(self._evicted_excess)
+        return _causes_pressure(volume.excess_bytes, max(rivals), disk.used, disk.free)
+
+    def _usages(self) -> list[VolumeUsage]:
+        return self._volumes.usages() if self._volumes is not None else []
+
+    def _largest_volume_excess(self, device: int | None) -> int:
+        """A volume still counts for a while after it is gone, because deleting its files takes time."""
         now_s = self._clock.monotonic()
-        if now_s - self._evicted_s < EVICT_EVERY_S or self._excess[alloc_id] < max(
-            self._excess.values()
-        ):
-            return False
-        self._evicted_s = now_s
-        return True
+        self._recent_volumes = {
+            name: (volume, seen_s)
+            for name, (volume, seen_s) in self._recent_volumes.items()
+            if now_s - seen_s < EVICT_EVERY_S
+        } | {volume.name: (volume, now_s) for volume in self._usages()}
+        volumes = [one for one, _ in self._recent_volumes.values() if one.disk.device == device]
+        return max((volume.excess_bytes for volume in volumes), default=0)
+
+    async def _alloc_device(self, alloc_id: str) -> int | None:
+        if self._volumes is None or not (self._recent_volumes or self._usages()):
+            return None
+        return await self._volumes.device_of(self._directories.root(alloc_id))
+
+
+def _causes_pressure(excess: int, largest_excess: int, disk_used: int, disk_free: int) -> bool:
+    """Whether an offender is the worst on its disk, or takes both 1% of it and more than is left.
+
+    A volume's data is never deleted, so without the second rule, one large volume would shield every other offender.
+    """
+    return excess >= largest_excess or excess > max(disk_free, (disk_used + disk_free) / 100)
+
+
+def _volume_message(volume: VolumeUsage) -> str:
+    return (
+        f'Volume "{volume.name}" uses {-(-volume.used_bytes // _MIB)} MiB, but its size is '
+        f"{volume.limit_bytes // _MIB} MiB: raise its capacity, or delete files from it"
+    )

@@ -33,6 +33,7 @@ from nomadpy.agent.hooks.volumes import VolumesHook
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.vault.task_vaults import TaskVaults
+from nomadpy.agent.volumes._usage import VolumeMeter
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock
@@ -68,8 +69,10 @@ def standard_hooks(
     disk_enforced: bool = True,
     disk_evict_percent: float = 0.0,
     host_stats: Callable[[], Awaitable[HostStats]] | None = None,
+    volumes: VolumeMeter | None = None,
+    volume_stop_percent: float = 0.0,
 ) -> HookOrder:
-    """What every agent does. consul: the login to an external Consul. disk_enforced, disk_evict_percent, host_stats: see DiskLimitHook."""
+    """What every agent does. consul: the login to an external Consul. From disk_enforced on: see DiskLimitHook."""
     return HookOrder(
         allocs=(
             CSIVolumesHook(csi),
@@ -80,6 +83,8 @@ def standard_hooks(
                 enforced=disk_enforced,
                 evict_percent=disk_evict_percent,
                 host_stats=host_stats,
+                volumes=volumes,
+                volume_stop_percent=volume_stop_percent,
             ),
             AllocVaultHook(vaults),
             AllocTemplatesHook(templates),

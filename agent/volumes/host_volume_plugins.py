@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import posixpath
 import re
@@ -378,6 +379,11 @@ def _remove(volumes_dir: Path, volume_id: str) -> None:
         os.rename(volumes_dir / volume_id, aside)
     except FileNotFoundError:
         return
+    except OSError as cause:
+        if cause.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        # A full disk may have no space for the new name.
+        aside = volumes_dir / volume_id
     remove_tree(aside)
 
 

@@ -20,7 +20,9 @@ import msgspec
 from nomadpy.agent.alloc_dir._host_layout import create_traversable
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
+from nomadpy.agent.volumes._usage import VolumeMeter, declared_size
 from nomadpy.agent.volumes.host_volume_plugins import (
+    MKDIR,
     Made,
     VolumePlugin,
     VolumePluginError,
@@ -36,6 +38,7 @@ from nomadpy.models.calls import (
     ClientHostVolumeRegisterRequest,
     Empty,
 )
+from nomadpy.models.nodes import _volume_usage
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
@@ -83,9 +86,11 @@ class HostVolumes:
         static: Mapping[str, HostVolumeInfo],
         changed: Callable[[], None],
         users: Callable[[str], list[str]],
+        enforce_sizes: bool = False,
     ) -> None:
         """volumes_dir: "" for a node that makes none. static: the operator's, by name. changed: called whenever
-        `offered` or `attributes` may have changed. users: ids of the allocations that use a volume, by its name."""
+        `offered` or `attributes` may have changed. users: ids of the allocations that use a volume, by its name.
+        enforce_sizes: whether new volumes get project quotas, and disk pressure stops the writers of oversized ones."""
         self._state = state
         self._volumes_dir = Path(volumes_dir) if volumes_dir else None
         self._plugin_dir = Path(plugin_dir)
@@ -100,6 +105,9 @@ class HostVolumes:
         self._locks: dict[str, asyncio.Lock] = {}
         self._few = asyncio.Semaphore(LOOKS_AT_ONCE)
         self._leftovers: list[Path] = []
+        self._enforce_sizes = enforce_sizes
+        self._has_project_quota: set[str] = set()
+        self.meter = VolumeMeter(self._ready_records, changed)
         self.restored = asyncio.Event()
         self.before_delete: Callable[[str], Awaitable[None]] | None = None
 
@@ -107,7 +115,7 @@ class HostVolumes:
 
     def offered(self) -> dict[str, HostVolumeInfo]:
         """The volumes that jobs may have now, by name."""
-        ready = [self._records[volume_id] for volume_id in sorted(self._ready)]
+        ready = self._ready_records()
         return {r.name: HostVolumeInfo(name=r.name, path=r.path, id=r.id) for r in ready}
 
     def available(self, volume_id: str) -> VolumeRecord:
@@ -119,11 +127,20 @@ class HostVolumes:
         return self._records[volume_id]
 
     def attributes(self) -> dict[str, str]:
-        """The node's attributes that tell which plugins it has."""
-        return {
+        """Return the node attributes for its plugins, and for each volume's usage and size enforcement."""
+        attributes = {
             f"plugins.host_volume.{name}.version": plugin.version
             for name, plugin in sorted(self._plugins.items())
         }
+        for record in self._ready_records():
+            if used_mb := self.meter.reported.get(record.id):
+                attributes[_volume_usage.USED_MB_ATTRIBUTE.format(record.id)] = str(used_mb)
+            if self._enforce_sizes and declared_size(record):
+                has_quota = record.id in self._has_project_quota
+                attributes[_volume_usage.ENFORCEMENT_ATTRIBUTE.format(record.id)] = (
+                    _volume_usage.PROJECT_QUOTA if has_quota else _volume_usage.PRESSURE
+                )
+        return attributes
 
     # -- life -------------------------------------------------------------------------------------
 
@@ -185,12 +202,14 @@ class HostVolumes:
                         record, self._node_id(), is_new=False
                     )
                     await self._keep(_as_made(record, made))
+                    await self._set_limit(self._records[volume_id], declared_size(record))
             except (NomadError, OSError) as cause:
                 self._ready.discard(volume_id)
                 log.error("host volume is unavailable", name=name, id=volume_id, error=str(cause))
             else:
                 self._ready.add(volume_id)
             if was_ready != (volume_id in self._ready):
+                self.meter.wake()
                 self._changed()
 
     def serve(self, registry: Registry) -> None:
@@ -231,6 +250,7 @@ class HostVolumes:
                 wanted = _as_made(wanted, made)
                 await self._keep_or_undo(wanted, plugin, was_new=known is None)
                 log.info("host volume created", name=wanted.name, id=wanted.id, path=wanted.path)
+            await self._set_limit(wanted, declared_size(wanted), is_new=known is None)
             self._offer(wanted.id)
         return ClientHostVolumeCreateReply(
             volume_name=wanted.name,
@@ -283,17 +303,28 @@ class HostVolumes:
                         f"volume {record.name!r} is in use by allocation {users[0]}"
                     )
                 # From now on, nothing may start using it, and only an explicit request for its ID recreates it.
-                await self._keep(msgspec.structs.replace(record, deleting=True))
+                await self._mark_deleting(record)
                 self._ready.discard(record.id)
                 self._changed()
                 if self.before_delete is not None:
                     await self.before_delete(record.id)
+                if record.id in self._has_project_quota:
+                    await self._set_limit(record, 0)
                 if record.plugin_id:
                     await self._plugin(record.plugin_id).delete(record, self._node_id())
                 await self._state.delete_volume(record.id)
                 self._records.pop(record.id, None)
                 log.info("host volume deleted", name=record.name, id=record.id, path=record.path)
         return ClientHostVolumeDeleteReply(volume_name=request.name, volume_id=request.id)
+
+    async def _mark_deleting(self, record: VolumeRecord) -> None:
+        marked = msgspec.structs.replace(record, deleting=True)
+        try:
+            await self._keep(marked)
+        except OSError as cause:
+            # Deleting a volume is how an operator frees a full disk. The servers have marked it too.
+            log.warning("failed to store volume deletion", id=record.id, error=str(cause))
+            self._records[record.id] = marked
 
     async def _delete_unknown(self, request: ClientHostVolumeDeleteRequest) -> None:
         plugin = self._plugins.get(request.plugin_id)
@@ -310,6 +341,28 @@ class HostVolumes:
         await plugin.delete(record, self._node_id())
 
     # -- helpers ----------------------------------------------------------------------------------
+
+    def _ready_records(self) -> list[VolumeRecord]:
+        return [self._records[volume_id] for volume_id in sorted(self._ready)]
+
+    async def _set_limit(
+        self, record: VolumeRecord, limit_bytes: int, *, is_new: bool = False
+    ) -> None:
+        """Update a volume's project quota. If that fails, the volume stays usable and is reported as having none."""
+        if record.plugin_id != MKDIR:
+            return
+        from nomadpy.agent.volumes._project_quota import set_limit
+
+        limit_bytes = limit_bytes if self._enforce_sizes else 0
+        try:
+            is_limited = await asyncio.to_thread(set_limit, record.path, limit_bytes, is_new=is_new)
+        except OSError as cause:
+            log.warning("failed to set project quota", id=record.id, error=str(cause))
+            is_limited = False
+        if is_limited:
+            self._has_project_quota.add(record.id)
+        else:
+            self._has_project_quota.discard(record.id)
 
     def _plugin(self, plugin_id: str) -> VolumePlugin:
         plugin = self._plugins.get(plugin_id)
@@ -357,6 +410,7 @@ class HostVolumes:
 
     def _offer(self, volume_id: str) -> None:
         self._ready.add(volume_id)
+        self.meter.wake()
         self._changed()
 
     @asynccontextmanager

@@ -81,3 +81,18 @@ def uses(alloc: Allocation, volume: str) -> bool:
     """Whether the allocation's group asks for this volume of the node."""
     requests = (group_of(alloc).volumes or {}).values()
     return any(r.type == "host" and source_of(r, alloc.name) == volume for r in requests)
+
+
+def writes_to(alloc: Allocation, volume: str) -> bool:
+    """Whether a task of the allocation mounts this volume of the node for writing."""
+    group = group_of(alloc)
+    mounts = [mount for task in group.tasks or () for mount in task.volume_mounts or ()]
+    writable = [mount.volume or "" for mount in mounts if not mount.read_only]
+    return any(
+        request.type == "host"
+        and not request.read_only
+        and source_of(request, alloc.name) == volume
+        # An interpolated name could refer to any of the group's volumes.
+        and any(mounted == name or "${" in mounted for mounted in writable)
+        for name, request in (group.volumes or {}).items()
+    )

@@ -180,6 +180,13 @@ DEFAULTS = (
         "jobs can point the proxy at the host's loopback and cloud metadata services",
     ),
     ClusterDefault((*_OPTIONS, "ephemeral_disk.enforce"), "pressure", "client"),
+    ClusterDefault(
+        (*_OPTIONS, "host_volumes.enforce"),
+        "true",
+        "client",
+        "a host volume can outgrow its size and fill the node's disk",
+    ),
+    ClusterDefault(("server", "raft_reserve_mb"), 64, "server"),
     ClusterDefault(("consul", "resolve_dns"), True, "client"),
     ClusterDefault(("server", "cluster_network", "enabled"), True, "server"),
     ClusterDefault(("server", "cluster_network", "isolate_namespaces"), True, "server"),

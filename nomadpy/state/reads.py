@@ -601,12 +601,15 @@ class Reads:
 
     def use_of(self, namespace: str) -> dict[str, int]:
         """What a namespace takes of its quota, by the names of models/quotas/usage.py."""
+        external = self.rows(schema.SERVICE_DETAILS).count("external", namespace)
         return usage.merged(
             (
                 self.rows(schema.ALLOCS).total(namespace),
                 self.rows(schema.VARIABLES).total(namespace),
                 self.rows(schema.KV).total(namespace),
                 self.rows(schema.HOST_VOLUMES).total(namespace),
+                self.rows(schema.CSI_VOLUMES).total(namespace),
+                {usage.EXTERNAL_SERVICES: external},
             )
         )
 

@@ -184,7 +184,7 @@ def _use_of_kv_entry(entry: StoredEntry) -> tuple[str, Amounts]:
 
 
 def _use_of_volume(volume: HostVolume) -> tuple[str, Amounts]:
-    return volume.namespace, {usage.HOST_VOLUMES: size_of(volume)}
+    return volume.namespace, {usage.HOST_VOLUMES: size_of(volume) + volume.excess_bytes}
 
 
 _CREATED = OrderSpec(place=attrgetter("create_index", "id"), key=itemgetter(1))
@@ -457,7 +457,7 @@ HOST_VOLUMES: TableSpec[VolumeKey, HostVolume] = TableSpec(
     row_type=HostVolume,
     indexes={"node": lambda volume: volume.node_id},
     sums=SumSpec(
-        kind=lambda volume: (volume.namespace, size_of(volume)),
+        kind=lambda volume: (volume.namespace, size_of(volume) + volume.excess_bytes),
         amounts=_use_of_volume,
     ),
     first_index=1,
@@ -481,6 +481,10 @@ CSI_VOLUMES: TableSpec[VolumeKey, StoredVolume] = TableSpec(
         "external": attrgetter("plugin_id", "external_id"),
         "root_key": lambda volume: volume.sealed and volume.sealed.key_id,
     },
+    sums=SumSpec(
+        kind=lambda volume: (volume.namespace, volume.quota_bytes),
+        amounts=lambda volume: (volume.namespace, {usage.CSI_VOLUMES: volume.quota_bytes}),
+    ),
 )
 CSI_ATTACHMENTS: TableSpec[AttachmentKey, Attachment] = TableSpec(
     "csi_attachments",

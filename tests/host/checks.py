@@ -298,6 +298,11 @@ def test_work_and_services_resume_after_a_power_cut(guest):
     until_status(guest, "work", "complete", 3)
 
 
+def test_project_quotas_enforce_the_sizes_of_new_volumes(guest):
+    script = Path(__file__).with_name("project_quotas.py").read_text()
+    assert guest.run("/opt/nomadpy/bin/python3 -", stdin=script).split() == ["xfs", "ext4"]
+
+
 def test_wireguard_tunnels_cross_nat_and_enforce_policy_without_agents(guest):
     script = Path(__file__).with_name("wireguard_kernel.py").read_text()
     steps = guest.run("/opt/nomadpy/bin/python3 -", stdin=script)

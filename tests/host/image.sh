@@ -8,7 +8,7 @@ checkout=$(realpath "$2")
 base=$cache/base
 PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
     docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
-    python3-venv ca-certificates curl openssh-server wireguard-tools"
+    python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs"
 
 # Runs a command in a chroot. The private mount namespace leaves no mounts behind.
 inside() {

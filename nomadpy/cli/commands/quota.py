@@ -31,12 +31,15 @@ SCHEMA: Schema = {
                     "memory": Field("MemoryMB", number),
                     "memory_max": Field("MemoryMaxMB", number),
                     "allocations": Field("Allocations", number),
+                    "external_services": Field("ExternalServices", number),
+                    "host_names": Field("HostNames", number),
                     "device": Part("Devices", {"count": Field("Count", number)}, "Name", many=True),
                     "storage": Part(
                         "Storage",
                         {
                             "variables": Field("VariablesMB", mebibytes),
                             "host_volumes": Field("HostVolumesMB", mebibytes),
+                            "csi_volumes": Field("CSIVolumesMB", mebibytes),
                         },
                     ),
                 },
@@ -201,8 +204,14 @@ _RESOURCES = (
     ("Memory (MiB)", "MemoryMB"),
     ("Memory Max (MiB)", "MemoryMaxMB"),
     ("Allocations", "Allocations"),
+    ("External Services", "ExternalServices"),
+    ("Host Names", "HostNames"),
 )
-_STORAGE = (("Variables (MiB)", "VariablesMB"), ("Host Volumes (MiB)", "HostVolumesMB"))
+_STORAGE = (
+    ("Variables (MiB)", "VariablesMB"),
+    ("Host Volumes (MiB)", "HostVolumesMB"),
+    ("CSI Volumes (MiB)", "CSIVolumesMB"),
+)
 
 
 def _lines(limit: Row, used: Row) -> list[list[object]]:

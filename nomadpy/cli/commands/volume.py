@@ -339,6 +339,23 @@ def _whole(client: Client, row: Row) -> Row:
     return volume
 
 
+def _size_rows(volume: Row) -> list[tuple[str, str]]:
+    limit = max(volume["CapacityBytes"], volume.get("RequestedCapacityMaxBytes", 0))
+    enforcement = volume.get("SizeEnforcement")
+    if enforcement == "project-quota":
+        enforced = "yes, by a project quota"
+    elif enforcement == "pressure":
+        enforced = "only under disk pressure, by stopping its writers"
+    elif volume["PluginID"] and volume["CapacityBytes"]:
+        enforced = "only if its plugin does so"
+    else:
+        enforced = "no"
+    rows = [("Max Size", size(limit) if limit else "none"), ("Enforced", enforced)]
+    if used := volume.get("UsedBytes"):
+        rows.append(("Used", size(used) + (" (over the limit)" if 0 < limit < used else "")))
+    return rows
+
+
 def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> None:
     rows = [
         ("ID", volume["ID"] if not indent else short(volume["ID"], length)),
@@ -356,6 +373,7 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
         say("\n".join(f"{indent}{line}" for line in lines))
         return
     rows[8:8] = [("Created", stamp(volume["CreateTime"]))]
+    rows[7:7] = _size_rows(volume)
     say(pairs(rows))
     section(
         "Capabilities",

@@ -79,6 +79,11 @@ class StoredVolume(VolumeSpec, frozen=True, kw_only=True):
     node_only: bool = False
 
     @property
+    def quota_bytes(self) -> int:
+        """The size that counts against a quota. Plugins may leave the capacity unknown."""
+        return max(0, self.capacity) or self.requested_capacity_min or self.requested_capacity_max
+
+    @property
     def key(self) -> tuple[str, str]:
         """Namespace and ID."""
         return self.namespace, self.id

@@ -34,7 +34,8 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A dynamic host volume. A registered volume has no `plugin_id`.
 
     Capacities are in bytes, with 0 for unlimited, and times are Unix nanoseconds. `allocations` appears only in responses.
-    The fields from `deleting` on are extensions.
+    The fields from `deleting` on are extensions. `excess_bytes` is the measured usage beyond the volume's size, which
+    also counts against its quota. `used_bytes` and `size_enforcement` appear only in responses.
     """
 
     namespace: str = always(str)
@@ -62,6 +63,9 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     last_backup_time: int = 0
     last_scheduled_time: int = 0
     restore_incomplete: bool = False
+    excess_bytes: int = 0
+    used_bytes: int = 0
+    size_enforcement: str = ""
 
     @property
     def is_busy(self) -> bool:

@@ -56,6 +56,9 @@ def limits(quota: QuotaSpec) -> Iterator[Limit]:
         (quota_use.ALLOCATIONS, allowed.allocations, 1),
         (quota_use.VARIABLES, storage.variables_mb, MEBIBYTE),
         (quota_use.HOST_VOLUMES, storage.host_volumes_mb, MEBIBYTE),
+        (quota_use.CSI_VOLUMES, storage.csi_volumes_mb, MEBIBYTE),
+        (quota_use.EXTERNAL_SERVICES, allowed.external_services, 1),
+        (quota_use.HOST_NAMES, allowed.host_names, 1),
     ):
         if most:
             yield Limit(name, max(0, most), unit)
@@ -117,8 +120,11 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
         storage=QuotaStorage(
             variables_mb=variables,
             host_volumes_mb=_whole(used.get(quota_use.HOST_VOLUMES, 0), MEBIBYTE),
+            csi_volumes_mb=_whole(used.get(quota_use.CSI_VOLUMES, 0), MEBIBYTE),
         ),
         allocations=used.get(quota_use.ALLOCATIONS, 0),
+        external_services=used.get(quota_use.EXTERNAL_SERVICES, 0),
+        host_names=used.get(quota_use.HOST_NAMES, 0),
     )
     key = limit.hash or ""
     shown = QuotaLimit(

@@ -7,30 +7,33 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.models.base import Wire
+from nomadpy.models.base import Wire, always
 from nomadpy.models.jobs.resources import NUMAResource, RequestedDevice
 
 
-class QuotaStorage(Wire, frozen=True, kw_only=True):
-    """Storage limits, in MiB."""
+class QuotaStorage(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """Storage limits, in MiB. `csi_volumes_mb` is an extension."""
 
-    variables_mb: int = 0
-    host_volumes_mb: int = 0
+    variables_mb: int = always(int)
+    host_volumes_mb: int = always(int)
+    csi_volumes_mb: int = 0
 
 
-class QuotaResources(Wire, frozen=True, kw_only=True):
-    """Resource limits. CPU is in MHz, and only the count of each device is used. `allocations` is an extension."""
+class QuotaResources(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """Resource limits. CPU is in MHz, and only the count of each device is used. The fields from `allocations` on are extensions."""
 
-    cpu: int | None = None
-    cores: int | None = None
-    memory_mb: int | None = None
-    memory_max_mb: int | None = None
-    devices: list[RequestedDevice] | None = None
-    numa: NUMAResource | None = None
-    secrets_mb: int | None = None
-    storage: QuotaStorage | None = None
-    node_pools: list[dict[str, Any]] | None = None
-    allocations: int | None = None
+    cpu: int | None = always(lambda: None)
+    cores: int | None = always(lambda: None)
+    memory_mb: int | None = always(lambda: None)
+    memory_max_mb: int | None = always(lambda: None)
+    devices: list[RequestedDevice] | None = always(lambda: None)
+    numa: NUMAResource | None = always(lambda: None)
+    secrets_mb: int | None = always(lambda: None)
+    storage: QuotaStorage | None = always(lambda: None)
+    node_pools: list[dict[str, Any]] | None = always(lambda: None)
+    allocations: int | None = always(lambda: None)
+    external_services: int = 0
+    host_names: int = 0
 
 
 class QuotaLimit(Wire, frozen=True, kw_only=True):

@@ -34,6 +34,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import csi
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 from nomadpy.server.csi import controller, rules, views
+from nomadpy.server.csi._quota import QuotaLocks, check_quota
 from nomadpy.server.csi.decide import plugin_of
 from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.csi.storage import check_snapshot_owner, unsupported
@@ -65,6 +66,7 @@ class CSIVolumes:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._queries = services.queries
+        self._quota_locks = QuotaLocks()
         self._controllers = controller.Controllers(services.core, services.router)
         self._secrets = VolumeSecrets(services.core, services.keyring)
         register = services.router.register
@@ -138,7 +140,10 @@ class CSIVolumes:
             raise InvalidRequestError(f'namespace "{namespace}" does not exist')
         shown, index = [], 0
         for wanted in request.payload:
-            index = await self._store(replace(wanted, namespace=namespace), registering=registering)
+            async with self._quota_locks.of(self._core.snapshot(), namespace):
+                index = await self._store(
+                    replace(wanted, namespace=namespace), registering=registering
+                )
             snapshot = self._core.snapshot()
             volume = views.existing_volume(snapshot, namespace, wanted.id)
             plugin = views.plugin_view(snapshot, plugin_of(volume))
@@ -148,6 +153,7 @@ class CSIVolumes:
     async def _store(self, wanted: CSIVolume, *, registering: bool) -> int:
         snapshot = self._core.snapshot()
         before = snapshot.csi_volume(wanted.namespace, wanted.id)
+        check_quota(snapshot, wanted, before, registering=registering)
         credentials = self._credentials(wanted, before)
         volume = _stored(wanted, credentials)
         if before is not None:

@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes._volume_usage import enforcement, used_bytes
 from nomadpy.models.nodes.host_volume import (
     PENDING,
     READY,
@@ -64,6 +65,8 @@ _NOT_WANTED = (
     "modify_time",
     "last_backup_time",
     "last_scheduled_time",
+    "excess_bytes",
+    "used_bytes",
 )
 
 
@@ -125,7 +128,13 @@ class HostVolumes:
                 and alloc.client_status not in CLIENT_TERMINAL
                 and uses(alloc, volume)
             ]
-            shown = msgspec.structs.replace(volume, allocations=users or None)
+            node = snapshot.node(volume.node_id)
+            shown = msgspec.structs.replace(
+                volume,
+                allocations=users or None,
+                used_bytes=used_bytes(node, volume.id),
+                size_enforcement=enforcement(node, volume.id),
+            )
             return Found(index=volume.modify_index, value=shown)
 
         return await self._queries.answer(request.options, [("table", "host_volumes", key)], read)
@@ -432,6 +441,7 @@ def _asked(request: calls.HostVolumeWrite) -> HostVolume:
         deleting=False,
         operation=None,
         restore_incomplete=False,
+        size_enforcement="",
         **dict.fromkeys(_NOT_WANTED, 0),
     )
 

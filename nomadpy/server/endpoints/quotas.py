@@ -5,30 +5,52 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+from functools import partial
 
 import msgspec
 
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.envelope import Answer
+from nomadpy.models.quotas._formats import NEWER_LIMITS_FORMAT, for_log_format
 from nomadpy.models.quotas.limits import for_region, usage
-from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
+from nomadpy.models.quotas.quota import (
+    QuotaLimit,
+    QuotaResources,
+    QuotaSpec,
+    QuotaStorage,
+    QuotaUsage,
+)
+from nomadpy.models.quotas.usage import HOST_NAMES
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.endpoints.base import Services, commit
+from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables._host_name_quota import names_in_use
 
 MAX_DESCRIPTION = 256
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 _DEVICE = re.compile(r"[^/]+(/[^/]+(/.+)?)?")
-_USED = ("quotas", "namespaces", "allocs", "variables", "kv", "host_volumes")
+_USED = (
+    "quotas",
+    "namespaces",
+    "allocs",
+    "variables",
+    "kv",
+    "host_volumes",
+    "csi_volumes",
+    "service_details",
+    "jobs",
+)
 """The tables that usage is computed from."""
 
 
@@ -64,7 +86,7 @@ class Quotas:
                 _chosen(snapshot, request),
                 request.options,
                 token=lambda q: q.name,
-                row=lambda q: encode(usage(q, snapshot.use_of_quota(q.name))),
+                row=lambda q: encode(self._usage(snapshot, q)),
             )
 
         return await self._queries.page(context, quotas.LIST_USAGES, request, _USED, read)
@@ -85,11 +107,16 @@ class Quotas:
             quota, index = snapshot.quota(request.id), snapshot.table_index(*_USED)
             if quota is None:
                 return Found(index=index, missing="Quota not found")
-            return Found(index=index, value=usage(quota, snapshot.use_of_quota(quota.name)))
+            return Found(index=index, value=self._usage(snapshot, quota))
 
         return await self._queries.answer(
             request.options, [("table", name) for name in _USED], read
         )
+
+    def _usage(self, snapshot: Snapshot, quota: QuotaSpec) -> QuotaUsage:
+        names_of = partial(routed_host_names, self._core.settings.ingress_tags)
+        names = names_in_use(snapshot, quota.name, names_of)
+        return usage(quota, {**snapshot.use_of_quota(quota.name), HOST_NAMES: len(names)})
 
     async def upsert(self, _: CallContext, request: calls.QuotaWrite) -> Answer:
         """Create or replace a quota."""
@@ -97,6 +124,10 @@ class Quotas:
         settings = self._core.settings
         others = settings.federated_regions if self._core.log_format() >= REGIONS_FORMAT else ()
         problems = errors_of(quota, settings.region, others)
+        log_format = self._core.log_format()
+        if for_log_format(quota, log_format) != quota:
+            feature = "a limit on CSI volumes, external services or host names"
+            problems.append(needs_finalization(feature, NEWER_LIMITS_FORMAT, log_format))
         if problems:
             raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(problems)}')
         return await commit(

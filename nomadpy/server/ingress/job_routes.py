@@ -19,6 +19,7 @@ from nomadpy.models.network.ingress import (
     Route,
     has_routing_tags,
 )
+from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.ingress.tags import fabio_routes, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError
 from nomadpy.state.tables._service_blocks import BlockKey
@@ -45,6 +46,12 @@ def job_routes(job: Job, dialects: Sequence[str]) -> list[Declared]:
         for group in job.task_groups or ()
         for _, route in _group_routes(job, group, dialects)
     ]
+
+
+def routed_host_names(dialects: Sequence[str], job: Job) -> list[str]:
+    """Return the host names in a job's blocks and tags, possibly with duplicates."""
+    routes = [route for _, route in job_routes(job, dialects) if not route.problem]
+    return [*host_names(job), *(host for route in routes for host in route.hosts)]
 
 
 def _group_routes(

@@ -39,6 +39,7 @@ from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.images.rules import image_errors
 from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
+from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.job_admission._exposed_ports import undeclared_ports
 from nomadpy.server.job_admission._newer_settings import without_newer_settings
 from nomadpy.server.job_admission.default_provider import with_consul_provider
@@ -48,6 +49,7 @@ from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables import port_claims, proxies
+from nomadpy.state.tables._host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.node_subnets import cluster_network
 
 
@@ -121,6 +123,9 @@ def admit(
     broken += cycle_error(job, snapshot.job)
     broken += plugin_errors(snapshot, job)
     broken += image_errors(snapshot, job)
+    broken += host_name_quota_errors(
+        snapshot, job, functools.partial(routed_host_names, settings.ingress_tags)
+    )
     is_new_policy = job.network_policy and not (previous and previous.network_policy)
     if is_new_policy and not cluster_network(snapshot).enabled:
         broken.append(

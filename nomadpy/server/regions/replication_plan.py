@@ -14,6 +14,7 @@ import msgspec
 from nomadpy.fsm.commands import Replicate
 from nomadpy.models.cluster.regions import RowKey, Shared, SharedRows
 from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT
+from nomadpy.models.quotas._formats import for_log_format
 from nomadpy.models.quotas.limits import for_region
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
@@ -56,7 +57,7 @@ def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Dif
             (found.kept if kept else found.drop).append(key)
     for key, row in wanted.items():
         if key[0] == "quotas":
-            row = for_region(row, region)
+            row = for_log_format(for_region(row, region), snapshot.log_format())
         elif key[0] == "namespaces" and snapshot.log_format() < CLAIMS_FORMAT:
             # Older servers would drop these fields. They are copied once this region is upgraded.
             row = msgspec.structs.replace(

@@ -23,12 +23,13 @@ from nomadpy.models.consul.catalog import (
     StoredDetails,
 )
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.quotas.usage import EXTERNAL_SERVICES
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
 from nomadpy.state.catalog.nodes import client_node, external_services, node_address, node_entry
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import services
+from nomadpy.state.tables import quotas, services
 
 MAX_SERVICES = 5000
 """External services per namespace."""
@@ -218,6 +219,7 @@ def _register_service(
         _check_limit(total + 1, MAX_SERVICES, "external services per namespace")
         on_node = rows.count("tenant_node", (namespace, node.lower()))
         _check_limit(on_node + 1, MAX_ON_NODE, "external services per node")
+        quotas.check(tx, namespace, {EXTERNAL_SERVICES: 1}, f'service "{service.id}"')
     checks = [
         check
         for check in (before.details.checks if before else ())

@@ -15,6 +15,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, VolumeRequest, find_group
+from nomadpy.models.nodes._volume_usage import USAGE_FORMAT, used_bytes
 from nomadpy.models.nodes.host_volume import (
     READY,
     UNAVAILABLE,
@@ -67,6 +68,7 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
         stored = msgspec.structs.replace(
             volume,
             allocations=None,
+            excess_bytes=_excess_bytes(tx, volume),
             create_index=tx.index if existing is None else existing.create_index,
             create_time=tx.now_ns if existing is None else existing.create_time,
             modify_index=tx.index,
@@ -75,6 +77,12 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
         tx.put(schema.HOST_VOLUMES, key, _keeping_operation(stored, existing))
         ids.append(volume.id)
     return ids
+
+
+def _excess_bytes(state: Reads, volume: HostVolume) -> int:
+    if state.log_format() < USAGE_FORMAT:
+        return 0
+    return max(0, used_bytes(state.node(volume.node_id), volume.id) - size_of(volume))
 
 
 def _keeping_operation(volume: HostVolume, existing: HostVolume | None) -> HostVolume:
@@ -131,7 +139,9 @@ def check_quota(state: Reads, volume: HostVolume, *, present: int = 0) -> None:
             "give a capacity_max, or the capacity of a volume that is registered"
         )
     more = {HOST_VOLUMES: size_of(volume) - present}
-    quotas.check(state, volume.namespace, more, f'volume "{volume.name}"')
+    # The new size covers data that already counts, but overfilling a volume must not earn it a size beyond the quota.
+    covered = {HOST_VOLUMES: min(volume.excess_bytes, more[HOST_VOLUMES])}
+    quotas.check(state, volume.namespace, more, f'volume "{volume.name}"', covered)
 
 
 def delete(tx: Transaction, namespace: str, ids: Sequence[str]) -> None:
@@ -172,11 +182,13 @@ def follow(tx: Transaction, node_id: str) -> None:
         elif not volume.is_withheld:
             assert there is not None
             state, path = READY, path or there.path
-        if state != volume.state:
+        excess = _excess_bytes(tx, volume) if has else volume.excess_bytes
+        if state != volume.state or excess != volume.excess_bytes:
             volume = msgspec.structs.replace(
                 volume,
                 state=state,
                 host_path=path,
+                excess_bytes=excess,
                 modify_index=tx.index,
                 modify_time=tx.now_ns,
             )

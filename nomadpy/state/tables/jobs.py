@@ -25,6 +25,7 @@ from nomadpy.state import schema
 from nomadpy.state.derive import recount
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import evals, host_volumes, periodic, port_claims, recommendations
+from nomadpy.state.tables._host_name_quota import host_name_quota_errors
 
 TRACKED_VERSIONS = 6
 """How many of a job's newest untagged versions and source files are kept, in addition to its releases."""
@@ -52,7 +53,7 @@ def register(
     existing = tx.job(*key)
     enforce(existing, enforce_index)
     _check_places(tx, job)
-    if clashes := port_claims.enforced_conflicts(tx, job):
+    if clashes := port_claims.enforced_conflicts(tx, job) or host_name_quota_errors(tx, job):
         raise ValidationError("; ".join(clashes))
     circle = cycle_error(job, tx.job)
     if circle:

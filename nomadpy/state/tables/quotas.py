@@ -46,12 +46,16 @@ def delete(tx: Transaction, names: Iterable[str]) -> None:
             raise NotFoundError("Quota not found")
 
 
-def check(tx: Reads, namespace: str, more: Use, what: str) -> None:
-    """Raise InvalidRequestError if `more` would exceed the namespace's quota. `what` names the object in the error."""
+def check(tx: Reads, namespace: str, more: Use, what: str, replaced: Use | None = None) -> None:
+    """Raise InvalidRequestError if `more` would exceed the namespace's quota. `what` names the object in the error.
+
+    replaced: current usage that `more` takes the place of.
+    """
     quota = tx.quota_of(namespace)
     if quota is None:
         return
-    found = excesses(limits(quota), tx.use_of_quota(quota.name), more)
+    released = {name: -amount for name, amount in (replaced or {}).items()}
+    found = excesses(limits(quota), usage.merged((tx.use_of_quota(quota.name), released)), more)
     if found:
         raise InvalidRequestError(
             f'{what} does not fit into quota "{quota.name}" of namespace "{namespace}": '

@@ -334,3 +334,18 @@ def test_creating_a_csi_volume_warns_about_an_external_id(capsys, monkeypatch, t
     with answering({"PUT /v1/volume/csi/db/create": {"Volumes": [made]}}, monkeypatch):
         status, _, err = run(capsys, "volume", "create", str(spec))
     assert (status, "nomadpy volume register" in err) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("enforcement", "shown"),
+    [("project-quota", "yes, by a project quota"), ("pressure", "only under disk"), ("", "no\n")],
+)
+def test_status_shows_usage_and_whether_the_size_is_enforced(
+    capsys, monkeypatch, enforcement, shown
+):
+    sizes = {"RequestedCapacityMaxBytes": 1 << 20, "UsedBytes": 2 << 20}
+    volume = {**VOLUME, **sizes, "SizeEnforcement": enforcement}
+    with answering({LIST: hosts(STUB), READ: volume}, monkeypatch):
+        out = run(capsys, "volume", "status", "data")[1]
+    assert f"Max Size  = 1.0 MiB\nEnforced  = {shown}" in out
+    assert "Used      = 2.0 MiB (over the limit)" in out

@@ -5,7 +5,9 @@ export interface Amounts {
   MemoryMB: number | null;
   MemoryMaxMB: number | null;
   Allocations: number | null;
-  Storage: { VariablesMB: number; HostVolumesMB: number } | null;
+  ExternalServices?: number;
+  HostNames?: number;
+  Storage: { VariablesMB: number; HostVolumesMB: number; CSIVolumesMB?: number } | null;
 }
 
 export interface Quota {
@@ -36,6 +38,9 @@ const KINDS: [string, Line["unit"], (amounts: Amounts) => number | null | undefi
   ["Allocations", "", (one) => one.Allocations],
   ["Variables", "MiB", (one) => one.Storage?.VariablesMB],
   ["Host volumes", "MiB", (one) => one.Storage?.HostVolumesMB],
+  ["CSI volumes", "MiB", (one) => one.Storage?.CSIVolumesMB],
+  ["External services", "", (one) => one.ExternalServices],
+  ["Host names", "", (one) => one.HostNames],
 ];
 
 /** In the API, 0 or a missing value means unlimited, and a negative value allows nothing. */
