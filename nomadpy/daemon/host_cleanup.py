@@ -164,8 +164,8 @@ def _unmount_below(directory: str, allocs: list[str], report: Report) -> None:
         raise DefiniteError(f"cannot unmount {error.filename}: {error.strerror}. Retry.") from error
     if left := MountTable().points_below(directory):
         raise DefiniteError(
-            f"{len(left)} task mounts remain, such as {left[0]}. Unmount them or reboot before you"
-            " delete the data directory."
+            f"{len(left)} task mounts remain, such as {left[0]}. They may lead to volume data."
+            " Unmount them or reboot, and run this command again."
         )
     if count:
         report(f"Unmounted task directories: {count}")

@@ -38,6 +38,7 @@ MORE = {
     "setup vault": ("-check",),
     "simulate change": ("-node-down=a",),
     "stack deploy": ("-c=compose.yaml",),
+    "var set": ("a", "b=c"),
 }
 NO_OPERAND = {
     "acl token create",
@@ -49,6 +50,7 @@ NO_OPERAND = {
     "operator fault",
     "operator snapshot save",
     "top",
+    "var set",
 }
 OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
 BY_ANOTHER_COMMAND = {"chaos"}

@@ -2,12 +2,14 @@
 
 import json
 import os
+import shlex
 from pathlib import Path
 
 from nomadpy.agent.drivers.supervisor.process import remove_cgroups
 from nomadpy.faults.task_processes import control_groups
 from tests.support.drill.drill_hosts import Host
 from tests.support.drill.drill_manual import wait
+from tests.support.private_hosts import unpacked_packages
 
 _BOOT = """
 set -e
@@ -18,7 +20,23 @@ mount --make-rshared /
 mkdir -p /etc/docker
 """
 BIND_MOUNT = "mkdir -p /var/lib/disk && mount --bind /var/lib/disk /var/lib/nomadpy"
-FIREWALL = "ufw default deny incoming && ufw default deny routed && ufw --force enable"
+
+
+def firewall_script():
+    """Return a boot script that enables ufw. Installing its package would remove this machine's iptables-persistent."""
+    return f"""
+cd {shlex.quote(str(unpacked_packages()))}
+for directory in /usr/sbin /usr/share /usr/lib; do
+    mount -t overlay -o "lowerdir=$PWD$directory:$directory" ufw $directory
+done
+if [ ! -e /etc/ufw/configured ]; then
+    rm -rf /etc/ufw
+    cp -r --parents etc/ufw etc/default/ufw /
+    cp usr/share/ufw/iptables/*.rules usr/share/ufw/ufw.conf /etc/ufw
+    touch /etc/ufw/configured
+fi
+ufw default deny incoming && ufw default deny routed && ufw --force enable
+"""
 
 
 class DockerHost(Host):

@@ -15,7 +15,7 @@ from tests.support.drill import production_checks as checks
 from tests.support.drill.drill_load import Stream
 from tests.support.drill.drill_manual import PATIENCE_S, printed_join_command, wait
 from tests.support.drill.production_client import Client, request
-from tests.support.drill.production_hosts import BIND_MOUNT, FIREWALL, DockerHost
+from tests.support.drill.production_hosts import BIND_MOUNT, DockerHost, firewall_script
 from tests.support.drill.production_image import import_base_image
 
 SERVICES = {"ledger-db": 1, "ledger-web": 3, "journal": 1}
@@ -51,7 +51,11 @@ class ProductionSite:
     def __init__(self, add_host, package, record):
         self.hosts = [
             add_host(name, package, DockerHost, at_boot=script)
-            for name, script in (("console", ""), ("storage", BIND_MOUNT), ("guarded", FIREWALL))
+            for name, script in (
+                ("console", ""),
+                ("storage", BIND_MOUNT),
+                ("guarded", firewall_script()),
+            )
         ]
         self.console, self.storage, self.guarded = self.hosts
         self.project = self.console.home / "ledger"

@@ -130,9 +130,11 @@ def wait_for_leader(
                 )
         raise CliError("; ".join(problems))
 
-    wait_until(
-        is_ready, f"The agent at https://{node.address} is not ready. See {logs}.", timeout_s
+    failure = (
+        f"The agent at https://{node.address} is not ready. See {logs}.\n"
+        f"If this host has a firewall, `nomadpy doctor -config {node.machine.config_dir}` lists the ports to open."
     )
+    wait_until(is_ready, failure, timeout_s)
 
 
 def wait_until(look: Callable[[], bool], failure: str, timeout_s: float = START_S) -> None:
