@@ -219,7 +219,7 @@ class Agent:
         self._consul = consul = self._external_consul(signed, clock, entropy)
         self.services = NodeServices(
             self._reports,
-            Checks(clock, entropy, allowed, inside),
+            Checks(clock, entropy, allowed, inside, confine=config.artifacts.confine),
             clock,
             self.host_ip,
             consul.registrar if consul else None,

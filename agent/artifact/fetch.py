@@ -7,6 +7,7 @@ destination.
 from __future__ import annotations
 
 import asyncio
+import copy
 import functools
 import hashlib
 import os
@@ -30,7 +31,7 @@ from nomadpy.agent.artifact import (
 )
 from nomadpy.agent.artifact.cache import ArtifactCache, key_of
 from nomadpy.agent.artifact.checksum import Checksum
-from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
+from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings, TaskNetwork
 from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.models.jobs.task_blocks import TaskArtifact
@@ -50,6 +51,14 @@ class Fetcher:
         if cache_dir is not None and settings.cache_bytes:
             self._cache = ArtifactCache(cache_dir, settings.cache_bytes)
         self._under_way: dict[str, asyncio.Lock] = {}
+
+    def within(self, network: TaskNetwork) -> Fetcher:
+        """Return a fetcher that connects from a task's network, if the node confines downloads."""
+        if not self._settings.confine:
+            return self
+        confined = copy.copy(self)
+        confined._settings = msgspec.structs.replace(self._settings, network=network)
+        return confined
 
     async def fetch(
         self, artifact: TaskArtifact, work: Path, paths: TaskPaths, owner: tuple[int, int] | None
@@ -75,6 +84,12 @@ class Fetcher:
     async def _fetched(self, found: Source, artifact: TaskArtifact, work: Path) -> Path:
         """The file or folder that goes to the destination."""
         mode, tree = artifact.getter_mode or "any", work / "tree"
+        network = self._settings.network
+        if network is not None and not network.is_connected and found.kind != "file":
+            raise ArtifactError(
+                'the group has no network to download from: use network { mode = "bridge" }, and '
+                "restrict it with network_policy"
+            )
         if found.kind == "git":
             _reject_checksum(found, "a git repository. Set `ref` to a commit hash instead")
             insecure = bool(artifact.getter_insecure)
@@ -126,6 +141,9 @@ class Fetcher:
             await self._load(found, artifact, file, wanted)
             return
         key = key_of(found, artifact.getter_headers, wanted)
+        if self._settings.network is not None:
+            # Another job may have downloaded it from a place that this one cannot reach.
+            key = key_of(key, self._settings.network.job)
         # A job's allocations start together: one downloads, and the others copy from the cache.
         lock = self._under_way.setdefault(key, asyncio.Lock())
         try:
@@ -210,7 +228,9 @@ class Fetcher:
         if listed.kind != "http":
             raise ArtifactError("a checksum file must have an http or https URL")
         sums = file.parent.parent / "checksums"
-        small = ArtifactSettings(most_bytes=_MAX_SUMS_BYTES, denied=self._settings.denied)
+        small = ArtifactSettings(
+            most_bytes=_MAX_SUMS_BYTES, denied=self._settings.denied, network=self._settings.network
+        )
         insecure = bool(artifact.getter_insecure)
         await http_download.download(listed.url, sums, small, headers={}, insecure=insecure)
         listing = checksum.list_text(sums.read_bytes())

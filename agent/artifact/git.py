@@ -18,7 +18,7 @@ import signal
 from pathlib import Path
 from urllib.parse import unquote, urlsplit, urlunsplit
 
-from nomadpy.agent.artifact.http_download import check_host
+from nomadpy.agent.artifact.http_download import check_host, route_to
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
 
@@ -42,9 +42,21 @@ async def fetch(
         raise ArtifactError(
             f"invalid ref = {ref!r} or depth = {depth!r}: expected a git reference and a number"
         )
+    namespace, proxy = route_to(urlsplit(source.url).scheme, host, settings)
+    if namespace:
+        # ssh tries only the first address, and a group network may have no IPv6.
+        addresses.sort(key=lambda address: ":" in address)
     key = _key(source, into)
     git = _Git(
-        into, source.url, insecure=insecure, key=key, only=addresses if settings.isolate_git else []
+        into,
+        source.url,
+        insecure=insecure,
+        key=key,
+        # The host's DNS resolver may be unreachable from a group network.
+        only=addresses if settings.isolate_git or settings.network else [],
+        isolated=settings.isolate_git,
+        namespace=namespace,
+        proxy=proxy if settings.network else None,
     )
     try:
         async with asyncio.timeout(settings.git_timeout_s):
@@ -123,9 +135,22 @@ class _Git:
     """Runs git in one directory."""
 
     def __init__(
-        self, folder: Path, url: str, *, insecure: bool, key: Path | None, only: list[str]
+        self,
+        folder: Path,
+        url: str,
+        *,
+        insecure: bool,
+        key: Path | None,
+        only: list[str],
+        isolated: bool,
+        namespace: str,
+        proxy: str | None,
     ) -> None:
-        """only: isolates git, which then connects to these addresses alone; empty for no isolation."""
+        """only: the addresses that git may connect to; empty for any. isolated: withhold the agent's credentials.
+
+        namespace: the network namespace to run in, or "". proxy: one that git must use, however it reads the environment.
+        """
+        self._enter = ["nsenter", f"--net={namespace}"] if namespace else []
         self._folder = folder
         self._program = shutil.which("git") or ""
         if not self._program:
@@ -139,7 +164,12 @@ class _Git:
             name: value for name, value in os.environ.items() if not name.startswith("GIT_")
         }
         if only:
-            ssh += f" {_ISOLATED_SSH} {_pinned_ssh(url, only[0])}"
+            ssh += f" {_pinned_ssh(url, only[0])}"
+        if namespace or proxy:
+            inherited = {k: v for k, v in inherited.items() if not k.upper().endswith("_PROXY")}
+            inherited["all_proxy"] = proxy or ""
+        if isolated:
+            ssh += f" {_ISOLATED_SSH}"
             inherited = {k: v for k, v in inherited.items() if k.upper() in _ISOLATED_VARIABLES}
             inherited["HOME"] = os.devnull
         self._environment = {
@@ -158,6 +188,7 @@ class _Git:
         """Run one command to its end. Raises ArtifactError with git's reason."""
         self._folder.mkdir(mode=0o700, exist_ok=True)
         process = await asyncio.create_subprocess_exec(
+            *self._enter,
             self._program,
             *arguments,
             cwd=self._folder,

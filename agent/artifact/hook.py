@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.agent.alloc_dir.task_dir import owner_of
 from nomadpy.agent.artifact.cache import key_of
 from nomadpy.agent.artifact.fetch import Fetcher
-from nomadpy.agent.artifact.settings import ArtifactError
+from nomadpy.agent.artifact.settings import ArtifactError, TaskNetwork
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.reserved_directories import ARTIFACTS_DIR
@@ -36,6 +36,8 @@ class ArtifactHook(TaskHook):
         folder = Path(subject.paths.task).parent / ARTIFACTS_DIR
         environment = await subject.environment()
         owner = await asyncio.to_thread(owner_of, subject.task.user)
+        network = _network_of(subject)
+        fetcher = self._fetcher.within(network) if network else self._fetcher
         reported = False
         for number, raw in enumerate(artifacts):
             artifact = interpolated(raw, environment)
@@ -47,7 +49,7 @@ class ArtifactHook(TaskHook):
                 reported = True
             try:
                 work = await asyncio.to_thread(_fresh, folder / f"{subject.task.name}-{number}")
-                await self._fetcher.fetch(
+                await fetcher.fetch(
                     artifact, work, subject.paths, owner if artifact.chown else None
                 )
                 await asyncio.to_thread(done.touch)
@@ -65,6 +67,20 @@ def interpolated(artifact: TaskArtifact, environment: TaskEnvironment) -> TaskAr
     """With the values of `${...}`; paths are those of the host."""
     resolve = environment.resolve_on_host
     return msgspec.convert(resolve(msgspec.to_builtins(artifact)), TaskArtifact)
+
+
+def _network_of(subject: HookedTask) -> TaskNetwork | None:
+    network, alloc = subject.alloc_network, subject.alloc
+    if network is None:
+        return None
+    policy = alloc.job.network_policy if alloc.job else None
+    is_connected = bool(network.status.address)
+    return TaskNetwork(
+        path=network.namespace,
+        job=(alloc.namespace, (alloc.job.parent_id if alloc.job else "") or alloc.job_id),
+        is_connected=is_connected,
+        may_use_proxy=is_connected and (policy is None or policy.egress is None),
+    )
 
 
 def _fresh(work: Path) -> Path:

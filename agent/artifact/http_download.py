@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
+import errno
 import hashlib
 import ipaddress
 import socket
@@ -23,6 +25,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
+from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.urls import request_url
 from nomadpy.pki.pem import system_context
 
@@ -30,6 +33,11 @@ MAX_REDIRECTS = 10
 _CHUNK = 1 << 20
 _GZIP = 16 + zlib.MAX_WBITS
 _SILENCE_S = 60.0
+_CONFINED_CONNECT_S = 15.0
+"""Network policy drops packets, so a blocked connection can only time out."""
+_NAMESPACE = contextvars.ContextVar("namespace", default="")
+"""The current request's network namespace. The HTTP client gives its socket factory nothing but the address."""
+_POLICY_HINT = ". Downloads use the group's network, so network policy must allow the connection"
 _MOVED = (301, 302, 303, 307, 308)
 _PASSING = (408, 425, 429)
 """HTTP errors that may succeed on retry."""
@@ -84,8 +92,14 @@ async def download(
 
     Raises ArtifactError, whose text has no parameters of the URL.
     """
-    connector = aiohttp.TCPConnector(resolver=_Resolver(settings), limit=1, force_close=True)
-    timeout = aiohttp.ClientTimeout(total=settings.web_timeout_s, sock_read=_SILENCE_S)
+    connector = aiohttp.TCPConnector(
+        resolver=_Resolver(settings), limit=1, force_close=True, socket_factory=_socket
+    )
+    timeout = aiohttp.ClientTimeout(
+        total=settings.web_timeout_s,
+        sock_read=_SILENCE_S,
+        sock_connect=_CONFINED_CONNECT_S if settings.network else None,
+    )
     session = aiohttp.ClientSession(
         connector=connector,
         timeout=timeout,
@@ -99,13 +113,18 @@ async def download(
             where = request_url(url)
             async with _response(session, where, settings, dict(headers), insecure) as response:
                 await _write(response, target, settings, counted, decode=decode)
+    except aiohttp.ConnectionTimeoutError as cause:
+        hint = _POLICY_HINT if _NAMESPACE.get() else ""
+        raise ArtifactError(f"the connection timed out{hint}", recoverable=True) from cause
     except TimeoutError as cause:
         raise ArtifactError(
             f"the server stopped responding, or the download took more than {settings.web_timeout_s:g} s",
             recoverable=True,
         ) from cause
     except aiohttp.ClientError as cause:
-        raise ArtifactError(_reason(cause), recoverable=True) from cause
+        is_refused = getattr(cause, "errno", None) == errno.ECONNREFUSED
+        hint = _POLICY_HINT if is_refused and _NAMESPACE.get() else ""
+        raise ArtifactError(_reason(cause) + hint, recoverable=True) from cause
     except ValueError as cause:
         # Its text may repeat a secret.
         raise ArtifactError(
@@ -126,7 +145,8 @@ async def _response(
     options: dict[str, Any] = {"ssl": _any_certificate() if insecure else system_context()}
     for _ in range(MAX_REDIRECTS + 1):
         check_host(where.host or "", settings)
-        proxy = _proxy_for(where)
+        namespace, proxy = route_to(where.scheme, where.host or "", settings)
+        _NAMESPACE.set(namespace)
         async with session.get(
             where, headers=headers, allow_redirects=False, proxy=proxy, **options
         ) as response:
@@ -210,12 +230,26 @@ def _any_certificate() -> ssl.SSLContext:
     return context
 
 
-def _proxy_for(where: URL) -> str | None:
+def route_to(scheme: str, host: str, settings: ArtifactSettings) -> tuple[str, str | None]:
+    """Return the network namespace to connect from ("" for the host's), and the proxy to use.
+
+    The proxy is never dialed from a group network, where a task could listen at its address and read its credentials.
+    """
+    network, proxy = settings.network, _proxy_for(scheme, host)
+    if network is None or (proxy and network.may_use_proxy):
+        return "", proxy
+    return network.path, None
+
+
+def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
+    return socket_in(_NAMESPACE.get(), *info[:3])
+
+
+def _proxy_for(scheme: str, host: str) -> str | None:
     """The proxy that the agent's environment names for this URL."""
-    host = where.host or ""
     if urllib.request.proxy_bypass(host):
         return None
-    return urllib.request.getproxies().get(where.scheme)
+    return urllib.request.getproxies().get(scheme)
 
 
 def _reason(cause: aiohttp.ClientError) -> str:

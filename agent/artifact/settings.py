@@ -24,6 +24,18 @@ class ArtifactError(DefiniteError):
         self.answer_status = answer_status
 
 
+class TaskNetwork(msgspec.Struct, frozen=True, kw_only=True):
+    """The group network that a task's downloads connect from, so that the kernel applies the job's policy to them.
+
+    path: the network namespace. job: its namespace and ID. may_use_proxy: whether the agent's HTTP proxy applies.
+    """
+
+    path: str
+    job: tuple[str, str]
+    is_connected: bool = True
+    may_use_proxy: bool = True
+
+
 class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A node's artifact limits.
 
@@ -32,7 +44,7 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     jobs may copy from. cache_bytes: cache size for downloads with a checksum; 0 disables it. private: never copied,
     even from local_paths. isolate_git: git gets none of the agent's credentials, connects only to the checked
     address, and follows no redirects. s3_credential_hosts: globs of S3 endpoints whose requests are signed with the
-    agent's AWS credentials.
+    agent's AWS credentials. confine: the client option `network.confine`. network: set for one task's downloads.
     """
 
     most_bytes: int = 100 * GIB
@@ -46,6 +58,8 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     private: PrivatePaths = PrivatePaths()
     isolate_git: bool = False
     s3_credential_hosts: tuple[str, ...] = ()
+    confine: bool = False
+    network: TaskNetwork | None = None
 
     def check(self) -> None:
         """Raise ValueError for an invalid network or a relative path."""

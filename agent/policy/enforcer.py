@@ -23,6 +23,7 @@ from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls.network_policy import AddressBindRequest, EndpointsRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
@@ -99,6 +100,11 @@ class PolicyEnforcer:
         if len(ports) != len(self._state.ports):
             self._set_ports(ports)
             await self._apply_or_warn()
+
+    def current(self) -> tuple[ClusterNetwork | None, View]:
+        """Return the network's settings, or None outside it, and the node's view."""
+        state = self._state
+        return state.member.config if state.member else None, state.view
 
     async def run(self) -> None:
         """Run until canceled. The rules stay in the kernel afterward."""
@@ -230,6 +236,7 @@ class PolicyEnforcer:
             secret_id=node.secret_id,
             since=view.index,
             mark=view.mark,
+            closed_mark=view.closed_mark,
             options=QueryOptions(
                 min_index=int(allow_stale), wait_ns=int(_WAIT_S * 1e9), allow_stale=allow_stale
             ),

@@ -23,7 +23,14 @@ import msgspec
 from nomadpy.agent.overlay.membership import OWN_INTERFACES, Member
 from nomadpy.agent.policy.nft_script import Chain, Name, Ruleset, Set
 from nomadpy.agent.policy.view import Port, View
-from nomadpy.models.network.policy import EVERYONE, AllocEndpoint, Profile, is_isolated, may_connect
+from nomadpy.models.network.policy import (
+    EVERYONE,
+    AllocEndpoint,
+    ClosedPorts,
+    Profile,
+    is_isolated,
+    may_connect,
+)
 
 _CLIENT = "ct original ip saddr"
 _DIALED = "ct original ip daddr"
@@ -133,8 +140,12 @@ class _Builder:
 
     def _outbound(self, profile: Profile, peers: str) -> list[str]:
         config = self._member.config
+        # Another node's proxy would take the caller for a host process.
+        other_gateways = [f"{_DIALED} {_any_gateway(self._member)} drop"]
         rules = [
+            *self._closed_ports(profile),
             f"{_DIALED} {self._member.gateway} return",
+            *(other_gateways if self._view.closed_mark else ()),
             f"{_DIALED} {config.cidr} goto {peers}",
             f"{_DIALED} {config.service_cidr} goto {peers}",
         ]
@@ -143,6 +154,22 @@ class _Builder:
         if profile.egress:
             rules.append(f"{_DIALED} {{ {', '.join(profile.egress)} }} return")
         return [*rules, "goto refuse"]
+
+    def _closed_ports(self, profile: Profile) -> list[str]:
+        """After DNAT, a mapped port has the allocation's address on this node, and still the node's address elsewhere."""
+        closed = self._view.closed
+        if not closed:
+            return []
+        if ("ip", "closed_ports") not in self.sets:
+            self.sets["ip", "closed_ports"] = _port_set(closed)
+        name, key = f"open_ports_{_digest(profile)}", f"{_SERVER} . ct original proto-dst"
+        self.sets["ip", name] = _port_set(
+            row for row in closed if may_connect(profile, row.profile, isolated=True)
+        )
+        return [
+            f"meta l4proto {protocol} {key} @closed_ports {key} != @{name} goto refuse"
+            for protocol in ("tcp", "udp")
+        ]
 
     def _peers(self, profile: Profile) -> list[str]:
         verdicts = [(("allows", name), "return") for name in profile.names]
@@ -176,6 +203,18 @@ def _groups_of(profile: Profile) -> Iterable[Group]:
         yield _ISOLATED
 
 
+def _port_set(rows: Iterable[ClosedPorts]) -> Set:
+    keys = (f"{host} . {port}" for row in rows for host in row.addresses for port in row.ports)
+    return Set("ipv4_addr . inet_service", dict.fromkeys(keys, ""))
+
+
+def _any_gateway(member: Member) -> str:
+    """Return the test for whether an address is some node's gateway."""
+    pool = IPv4Network(member.config.cidr)
+    mask = IPv4Address(int(pool.netmask) | int(IPv4Network(member.subnet).hostmask))
+    return f"& {mask} == {pool.network_address + 1}"
+
+
 def _digest(value: object) -> str:
     return hashlib.blake2b(msgspec.msgpack.encode(value), digest_size=12).hexdigest()
 
@@ -183,8 +222,6 @@ def _digest(value: object) -> str:
 def _base_chains(member: Member) -> dict[Name, Chain]:
     config, bridge = member.config, f'"{member.bridge}"'
     inside = OWN_INTERFACES
-    pool = IPv4Network(config.cidr)
-    mask = IPv4Address(int(pool.netmask) | int(IPv4Network(member.subnet).hostmask))
     forward = [
         f"iifname != {inside} oifname != {inside} accept",
         "ct state { invalid, untracked } drop",
@@ -203,7 +240,7 @@ def _base_chains(member: Member) -> dict[Name, Chain]:
     inbound = [
         # Mapped ports, and then the gateways: the nodes' proxies, ingress and host-mode tasks.
         f"ct status dnat {_DIALED} != {config.service_cidr} return",
-        f"{_CLIENT} & {mask} == {pool.network_address + 1} return",
+        f"{_CLIENT} {_any_gateway(member)} return",
         f"{_SERVER} vmap @destinations",
         "drop",
     ]

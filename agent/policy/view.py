@@ -6,7 +6,7 @@ import msgspec
 
 from nomadpy.agent.network.alloc_networks import Record, addresses
 from nomadpy.models.calls.network_policy import EndpointChanges
-from nomadpy.models.network.policy import AllocEndpoint
+from nomadpy.models.network.policy import AllocEndpoint, ClosedPorts
 
 
 class Port(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +40,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     mark: str = ""
     isolated: bool = True
     endpoints: dict[str, AllocEndpoint] = {}
+    closed: list[ClosedPorts] = []
+    closed_mark: str = ""
 
     def updated(self, changes: EndpointChanges) -> View:
         """Return the view after a reply from the servers."""
@@ -47,8 +49,14 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
         for address in changes.removed:
             endpoints.pop(address, None)
         endpoints.update((one.address, one) for one in changes.changed)
+        unchanged = changes.closed_mark == self.closed_mark
         return View(
-            index=changes.index, mark=changes.mark, isolated=changes.isolated, endpoints=endpoints
+            index=changes.index,
+            mark=changes.mark,
+            isolated=changes.isolated,
+            endpoints=endpoints,
+            closed=self.closed if unchanged else changes.closed or [],
+            closed_mark=changes.closed_mark,
         )
 
     def endpoint_of(self, port: Port) -> AllocEndpoint | None:

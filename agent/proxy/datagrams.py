@@ -106,7 +106,7 @@ class Datagrams:
             # The instance is gone, and there is no session state to keep the client pinned to it.
             self._end(flow)
         where = f"{client[0]} {client[1]}"
-        instance = service.choose_for(where) if len(self._flows) < MAX_FLOWS else None
+        instance = service.choose_for(where, client[0]) if len(self._flows) < MAX_FLOWS else None
         if instance is None:
             return None
         family = socket.AF_INET6 if ":" in instance.address else socket.AF_INET

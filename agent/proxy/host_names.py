@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from nomadpy.models.network.addresses import destination_of
+from nomadpy.models.network.addresses import destination_of, is_within
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.runtime import logs
 
@@ -59,7 +58,7 @@ class Names:
                 address = await _look_up(name) or address
                 self._known[name] = (loop.time(), address)
                 self._turns_s[namespace] = loop.time()
-                if _is_in(named[namespace][name], address):
+                if is_within(named[namespace][name], address):
                     log.warning(
                         "ignoring service address that resolves into the cluster network",
                         namespace=namespace,
@@ -70,7 +69,7 @@ class Names:
         instances: list[ProxiedInstance] = []
         for one in service.instances:
             address = self._known[one.address][1] if one.address in self._known else one.address
-            if address and not _is_in(one.forbidden_cidr, address):
+            if address and not is_within(one.forbidden_cidr, address):
                 instances.append(replace(one, address=address, forbidden_cidr=""))
         return replace(service, instances=instances)
 
@@ -82,8 +81,3 @@ async def _look_up(name: str) -> str:
     except (OSError, ValueError):
         return ""
     return str(rows[0][4][0])
-
-
-def _is_in(cidr: str, address: str) -> bool:
-    destination = destination_of(address) if cidr else None
-    return destination is not None and destination in ip_network(cidr)

@@ -19,7 +19,7 @@ from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
 from nomadpy.agent.proxy.stats import ServiceStats
-from nomadpy.agent.proxy.table import LocalInstance, Resident, may_connect, port_here
+from nomadpy.agent.proxy.table import LocalInstance, Resident, may_connect, policy_admits, port_here
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.runtime.event_loop.relay_selector import WRITE, RelaySelector
 
@@ -112,11 +112,18 @@ class Service:
             self.resting.chosen(found.id)
         return found
 
-    def choose_for(self, client: str) -> ProxiedInstance | None:
+    def choose_for(self, client: str, address: str = "") -> ProxiedInstance | None:
         """The instance that a client without a connection always gets, while it is there and does not refuse."""
-        instances = self.spec.instances
+        instances = [row for row in self.spec.instances if self.admits(row, address)]
         well = [one for one in instances if one.id not in self.resting]
         return steady(well or instances, client)
+
+    def admits(self, instance: ProxiedInstance, address: str) -> bool:
+        """Whether network policy lets the client at an IP address reach an instance."""
+        if not instance.callers:
+            return True
+        residents = self.around.residents.values()
+        return policy_admits(instance, next((r for r in residents if address in r.addresses), None))
 
     def failed(self, instance: ProxiedInstance, *, timed_out: bool = False) -> None:
         """An instance did not accept a connection. timed_out: its host did not respond."""
@@ -242,6 +249,12 @@ class Opening:
                 return
             self._tried.add(instance.id)
             spec, around = self._service.spec, self._service.around
+            if instance.callers and not policy_admits(instance, self._caller):
+                if any(policy_admits(other, self._caller) for other in spec.instances):
+                    continue
+                self._stop()
+                self._service.deny(self._client)
+                return
             here = port_here(around.residents, spec, instance) if spec.meshed else None
             if spec.meshed and here is None and self._caller is not None:
                 self._calls = around.tasks.create_task(

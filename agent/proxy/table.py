@@ -268,6 +268,14 @@ def may_connect(service: ProxiedService, identity: str) -> bool:
     return any(identity.startswith(allowed) for allowed in service.allow) if identity else False
 
 
+def policy_admits(instance: ProxiedInstance, caller: Resident | None) -> bool:
+    """Whether network policy lets a caller reach an instance. It does not apply to the host's processes."""
+    if not instance.callers or caller is None:
+        return True
+    names = (f"{caller.namespace}/{caller.job}", f"{caller.namespace}/*", "*")
+    return any(name in instance.callers for name in names)
+
+
 def caller_at(residents: Collection[Resident], listener: Listener, address: str) -> Resident | None:
     """Who has connected: the allocation whose network the listener is in, or whose address it came from."""
     for one in residents:

@@ -139,8 +139,14 @@ class Checks:
         entropy: Entropy,
         allowed: Sequence[Network] = (),
         inside: Callable[[str], str] = lambda _: "",
+        *,
+        confine: bool = False,
     ) -> None:
-        """allowed: networks that checks may connect to besides their allocation's own addresses. inside: see Probes."""
+        """allowed: networks that checks may connect to besides their allocation's own addresses. inside: see Probes.
+
+        confine: the client option `network.confine`.
+        """
+        self._confine = confine
         self._clock = clock
         self._entropy = entropy
         self._allowed = allowed
@@ -158,7 +164,13 @@ class Checks:
     def may_probe(self, places: Iterable[Place], address: str, port: int) -> bool:
         """Whether a check of one of these places, or of none, may connect to an address."""
         nowhere = Place(host_ip="", ports=[], driver=None, network=None)
-        return any(may_connect(one, address, port, self._allowed) for one in (nowhere, *places))
+        return any(self._may_connect(place, address, port) for place in (nowhere, *places))
+
+    def _may_connect(self, place: Place, address: str, port: int) -> bool:
+        if self._confine and place.inside and not (place.network and place.network.address):
+            # A group in `none` mode has no address, but is not in the host's network either.
+            place = Place(host_ip="", driver=place.driver)
+        return may_connect(place, address, port, self._allowed)
 
     def is_reachable_from_host(self, check: Check) -> bool:
         """Whether another program on this host could run the check, and the job may have it connect to the target."""
@@ -167,7 +179,7 @@ class Checks:
             return False
         if spec.problem or spec.definition.type == "script" or self._inside(spec.address):
             return False
-        return may_connect(check.place, spec.address, spec.port, self._allowed)
+        return self._may_connect(check.place, spec.address, spec.port)
 
     def start(self, checks: Iterable[Check], *, spread: bool) -> None:
         """Run these from now on, until they are not wanted. spread: over their whole interval, as after an agent's restart."""
@@ -252,7 +264,7 @@ class Checks:
         if spec.problem:
             return Outcome(status="failure", output=f"nomad: {spec.problem}")
         own = spec.definition.type == "script" or spec.inside
-        if not own and not may_connect(check.place, spec.address, spec.port, self._allowed):
+        if not own and not self._may_connect(check.place, spec.address, spec.port):
             return Outcome(
                 status="failure",
                 output=(

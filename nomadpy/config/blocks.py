@@ -151,6 +151,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     default namespace can claim a port below 1024 only if its namespace lists that port. With
     `require_declared_ports`, such a job can expose only host ports that its `network` block declares. With
     `isolate_namespace_history`, a new namespace does not see usage or volume backups from before it was created.
+    `strict_network_policy` extends network policy to mapped ports, the proxy and each task's `network_mode`.
     `ingress_tags` lists the load balancers whose service tags create ingress routes: `traefik` and `fabio`.
     `image_limit_mb` limits the size of each namespace's uploaded images.
     `raft_reserve_mb` is the disk space that is preallocated for the Raft log, except in dev mode.
@@ -228,6 +229,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     restrict_privileged_ports: bool = False
     require_declared_ports: bool = False
     isolate_namespace_history: bool = False
+    strict_network_policy: bool = False
     ingress_tags: list[str] = []
     image_limit_mb: int = 20 * 1024
     raft_reserve_mb: int = 2

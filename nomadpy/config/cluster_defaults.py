@@ -99,6 +99,12 @@ DEFAULTS = (
         "containers can change or replace their log files",
     ),
     ClusterDefault(
+        ("server", "strict_network_policy"),
+        True,
+        "server",
+        "jobs can bypass network policy through mapped ports, the proxy and network_mode",
+    ),
+    ClusterDefault(
         ("telemetry", "require_token"),
         True,
         "agent",
@@ -172,6 +178,12 @@ DEFAULTS = (
         "true",
         "client",
         "git artifacts are cloned with the agent's SSH keys",
+    ),
+    ClusterDefault(
+        (*_OPTIONS, "network.confine"),
+        "true",
+        "client",
+        "jobs can bypass network policy through artifacts, health checks and image pulls",
     ),
     ClusterDefault(
         (*_OPTIONS, "proxy.deny_local"),

@@ -138,6 +138,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         restrict_privileged_ports=server.restrict_privileged_ports,
         require_declared_ports=server.require_declared_ports,
         isolate_namespace_history=server.isolate_namespace_history,
+        strict_network_policy=server.strict_network_policy,
         ingress_tags=tuple(dict.fromkeys(server.ingress_tags)),
         token_min_ttl_s=config.acl.token_min_expiration_ttl / 1e9,
         token_max_ttl_s=config.acl.token_max_expiration_ttl / 1e9,

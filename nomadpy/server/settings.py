@@ -172,6 +172,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     restrict_privileged_ports: bool = False
     require_declared_ports: bool = False
     isolate_namespace_history: bool = False
+    strict_network_policy: bool = False
     """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
     ingress_tags: tuple[str, ...] = ()
     """The load balancers whose service tags create ingress routes: traefik and fabio."""

@@ -326,6 +326,7 @@ ALLOC_ENDPOINTS: TableSpec[str, AllocEndpoint] = TableSpec(
         "node": attrgetter("node_id"),
         "namespace": attrgetter("profile.namespace"),
         "job": attrgetter("profile.namespace", "job_id"),
+        "isolate": lambda row: row.profile.isolate or None,
         "has_allow_from": lambda row: bool(row.profile.allow_from) or None,
         "serves": lambda row: bool(row.serves or row.standby) or None,
     },

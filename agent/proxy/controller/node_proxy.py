@@ -19,7 +19,7 @@ from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.meter import measure
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
-from nomadpy.agent.proxy.controller.local_destinations import LocalDestinations
+from nomadpy.agent.proxy.controller.local_destinations import BlockedDestinations, LocalDestinations
 from nomadpy.agent.proxy.controller.return_routes import ReturnRoutes
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
@@ -108,6 +108,7 @@ class NodeProxy:
         self._known: ProxyTable | None = None
         self._names = Names()
         self._return_routes = ReturnRoutes()
+        self._blocked = BlockedDestinations()
         self._local = LocalDestinations() if deny_local else None
         self._changes = ChangeNotifier()
         self._fed = ChangeNotifier()
@@ -196,6 +197,7 @@ class NodeProxy:
             self._settings, lookups=known.lookups, partial=self._restoring
         )
         services = await self._names.resolved(known.services)
+        services = await self._blocked.removed_from(services)
         if self._local is not None:
             services = self._local.removed_from(services)
         table = local_table(services, residents, self._region, settings)

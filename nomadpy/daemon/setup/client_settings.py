@@ -140,6 +140,7 @@ def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSetting
             private=private,
             s3_credential_hosts=_listed(options, "artifacts.s3_credential_hosts", ()),
             isolate_git=_switch(options, "artifacts.isolate_git"),
+            confine=_switch(options, "network.confine"),
         )
         settings.check()
     except ValueError as error:

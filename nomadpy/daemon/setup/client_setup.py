@@ -30,6 +30,7 @@ from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.overlay.controller import Overlay
+from nomadpy.agent.policy._registry_hook import RegistryHook
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.policy.kernel import PolicyKernel
 from nomadpy.agent.proxy.controller.client import ProxyClient
@@ -234,6 +235,7 @@ class ClientParts:
                     TaskApiHook(self._task_sockets),
                     *containers,
                     *([_read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
+                    *([RegistryHook(self.policy.current)] if settings.artifacts.confine else []),
                 ),
             ),
         )

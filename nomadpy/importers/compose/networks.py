@@ -9,6 +9,7 @@ from nomadpy.importers.model import DRAIN_S, Endpoint, NetworkPolicy, Workload, 
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.validation.network_policy import MAX_ENTRIES
 from nomadpy.models.network.policy import VIRTUAL_ZONE
+from nomadpy.models.network.service_tags import PUBLIC_PORTS_KEY
 
 
 def join_network(project: Project, workloads: dict[str, Workload]) -> None:
@@ -61,6 +62,8 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
     group.ports = {
         label: port for label, port in group.ports.items() if port.static or port.is_public
     }
+    if group.ports:
+        group.meta[PUBLIC_PORTS_KEY] = " ".join(group.ports)
 
 
 def _add_policies(project: Project, namespace: str, workloads: dict[str, Workload]) -> None:

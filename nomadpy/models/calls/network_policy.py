@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.network.policy import AllocEndpoint
+from nomadpy.models.network.policy import AllocEndpoint, ClosedPorts
 
 
 class AddressBindRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -17,19 +17,24 @@ class AddressBindRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class EndpointsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A blocking query for the endpoints that a node needs. `since` and `mark` are from the previous reply."""
+    """A blocking query for the endpoints that a node needs. `since` and the marks are from the previous reply.
+
+    closed_mark: None from a client that does not enforce closed ports.
+    """
 
     node_id: str
     secret_id: str
     since: int = 0
     mark: str = ""
     options: QueryOptions = QueryOptions()
+    closed_mark: str | None = None
 
 
 class EndpointChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
     """The changes up to `index`. If `complete`, `changed` replaces everything that the node knows.
 
     mark: identifies the selection of endpoints. removed: addresses. isolated: the cluster's `isolate_namespaces`.
+    closed: None if unchanged. closed_mark: its digest, or "" without `strict_network_policy`.
     """
 
     index: int = 0
@@ -38,3 +43,5 @@ class EndpointChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
     isolated: bool = False
     changed: list[AllocEndpoint] = []
     removed: list[str] = []
+    closed: list[ClosedPorts] | None = None
+    closed_mark: str = ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 _EC2_METADATA = IPv6Address("fd00:ec2::254")
 
@@ -14,6 +14,12 @@ def destination_of(text: str) -> IPv4Address | IPv6Address | None:
     except ValueError:
         return None
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+def is_within(cidr: str, text: str) -> bool:
+    """Whether text is an IP address that leads into a CIDR block. An empty block contains nothing."""
+    address = destination_of(text) if cidr else None
+    return address is not None and address in ip_network(cidr)
 
 
 def is_host_local(text: str) -> bool:

@@ -66,6 +66,19 @@ class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     standby: tuple[str, ...] = ()
 
 
+class ClosedPorts(msgspec.Struct, frozen=True, kw_only=True):
+    """The host ports of an allocation with `isolate`. addresses: the allocation's and its node's, IPv4 only."""
+
+    addresses: tuple[str, ...]
+    ports: tuple[int, ...]
+    profile: Profile
+
+    def blocks(self, source: Profile, address: str, port: int) -> bool:
+        """Whether a destination is one of these ports, and closed to a job."""
+        matches = port in self.ports and address in self.addresses
+        return matches and not may_connect(source, self.profile, isolated=True)
+
+
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
     """A service's virtual address. `name` is in lowercase."""
 

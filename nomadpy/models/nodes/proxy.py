@@ -39,6 +39,8 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     `alloc_address` is the allocation's address in the cluster network, or "".
     If `address` is a host name, it must not resolve into the CIDR block `forbidden_cidr`. Only ingress routes set `canary`.
     `maybe_local` marks an address that the cluster did not assign, and that may lead to the proxy's own host.
+    The resolved address must not be in `forbidden_hosts`, and must be in one of the CIDR blocks of `egress`, if that is set.
+    `callers`, unless empty, has the `allow_from` entries of the allocations that may connect.
     """
 
     id: str
@@ -60,6 +62,9 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     host_port: int = 0
     forbidden_cidr: str = ""
     maybe_local: bool = False
+    forbidden_hosts: list[str] = []
+    egress: tuple[str, ...] | None = None
+    callers: list[str] = []
 
 
 class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):

@@ -19,6 +19,8 @@ from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.identity.lookup_grants import lookup_grants
 from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
+from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS
+from nomadpy.server.network._proxy_policy import ProxyPolicy
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
@@ -48,6 +50,8 @@ class Proxies:
         # Nodes with an instance on an undeclared port, which another allocation may take or release.
         self._contested: list[str] = []
         self._allocs_index = 0
+        self._strict = services.core.settings.strict_network_policy
+        self._uses_all_ports = False
         services.router.register(proxies.TABLE, self.table)
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
@@ -64,6 +68,10 @@ class Proxies:
         keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
         self._table(snapshot)
         keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
+        if self._strict:
+            keys.append(ISOLATED_ENDPOINTS)
+        if self._uses_all_ports:
+            keys += [("table", name) for name in ("allocs", "nodes")]
         if self._restricted:
             keys += [("table", name) for name in _GRANT_TABLES]
         found = await self._queries.find(request.options, keys, read)
@@ -73,8 +81,13 @@ class Proxies:
     def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
         indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, "deployments", *_GRANT_TABLES)))
         allocs_index = snapshot.table_index("allocs")
-        if self._made[0] != indexes or (self._contested and self._allocs_index != allocs_index):
+        uses_allocs = self._contested or self._uses_all_ports
+        if self._made[0] != indexes or (uses_allocs and self._allocs_index != allocs_index):
             rows = table_of(snapshot)
+            if self._strict:
+                policy = ProxyPolicy(snapshot, rows)
+                rows = policy.restricted()
+                self._uses_all_ports = policy.uses_all_ports
             lookups = self._lookups(snapshot) if self._restricted else None
             # Without restrictions the mark is the one that older servers compute.
             contents = msgspec.msgpack.encode(rows if lookups is None else (rows, lookups))

@@ -42,6 +42,7 @@ from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
 from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.job_admission._exposed_ports import undeclared_ports
 from nomadpy.server.job_admission._newer_settings import without_newer_settings
+from nomadpy.server.job_admission._task_networks import isolation_warnings, network_escapes
 from nomadpy.server.job_admission.default_provider import with_consul_provider
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.scaling_policies import policy_notes
@@ -119,7 +120,9 @@ def admit(
         )
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
-    broken += port_errors
+    strict = settings.strict_network_policy
+    network_errors, network_warnings = network_escapes(job, own, strict=strict)
+    broken += port_errors + network_errors
     broken += cycle_error(job, snapshot.job)
     broken += plugin_errors(snapshot, job)
     broken += image_errors(snapshot, job)
@@ -148,6 +151,8 @@ def admit(
         *without_effect(job, federated=federated),
         *undefined_claims(job, own),
         *port_warnings,
+        *network_warnings,
+        *isolation_warnings(job, snapshot, strict=strict),
         *route_warnings(snapshot, job, settings.ingress_tags),
         *policy_notes(job, settings.autoscaler),
     )

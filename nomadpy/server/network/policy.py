@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.calls.network_policy import (
@@ -10,11 +12,13 @@ from nomadpy.models.calls.network_policy import (
     EndpointsRequest,
 )
 from nomadpy.models.envelope import Answer
+from nomadpy.models.network.policy import ClosedPorts
 from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import network_policy
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS, ClosedPortsCache
 from nomadpy.server.network.endpoint_views import Journal, watched
 from nomadpy.server.network.reachability import check
 from nomadpy.server.reads.query import Found
@@ -29,6 +33,7 @@ class NetworkPolicies:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._queries = services.queries
+        self._closed = ClosedPortsCache() if self._core.settings.strict_network_policy else None
         self._journal = Journal(self._core.snapshot().index)
         self._core.store.subscribe(self._journal.record, [ALLOC_ENDPOINTS.name])
         services.router.register(network_policy.BIND, self.bind)
@@ -57,12 +62,17 @@ class NetworkPolicies:
             nonlocal since
             found = self._journal.changes_for(snapshot, request.node_id, since, request.mark)
             is_news = bool(found.complete or found.changed or found.removed)
+            closed_mark, closed = self._closed_ports(snapshot)
+            found = replace(found, closed_mark=closed_mark)
+            if request.closed_mark not in (None, closed_mark):
+                found, is_news = replace(found, closed=closed), True
             if not is_news:
                 since = found.index
             return Found(index=request.options.min_index + is_news, value=found)
 
+        shared = [ISOLATED_ENDPOINTS] if self._closed else []
         found = await self._queries.find(
-            request.options, lambda snapshot: watched(snapshot, request.node_id), read
+            request.options, lambda snapshot: watched(snapshot, request.node_id) + shared, read
         )
         changes: EndpointChanges = found.value
         return changes
@@ -77,7 +87,11 @@ class NetworkPolicies:
                 request.flags.get("from", ""),
                 request.flags.get("to", ""),
                 lambda name: granted(context.needs, context.principal.rights, name),
+                self._closed_ports(snapshot)[1],
             )
             return Found(index=snapshot.table_index(ALLOC_ENDPOINTS.name), value=result)
 
         return await self._queries.answer(request.options, [("table", ALLOC_ENDPOINTS.name)], read)
+
+    def _closed_ports(self, snapshot: Snapshot) -> tuple[str, list[ClosedPorts]]:
+        return self._closed.get(snapshot) if self._closed else ("", [])

@@ -7,7 +7,7 @@ an IP address, which the caller's task could also get by connecting.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
@@ -42,7 +42,14 @@ class _Target(NamedTuple):
     steps: tuple[CheckStep, ...] = ()
 
 
-def check(reads: Reads, namespace: str, source: str, to: str, may_read: MayRead) -> NetworkCheck:
+def check(
+    reads: Reads,
+    namespace: str,
+    source: str,
+    to: str,
+    may_read: MayRead,
+    closed: Sequence[policy.ClosedPorts] = (),
+) -> NetworkCheck:
     """Check each path from a job or allocation to a service, job, allocation or IPv4 address, with an optional port.
 
     Raises InvalidRequestError, NotFoundError or PermissionDeniedError.
@@ -50,14 +57,22 @@ def check(reads: Reads, namespace: str, source: str, to: str, may_read: MayRead)
     if not 0 < len(source) <= _MAX_TEXT or not 0 < len(to) <= _MAX_TEXT:
         raise InvalidRequestError(f"from and to are required, with at most {_MAX_TEXT} characters")
     name, port = _split_port(to)
-    tracer = _Tracer(reads, namespace, may_read, port)
+    tracer = _Tracer(reads, namespace, may_read, port, closed)
     sources, targets = tracer.allocations(source), tracer.targets(name)
     paths = [tracer.path(one, target) for one in sources for target in targets]
     return NetworkCheck(allowed=all(one.allowed for one in paths), paths=paths)
 
 
 class _Tracer:
-    def __init__(self, reads: Reads, namespace: str, may_read: MayRead, port: int) -> None:
+    def __init__(
+        self,
+        reads: Reads,
+        namespace: str,
+        may_read: MayRead,
+        port: int,
+        closed: Sequence[policy.ClosedPorts],
+    ) -> None:
+        self._closed = closed
         self._reads = reads
         self._config = cluster_network(reads)
         self._namespace = namespace
@@ -262,6 +277,10 @@ class _Tracer:
             ):
                 return _passed("policy", "allowed")
             return _blocked("policy", f"nothing at {address} accepts connections from this job")
+        if any(row.blocks(source.profile, address, self._port) for row in self._closed):
+            return _blocked(
+                "policy", f"nothing at {address}:{self._port} accepts connections from this job"
+            )
         egress = source.profile.egress
         if egress is None:
             return _passed("egress", "not restricted")

@@ -174,7 +174,8 @@ def test_a_short_name_reaches_every_instance_on_an_undeclared_port_with_the_call
     wait(both_answered, "both instances to answer")
     [cluster.virtual] = resolve(cluster.web, "db")
     assert cluster.virtual.startswith("10.159.")
-    assert resolve(cluster.web, "db.alloc.nomad") == {cluster.db2.address, cluster.db3.address}
+    both = {cluster.db2.address, cluster.db3.address}
+    wait(lambda: resolve(cluster.web, "db.alloc.nomad") == both, "DNS to list both instances")
     assert resolve(cluster.web, "db.service.nomad") == {"10.88.0.12", "10.88.0.13"}
     assert not resolve(cluster.guest, "db")
     assert not resolve(cluster.guest, "db.default.virtual.nomad")

@@ -142,3 +142,14 @@ async def test_the_setting_turns_the_warning_into_an_error_for_teams(way):
             world, service_job("web", service, Namespace="team"), "require_declared_ports"
         )
         assert "gets no traffic" in (await world.register(service_job("web", service)))["Warnings"]
+
+
+async def test_tags_cannot_publish_the_agents_port_through_an_explicit_address():
+    async with running(ingress_tags=BOTH) as world:
+        node = await world.node()
+        await start(world, node, job("other", group={"Networks": PORTS}))
+        host = node.wanted()[0].allocated_resources.shared.ports[0].host_ip
+        service = {**EXPOSED["tags"], "Address": host, "PortLabel": "4646"}
+        await start(world, node, service_job("web", service))
+        assert [(row.address, row.port) for row in world.state.services()] == [(host, 4646)]
+        assert reached(await table(world, node)) == set()

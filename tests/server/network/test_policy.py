@@ -69,7 +69,11 @@ class Client:
     async def fetch(self, *, block=False):
         options = QueryOptions(min_index=int(block), wait_ns=30 * 10**9)
         request = EndpointsRequest(
-            since=self.view.index, mark=self.view.mark, options=options, **self.proof
+            since=self.view.index,
+            mark=self.view.mark,
+            closed_mark=self.view.closed_mark,
+            options=options,
+            **self.proof,
         )
         changes = await self.world.call(network_policy.ENDPOINTS, request)
         self.view = self.view.updated(changes)
@@ -77,10 +81,10 @@ class Client:
 
 
 @contextlib.asynccontextmanager
-async def two_clients():
+async def two_clients(**settings):
     attributes = {f"plugins.cni.version.{name}": "1.1.1" for name in PLUGINS}
     attributes |= {BACKEND_ATTRIBUTE: "vxlan", "nomad.service_discovery": "true"}
-    async with running(cluster_network=NETWORK) as world:
+    async with running(cluster_network=NETWORK, **settings) as world:
         await world.leader.server.core.propose(
             commands.NamespaceUpsert(namespaces=[Namespace(name="other")])
         )

@@ -1,0 +1,336 @@
+"""On a default two-host cluster, real connections between two teams' jobs match a model of network policy."""
+
+import contextlib
+import functools
+import hashlib
+import http.server
+import os
+import socket
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import psutil
+import pytest
+
+from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.runtime import libc
+from tests.support import two_teams
+from tests.support.compose_site import App, Site
+from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
+from tests.support.lan_hosts import lan, wait
+from tests.support.podman_service import private_podman
+from tests.support.real_cluster import SECOND, contained, group, job, on_node, shell
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+SEEDS = os.environ.get("NOMADPY_TEAM_SEEDS", "1,2").split(",")
+CIDR = "10.203.0.0/16"
+LAN_HOST = "10.88.0.1"
+MARKER = f"team-test-{os.getpid()}-"
+SETTLE_S = 40
+ECHO = (
+    "import socket\ns = socket.socket(2, 2)\ns.bind(('', 8080))\nwhile 1: s.sendto(*s.recvfrom(9))"
+)
+
+
+@contextlib.contextmanager
+def entered(host):
+    with open("/proc/thread-self/ns/net") as home, host.namespace.open() as there:
+        libc.setns(there.fileno(), libc.CLONE_NEWNET)
+        try:
+            yield
+        finally:
+            libc.setns(home.fileno(), libc.CLONE_NEWNET)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with lan() as add_host, contextlib.ExitStack() as stack:
+        first, second = add_host("h1", 11), add_host("h2", 12)
+        docker = PrivateDocker()
+        stack.callback(docker.remove)
+        with entered(first):
+            docker.start()
+            podman = stack.enter_context(private_podman())
+        import_image(docker.socket)
+        absent = f"unix://{docker.root}/absent.sock"
+        for host, sockets in ((first, (docker.endpoint, podman.endpoint)), (second, (absent,) * 2)):
+            host.configure(
+                f'plugin "docker" {{\n config {{ endpoint = "{sockets[0]}" }}\n}}\n'
+                f'plugin "podman" {{\n config {{ socket_path = "{sockets[1]}" }}\n}}\n'
+            )
+        first.init("-raw-exec")
+        stack.callback(first.stop)
+        api = first.api()
+        settings = {"AllowUnencrypted": True, "CIDR": CIDR}
+        api.put("/v1/network/configuration", api.get("/v1/network/configuration") | settings)
+        second.join(first, "-node", "h2", "-raw-exec")
+        wait(
+            lambda: sum(bool(n["Backend"]) for n in api.get("/v1/network/status")["Nodes"]) == 2,
+            "both nodes to join",
+        )
+        api.put("/v1/namespace/a", {"Name": "a"})
+        api.put(
+            "/v1/namespace/b", {"Name": "b", "Capabilities": {"DisabledNetworkModes": ["host"]}}
+        )
+        yield SimpleNamespace(api=api, site=Site(first, docker, docker))
+        for stub in api.get("/v1/jobs", namespace="*"):
+            api.delete(f"/v1/job/{stub['ID']}", namespace=stub["Namespace"])
+        wait(lambda: not live_jobs(api), "all jobs to stop")
+
+
+def live_jobs(api):
+    allocs = api.get("/v1/allocations", namespace="*")
+    return {stub["JobID"] for stub in allocs if stub["ClientStatus"] in ("pending", "running")}
+
+
+def allocation(cluster, team, name, *statuses):
+    def look():
+        stubs = cluster.api.get(f"/v1/job/{name}/allocations", namespace=team)
+        return next((stub for stub in stubs if stub["ClientStatus"] in (*statuses, "failed")), None)
+
+    stub = wait(look, f"{name} to be {statuses}")
+    assert stub["ClientStatus"] in statuses, events(stub)
+    return cluster.api.get(f"/v1/allocation/{stub['ID']}", namespace=team)
+
+
+def events(alloc):
+    return str([event["DisplayMessage"] for event in alloc["TaskStates"]["main"]["Events"]])
+
+
+def network_of(name):
+    """The namespace that the task's process is really in, whatever its job says."""
+    for process in psutil.process_iter(["cmdline"]):
+        if MARKER + name in (process.info["cmdline"] or ()):
+            return f"/proc/{process.pid}/ns/net"
+    return None
+
+
+def gateway_of(alloc):
+    return alloc["NetworkStatus"]["Address"].rpartition(".")[0] + ".1"
+
+
+def serves(network, address, port, name):
+    with socket_in(network, socket.AF_INET, socket.SOCK_STREAM) as sock:
+        sock.settimeout(2)
+        try:
+            sock.connect((address, port))
+            sock.sendall(f"GET / HTTP/1.0\r\nHost: {name}.test\r\n\r\n".encode())
+            with sock.makefile("rb") as response:
+                return response.read().endswith(f"\r\n\r\n{name}\n".encode())
+        except OSError:
+            return False
+
+
+def paths(caller, target, allocs, apps):
+    """Yield each way to dial the target."""
+    alloc = allocs[target.name]
+    if not target.on_host:
+        yield "direct", alloc["NetworkStatus"]["Address"], 9000 + target.number
+    for port in alloc["AllocatedResources"]["Shared"]["Ports"] or ():
+        yield "node_port", port["HostIP"], port["Value"]
+    bridged = caller.mode == "bridge" and not caller.on_host
+    proxy = gateway_of(allocs[caller.name]) if bridged else "127.0.0.1"
+    if target in two_teams.upstreams_of(caller, apps):
+        yield "upstream", "127.0.0.1", target.proxy_port
+    elif target.exposure in ("proxy", "published"):
+        yield target.exposure, proxy, target.proxy_port
+    elif target.exposure == "ingress":
+        yield "ingress", proxy, 80
+    elif target.exposure == "host_name" and bridged and caller.team == target.team:
+        yield "host_name", proxy, 443
+
+
+@pytest.fixture(params=SEEDS)
+def apps(cluster, request):
+    generated = two_teams.generate(int(request.param))
+    accepted = list(filter(two_teams.is_accepted, generated))
+    for app in generated:
+        body = {"Job": two_teams.job_of(app, accepted, MARKER)}
+        if app in accepted:
+            cluster.api.put("/v1/jobs", body)
+        else:
+            with pytest.raises(Exception, match="which bypasses"):
+                cluster.api.put("/v1/jobs", body)
+    yield accepted
+    for app in accepted:
+        cluster.api.delete(f"/v1/job/{app.name}", namespace=app.team)
+    wait(lambda: not live_jobs(cluster.api) & {app.name for app in accepted}, "the jobs to stop")
+
+
+def test_connections_match_the_model(cluster, apps):
+    allocs = {app.name: allocation(cluster, app.team, app.name, "running") for app in apps}
+    networks = {name: wait(functools.partial(network_of, name), name) for name in allocs}
+    cases = [
+        (caller, target, *path)
+        for caller in apps
+        for target in apps
+        if target.exposure and caller != target
+        for path in paths(caller, target, allocs, apps)
+    ]
+    allowed = [case for case in cases if two_teams.may_reach(*case[:3])]
+    blocked = [case for case in cases if case not in allowed]
+    print(f"{len(apps)} jobs, {len(allowed)} allowed and {len(blocked)} blocked paths")
+
+    def connected(cases):
+        with ThreadPoolExecutor(16) as pool:
+            results = pool.map(lambda c: serves(networks[c[0].name], *c[3:], c[1].name), cases)
+            return [case for case, result in zip(cases, results, strict=True) if result]
+
+    # Once the allowed paths work, a blocked one cannot pass merely because its target is still starting.
+    deadline = time.monotonic() + SETTLE_S
+    while allowed and time.monotonic() < deadline:
+        working = connected(allowed)
+        allowed = [case for case in allowed if case not in working]
+    wrong = [f"blocked: {case}" for case in allowed] + [f"open: {c}" for c in connected(blocked)]
+    assert not wrong, "\n".join(wrong)
+
+
+def submit(cluster, name, task, *, team="a", node="h1", policy=None, **fields):
+    once = {
+        "Networks": [{"Mode": "bridge"}],
+        "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
+        "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
+    }
+    spec = job(name, group(task, **once | fields), kind="batch", Constraints=[on_node(node)])
+    cluster.api.put("/v1/jobs", {"Job": spec | {"Namespace": team, "NetworkPolicy": policy}})
+
+
+@pytest.fixture(scope="module")
+def private(cluster):
+    """The address of an isolated job on h1 that serves a page, a Git repository and UDP echoes."""
+    script = (
+        "cd $NOMAD_TASK_DIR; echo private > index.html; git init -q; git add .; "
+        "git -c user.name=t -c user.email=t@example.org commit -qm t; git update-server-info; "
+        f'{sys.executable} -S -c "{ECHO}" & exec busybox httpd -f -p 8080'
+    )
+    port = {"Label": "http", "Value": 18080, "To": 8080}
+    submit(
+        cluster,
+        "private",
+        shell(script),
+        team="b",
+        policy={"Isolate": True, "AllowFrom": ["a/friend", "a/udp-friend", "a/relay-friend"]},
+        Networks=[{"Mode": "bridge", "ReservedPorts": [port]}],
+        Services=[
+            {"Name": "echo", "PortLabel": "http", "Proxy": {"Port": 7900, "Protocol": "udp"}}
+        ],
+    )
+    wait(lambda: serves("", "10.88.0.11", 18080, "private"), "the port to be open to the LAN")
+    return allocation(cluster, "b", "private", "running")["NetworkStatus"]["Address"]
+
+
+class Redirect(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(302)
+        self.send_header("Location", f"http://10.88.0.11:18080{self.path}")
+        self.end_headers()
+
+
+def test_artifacts_reach_only_what_their_task_can(cluster, private):
+    mapped = "http://10.88.0.11:18080"
+    checksum = hashlib.sha256(b"private\n").hexdigest()
+    sources = {
+        "direct": f"http://{private}:8080/index.html",
+        "mapped": f"{mapped}/index.html",
+        "cached": f"{mapped}/index.html?checksum=sha256:{checksum}",
+        "redirect": f"http://{LAN_HOST}:8000/index.html",
+        "git": f"git::{mapped}/.git",
+        "s3": f"s3::{mapped}/.git/HEAD",
+    }
+
+    def downloads(*names):
+        rows = [{"GetterSource": sources[name], "RelativeDest": f"local/{name}"} for name in names]
+        return shell("true", Artifacts=rows)
+
+    with http.server.ThreadingHTTPServer((LAN_HOST, 8000), Redirect) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            submit(cluster, "friend", downloads(*sources), node="h2")
+            allocation(cluster, "a", "friend", "complete")
+            for name in sources:
+                submit(cluster, name, downloads(name), node="h2")
+            submit(cluster, "offline", downloads("mapped"), Networks=[{"Mode": "none"}])
+            for name in (*sources, "offline"):
+                reason = {"git": "connect", "offline": "no network"}.get(name, "network policy")
+                assert reason in events(allocation(cluster, "a", name, "failed"))
+        finally:
+            server.shutdown()
+
+
+def test_an_isolated_job_cannot_be_named_as_an_image_registry(cluster, private):
+    for number, registry in enumerate((f"{private}:8080", "10.88.0.11:18080", "localhost:18080")):
+        submit(cluster, f"pull{number}", contained(f"{registry}/app:1", "true"))
+        assert "policy blocks" in events(allocation(cluster, "a", f"pull{number}", "failed"))
+
+
+@pytest.mark.usefixtures("private")
+def test_a_group_without_a_network_cannot_check_the_hosts_ports(cluster):
+    check = {"Type": "http", "Path": "/", "Interval": SECOND, "Timeout": SECOND}
+    service = {"Name": "checker", "PortLabel": "18080", "Checks": [check]}
+    submit(cluster, "checker", shell("sleep 600"), Networks=[{"Mode": "none"}], Services=[service])
+    path = f"/v1/client/allocation/{allocation(cluster, 'a', 'checker', 'running')['ID']}/checks"
+    [result] = wait(
+        lambda: [
+            c for c in cluster.api.get(path, namespace="a").values() if c["Status"] != "pending"
+        ],
+        "the check to run",
+    )
+    assert "does not belong to this allocation" in result["Output"]
+
+
+@pytest.mark.usefixtures("private")
+def test_udp_follows_the_same_rules(cluster):
+    def echoes(name):
+        alloc = allocation(cluster, "a", name, "running")
+        network, replies = f"/run/nomadpy/network/{alloc['ID']}/netns", 0
+        for address in (("10.88.0.11", 18080), (gateway_of(alloc), 7900)):
+            sock = socket_in(network, socket.AF_INET, socket.SOCK_DGRAM)
+            with sock, contextlib.suppress(OSError):
+                sock.settimeout(2)
+                sock.sendto(b"x", address)
+                replies += sock.recv(9) == b"x"
+        return replies
+
+    for name in ("udp-friend", "udp-stranger"):
+        submit(cluster, name, shell("sleep 600"), node="h2")
+    wait(lambda: echoes("udp-friend") == 2, "both paths to work")
+    assert echoes("udp-stranger") == 0
+
+
+@pytest.mark.usefixtures("private")
+def test_a_service_address_cannot_publish_another_teams_port(cluster):
+    for name, port in (("relay-stranger", 7901), ("relay-friend", 7902)):
+        proxy = {"Port": port, "Publish": True}
+        service = {"Name": name, "Address": "10.88.0.11", "PortLabel": "18080", "Proxy": proxy}
+        submit(cluster, name, shell("sleep 600"), Services=[service])
+        wait(functools.partial(cluster.api.get, f"/v1/service/{name}", namespace="a"), name)
+    wait(lambda: serves("", "10.88.0.12", 7902, "private"), "the permitted relay")
+    assert not serves("", "10.88.0.12", 7901, "private")
+
+
+def test_what_a_stack_publishes_stays_open_to_other_teams(cluster, tmp_path):
+    web = {
+        "image": IMAGE,
+        "init": True,
+        "restart": "always",
+        "command": ["sh", "-c", "echo shop > /index.html; httpd -p 81 -h /; httpd -f -p 80 -h /"],
+        "ports": ["8090:80", {"target": 81, "published": 8091, "mode": "host"}],
+        "labels": {
+            "traefik.enable": "true",
+            "traefik.http.routers.shop.rule": "Host(`shop.test`)",
+            "traefik.http.services.shop.loadbalancer.server.port": "80",
+        },
+    }
+    app = App(cluster.site, tmp_path / "shop")
+    app.define({"web": web})
+    app.cli("up")
+    assert cluster.api.get("/v1/job/shop-web")["NetworkPolicy"]["Isolate"]
+    submit(cluster, "customer", shell("sleep 600"), node="h2")
+    alloc = allocation(cluster, "a", "customer", "running")
+    for network in ("", f"/run/nomadpy/network/{alloc['ID']}/netns"):
+        for port in (8090, 8091, 80):
+            wait(functools.partial(serves, network, "10.88.0.11", port, "shop"), f"port {port}")

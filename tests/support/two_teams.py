@@ -1,0 +1,143 @@
+"""Generate jobs for two teams from a seed, and model who may reach whom. Team `b` may not use the host's network."""
+
+import itertools
+import random
+from dataclasses import dataclass
+
+from tests.support.docker_daemon import IMAGE
+from tests.support.real_cluster import group, job, on_node, shell
+
+CONTAINERS = ("docker", "podman")
+DRIVERS = ("raw_exec", "exec", *CONTAINERS)
+PORT_STYLES = ("static", "dynamic", "numeric")
+EXPOSURES = ("upstream", "proxy", "host_name", "published", "ingress")
+
+
+@dataclass(kw_only=True)
+class App:
+    """A job that serves its name over HTTP, and calls all others. mode: "" for no network block."""
+
+    name: str
+    number: int
+    team: str
+    node: str
+    driver: str
+    mode: str
+    task_mode: str = ""
+    port_style: str = ""
+    exposure: str = ""
+    isolate: bool = False
+    allow_from: tuple = ()
+    no_egress: bool = False
+
+    @property
+    def on_host(self):
+        return self.mode in ("", "host") or self.task_mode == "host"
+
+    @property
+    def proxy_port(self):
+        return 7000 + self.number
+
+
+def is_accepted(app):
+    return not app.on_host or not (app.team == "b" or app.isolate or app.no_egress)
+
+
+def may_reach(caller, target, path):
+    if caller.on_host:
+        return True
+    if caller.mode == "none" or (path == "node_port" and caller.no_egress):
+        return False
+    listed = {f"{caller.team}/{caller.name}", f"{caller.team}/*"} & set(target.allow_from)
+    if listed or path in ("published", "ingress"):
+        return True
+    return not target.isolate and (path != "direct" or caller.team == target.team)
+
+
+def generate(seed):
+    """Every seed has each exposure with and without `isolate`, and each driver in each network mode."""
+    rng, apps = random.Random(seed), []
+    drivers = itertools.cycle(rng.sample(DRIVERS, len(DRIVERS)))
+    styles = itertools.cycle(rng.sample(PORT_STYLES, len(PORT_STYLES)))
+
+    def add(driver, mode, **fields):
+        node = "h1" if driver in CONTAINERS else rng.choice(("h1", "h2", "h2", "h2"))
+        identity = {
+            "name": f"s{seed}-app{len(apps)}",
+            "number": len(apps),
+            "team": rng.choice("ab"),
+        }
+        apps.append(App(**identity, node=node, driver=driver, mode=mode, **fields))
+
+    for isolate, exposure in itertools.product((True, False), EXPOSURES):
+        fields = {"isolate": isolate, "no_egress": rng.random() < 0.25}
+        add(next(drivers), "bridge", port_style=next(styles), exposure=exposure, **fields)
+    entries = ["a/*", "b/*", *(f"{app.team}/{app.name}" for app in apps)]
+    for app in apps:
+        app.allow_from = tuple(rng.sample(entries, rng.randrange(3)))
+    for driver in DRIVERS:
+        task_mode = "host" * (driver in CONTAINERS)
+        style, exposure = rng.choice(PORT_STYLES[:2]), rng.choice(EXPOSURES)
+        add(driver, "host", task_mode=task_mode, port_style=style, exposure=exposure)
+        add(driver, "", task_mode=task_mode)
+        add(driver, "none")
+        if task_mode:
+            add(driver, "bridge", task_mode=task_mode, no_egress=rng.random() < 0.5)
+    return apps
+
+
+def upstreams_of(app, apps):
+    """Restricted lookups keep upstreams within a team."""
+    if app.mode != "bridge" or app.on_host:
+        return []
+    return [peer for peer in apps if peer.exposure == "upstream" and peer.team == app.team]
+
+
+def job_of(app, apps, marker):
+    """marker: identifies the task's process."""
+    declared = app.port_style in ("static", "dynamic")
+    port = "$NOMAD_PORT_http" if declared else 9000 + app.number
+    task = shell(
+        f"cd $NOMAD_TASK_DIR; echo {app.name} > index.html; "
+        f"exec busybox httpd -f -p {port} -r {marker}{app.name}",
+        Driver=app.driver,
+        Resources={"CPU": 50, "MemoryMB": 32},
+    )
+    if app.driver in CONTAINERS:
+        task["Config"] |= {"image": IMAGE, "network_mode": app.task_mode}
+    network = {"Mode": app.mode}
+    mapping = {"Label": "http", "To": 0 if app.on_host else 9000 + app.number}
+    if app.port_style == "static":
+        network["ReservedPorts"] = [{**mapping, "Value": 15000 + app.number}]
+    elif declared:
+        network["DynamicPorts"] = [mapping]
+    names = [f"{app.name}.test"]
+    blocks = {
+        "upstream": {},
+        "proxy": {"Proxy": {"Port": app.proxy_port}},
+        "host_name": {"Proxy": {"HostNames": names}},
+        "published": {"Proxy": {"Port": app.proxy_port, "Publish": True}},
+        "ingress": {"Ingress": {"HostNames": names, "Redirect": False}},
+    }
+    services = []
+    if app.exposure:
+        address = {"PortLabel": "http" if declared else str(port)}
+        services.append({"Name": app.name, **address, **blocks[app.exposure]})
+    if targets := upstreams_of(app, apps):
+        rows = [
+            {"DestinationName": peer.name, "LocalBindPort": peer.proxy_port} for peer in targets
+        ]
+        connect = {"SidecarService": {"Proxy": {"Upstreams": rows}}}
+        services.append({"Name": f"{app.name}-out", "Connect": connect})
+    policy = {
+        "Isolate": app.isolate,
+        "AllowFrom": list(app.allow_from),
+        "Egress": {"Allow": []} if app.no_egress else None,
+    }
+    return job(
+        app.name,
+        group(task, Networks=[network] if app.mode else [], Services=services),
+        Namespace=app.team,
+        Constraints=[on_node(app.node)],
+        NetworkPolicy=policy if any(policy.values()) else None,
+    )
