@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -48,23 +49,38 @@ async def report_changes(parts: TemplateParts, subject: HookedTask, state: HookS
             for secret, wanted in inputs:
                 if known.get(wanted) is None:
                     continue
-                digest = _digest(memory, subject, secret, _items(secret, known[wanted]))
+                items = _items(secret, known[wanted])
+                digest = _digest(memory, subject, secret, items)
                 if digest not in (
                     memory.outputs.get(secret.name),
                     memory.reported.get(secret.name),
                 ):
-                    subject.say(
-                        f'Secret "{secret.name}" changed; a deployment will apply the change',
-                        kind=KIND,
-                        details={
-                            VERSION: str(subject.alloc.job.version if subject.alloc.job else 0)
-                        },
-                    )
+                    _report(subject, secret, items)
                 memory.reported[secret.name] = digest
             # If this fails, a restarted agent only repeats the report.
             with contextlib.suppress(SetupError):
                 await state.save(saved_state.encode(memory))
             await upcoming.wait()
+
+
+def _report(subject: HookedTask, secret: Secret, items: dict[str, str]) -> None:
+    """Request a deployment, unless the replacement could not start."""
+    task = subject.task
+    required = re.findall(
+        rf"(?<!\$)\$\{{secret\.{re.escape(secret.name)}\.([\w.-]+)\}}",
+        msgspec.json.encode([task.env, task.config, task.user]).decode(),
+    )
+    if missing := sorted(set(required) - items.keys()):
+        subject.say(
+            f'Secret "{secret.name}" no longer has {", ".join(missing)}. The task keeps its current'
+            " values, but cannot start again until that is restored"
+        )
+        return
+    subject.say(
+        f'Secret "{secret.name}" changed; a deployment will apply the change',
+        kind=KIND,
+        details={VERSION: str(subject.alloc.job.version if subject.alloc.job else 0)},
+    )
 
 
 def _watched(subject: HookedTask) -> list[Secret]:

@@ -114,7 +114,12 @@ def killing(now_ns: int, timeout_ns: int, reason: str = "") -> TaskEvent:
 def killed(now_ns: int, error: str = "") -> TaskEvent:
     """The task was stopped as requested."""
     details = {"kill_error": error} if error else {}
-    return _event("Killed", now_ns, error or "Task successfully killed", details, kill_error=error)
+    text = (
+        f"Task killed after an earlier attempt failed: {error}"
+        if error
+        else "Task successfully killed"
+    )
+    return _event("Killed", now_ns, text, details, kill_error=error)
 
 
 def restarting(now_ns: int, delay_ns: int, reason: str) -> TaskEvent:

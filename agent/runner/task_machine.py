@@ -163,6 +163,11 @@ class TaskMachine:
             case ReadyToStop():
                 return self._on_ready_to_stop(now_ns)
             case StopFailed(message=message):
+                if not self._kill_error and self.phase in LIVE:
+                    text = (
+                        f"Failed to stop the task, which may still be running; retrying: {message}"
+                    )
+                    self._add(events.driver_message(now_ns, text))
                 self._kill_error = message
                 return []
             case TimerFired():

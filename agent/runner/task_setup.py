@@ -279,10 +279,14 @@ def _check_secrets(environment: TaskEnvironment, task: Task) -> None:
     """Raise SetupError for a secret that does not exist: a task must not start with the placeholder as its password."""
     for name in environment.unknown([task.env, task.config, task.user]):
         if name.startswith("secret."):
-            raise SetupError(
-                f"${{{name}}} is undefined: the task has no matching `secret` block, or its variable "
-                "has no such item"
+            block, _, item = name.removeprefix("secret.").partition(".")
+            paths = {secret.name: secret.path for secret in task.secrets or []}
+            cause = (
+                f'"{paths[block]}" has no item "{item}"'
+                if block in paths
+                else f'the task has no `secret "{block}"` block'
             )
+            raise SetupError(f"${{{name}}} is undefined: {cause}")
 
 
 def unknown_names(environment: TaskEnvironment, task: Task) -> str:

@@ -42,8 +42,8 @@ from nomadpy.daemon.setup.client_settings import network_settings
 from nomadpy.daemon.setup.devices import driver_plugins
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.data_dir_lock import lock_data_dir
-from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.data_dir_lock import is_locked, lock_data_dir
+from nomadpy.runtime.errors import ConfigError, DefiniteError
 
 _COMMAND_TIMEOUT_S = 60.0
 _LEASES = "/var/lib/cni/networks"
@@ -56,6 +56,10 @@ def clean_up(config: Config, report: Report, *, force: bool) -> None:
     """Raises NomadError if the agent is running, if tasks are running without `force`, or if a step fails."""
     alloc_dir = config.client.alloc_dir
     client_state = Path(config.client.state_dir)
+    if is_locked(config.data_dir):
+        raise ConfigError(
+            f"data_dir {config.data_dir} is in use by another agent. Stop it, and run this command again."
+        )
     with contextlib.closing(lock_data_dir(Path(config.data_dir))):
         if running := shutdown.running_tasks(alloc_dir):
             if not force:

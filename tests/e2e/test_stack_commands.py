@@ -118,6 +118,9 @@ def test_a_second_writer_needs_consent(shop):
     assert "Read-only file system" in shop.cli("stack", "run", "-read-only", *write, status=1)
     shop.cli("stack", "run", "-share-volumes", *write)
     assert shop.sh("db", "ls /data") == "row"
+    shop.cli("job", "stop", "shop-db")
+    shop.cli("stack", "run", *write)
+    shop.cli("job", "start", "shop-db")
 
 
 @pytest.mark.long

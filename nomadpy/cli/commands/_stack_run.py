@@ -25,6 +25,7 @@ from nomadpy.stacks._one_off import Overrides, Service, exclusive_mounts, one_of
 from nomadpy.stacks.apply import listed_jobs
 from nomadpy.stacks.requests import Row, find
 
+_STOP_WAIT_NS = 120_000_000_000
 _LIVE = ("pending", "running", "unknown")
 _QUIET_NS = 5 * 10**9
 _PLACEMENT_NS = 15 * 10**9
@@ -118,6 +119,18 @@ def _check_no_writer(call: Call, service: Service, allocs: list[Row]) -> None:
     job_id, namespace = service.job["ID"], service.job["Namespace"]
     # A crashed service that is not dead will be restarted.
     is_active = service.job["Status"] != "dead" and service.group["Count"] > 0
+    if not is_active and _are_stopping(allocs):
+        warn(one_line(f'Waiting for job "{job_id}" to stop'))
+        for latest, elapsed_ns in _watch(call.client, service.job):
+            allocs = [alloc for alloc in latest if alloc["TaskGroup"] == service.group["Name"]]
+            if not _are_stopping(allocs):
+                break
+            if elapsed_ns > _STOP_WAIT_NS:
+                raise CliError(
+                    one_line(
+                        f'The command did not run: job "{job_id}" is still stopping. Retry once it has stopped.'
+                    )
+                )
     if (is_active and service.job["Type"] == "service") or any(
         alloc["ClientStatus"] in _LIVE for alloc in allocs
     ):
@@ -132,6 +145,12 @@ def _check_no_writer(call: Call, service: Service, allocs: list[Row]) -> None:
             + "\nAdd -read-only, or -share-volumes if two writers are safe (as for uploads, but not "
             f"for a database's files), or first run: {stop}"
         )
+
+
+def _are_stopping(allocs: list[Row]) -> bool:
+    return any(
+        alloc["ClientStatus"] in _LIVE and alloc["DesiredStatus"] != "run" for alloc in allocs
+    )
 
 
 def _watch(client: Client, job: Row) -> Iterator[tuple[list[Row], int]]:

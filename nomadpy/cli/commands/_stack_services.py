@@ -21,7 +21,7 @@ from nomadpy.cli.core.flags import Options, UsageError, number
 from nomadpy.cli.core.hints import proposed
 from nomadpy.importers.model import slug
 from nomadpy.models.nodes.host_volume import index_of
-from nomadpy.stacks._one_off import Service
+from nomadpy.stacks._one_off import Service, exclusive_mounts
 from nomadpy.stacks.requests import find, live_allocations, tasks_of
 
 _BUFFERED_CHUNKS = 64
@@ -82,7 +82,8 @@ def exec_(call: Call) -> int:
         and index in (None, index_of(alloc["Name"]))
     ]
     if not running:
-        words = [*call.operands[:2], "COMMAND"]
+        flags = ["-read-only"] if exclusive_mounts(Service(job, group, task)) else []
+        words = [*flags, *call.operands[:2], "COMMAND"]
         hint = proposed(call.client.settings, "stack run", words, namespace=job["Namespace"])
         raise CliError(
             f'Service "{call.operand(1)}" has no running instance'

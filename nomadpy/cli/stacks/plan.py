@@ -95,7 +95,7 @@ class Plan:
         ]
         if not losses or self._call.options.on(ALLOW_DATA_LOSS.name):
             return
-        lines = ["No changes were made, because services would lose data:"]
+        lines = ["No changes were made, because services would lose data or access to it:"]
         for loss in losses:
             lines.append(f"  {loss.job}: {loss}")
             if isinstance(loss, Discarded):

@@ -11,6 +11,7 @@ from functools import partial
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.stacks import local_docker
 from nomadpy.cli.stacks.data_images import DataImages
@@ -71,8 +72,14 @@ class Seeding:
                     delete_volume(self._client, volume)
                     say(f'Deleted the incomplete volume "{volume["Name"]}"')
                 except CliError:
+                    delete = proposed(
+                        self._client.settings,
+                        "volume delete",
+                        ["-type=host", volume["ID"]],
+                        namespace=self._namespace,
+                    )
                     warn(
-                        f'The volume "{volume["Name"]}" is incomplete and will not be used. Delete it.'
+                        f'The volume "{volume["Name"]}" is incomplete and will not be used. To delete it, run: {delete}'
                     )
 
     def _set_origins(self, origins: dict[str, str]) -> None:

@@ -53,6 +53,21 @@ async def test_each_change_of_a_used_item_is_reported_once_across_agent_restarts
     assert "mistyped" not in f"{world.servers.reports} {await world.state.allocs()}"
 
 
+@pytest.mark.parametrize("name", ["variable block", "vault block"])
+async def test_removing_a_required_item_warns_and_does_not_replace_the_task(name):
+    world, alloc = TemplateWorld(), allocation(TASKS[name])
+    async with world.running(vault=VAULT):
+        world.shelf.put(VARIABLE, password="correct")
+        world.servers.want(alloc)
+        for items in ({"pasword": "new"}, {"password": "correct"}):
+            await asyncio.sleep(60)
+            world.shelf.put(VARIABLE, **items)
+        await asyncio.sleep(60)
+    assert "no longer has password" in str(world.servers.reported[alloc.id])
+    assert KIND not in kinds(world.servers.reported[alloc.id])
+    assert world.starts() == 1
+
+
 async def test_a_block_without_change_mode_is_not_watched():
     world = TemplateWorld()
     world.shelf.put(VARIABLE, password="correct")

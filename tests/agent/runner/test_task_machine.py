@@ -90,6 +90,15 @@ def test_a_restart_waits_for_its_delay_and_a_quarter_at_most() -> None:
     assert it.handle(messages.TimerFired(), NOW) == [messages.Prepare()]
 
 
+def test_a_failed_stop_is_reported_once_while_the_task_still_runs():
+    it = running()
+    leave(it, messages.Kill())
+    for _ in range(3):
+        it.handle(messages.StopFailed(message="Docker is down"), NOW)
+    assert (it.state.state, shape(it)[-2:]) == ("running", ["Killing", "Driver"])
+    assert "may still be running; retrying: Docker is down" in it.state.events[-1].display_message
+
+
 def test_a_user_restart_leaves_the_recorded_trail() -> None:
     it = running()
     stop = leave(it, messages.Restart(reason="User requested task to restart"))
