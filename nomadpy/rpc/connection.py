@@ -372,7 +372,7 @@ class Connection:
                 and len(reply.body) > LARGE_BYTES
                 and reply.last_contact_ms >= 0
             ):
-                # Encoding copies the body, which many blocking queries may share, so large reads take turns.
+                # Encoding copies the body, which many blocking queries may share, so large reads run one at a time.
                 with RESPONSES.hold(reply.body, self) as shared:
                     reply = msgspec.structs.replace(reply, body=shared)
                     async with self._large_reply_turn:

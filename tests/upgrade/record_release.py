@@ -1,7 +1,7 @@
 """Let a release write a data folder, and keep it with what its API told: record_release.py SOURCE NAME.
 
 SOURCE is a folder with the release's packages (`git archive COMMIT nomadpy agent | tar -x -C SOURCE`). The result,
-recorded/NAME.tar.xz, holds the data folder, a saved snapshot, CSI storage and told.json.
+recorded/NAME.tar.xz, holds the data directory, a saved snapshot, CSI storage and told.json.
 Everything in it, keys included, was made for it.
 """
 
