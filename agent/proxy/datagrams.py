@@ -8,7 +8,7 @@ import socket
 import struct
 from collections.abc import Callable
 
-from nomadpy.agent.proxy.client_address import can_preserve, dial_as
+from nomadpy.agent.proxy.namespace_sockets import can_preserve, dial_as
 from nomadpy.agent.proxy.services import Service
 from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector

@@ -126,6 +126,20 @@ class HostVolumes:
             )
         return self._records[volume_id]
 
+    @asynccontextmanager
+    async def without_size_limit(self, record: VolumeRecord) -> AsyncIterator[None]:
+        """Lift an unused volume's project quota. If the agent dies meanwhile, its next start sets it again."""
+        if record.id not in self._has_project_quota:
+            yield
+            return
+        try:
+            await self._set_limit(record, 0)
+            yield
+        finally:
+            latest = self._records.get(record.id, record)
+            await self._set_limit(latest, declared_size(latest))
+            self._changed()
+
     def attributes(self) -> dict[str, str]:
         """Return the node attributes for its plugins, and for each volume's usage and size enforcement."""
         attributes = {

@@ -82,6 +82,9 @@ async def check(home):
         await volumes.meter.refresh()
         # A full volume is not a full disk.
         assert [usage.disk.free > 100 * MIB for usage in volumes.meter.usages()] == [True] * 4
+        async with volumes.without_size_limit(volumes.available("new")):
+            assert probe(volumes, "new")[1] == 8
+        assert probe(volumes, "new") == ("project-quota", 2)
         await create(volumes, "new", 5)
         assert probe(volumes, "new") == ("project-quota", 5)
     async with client(state, home, enforce=False) as volumes:

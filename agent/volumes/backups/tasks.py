@@ -135,7 +135,9 @@ class BackupTasks:
                 if request.kind == "backup":
                     backup_id = await self._back_up(record, path, request)
                     return VolumeTaskReply(done=True, backup_id=backup_id)
-                await self._restore(record, path, request.backup_id)
+                # The volume holds both the current and the restored files until they are swapped.
+                async with self._volumes.without_size_limit(record):
+                    await self._restore(record, path, request.backup_id)
                 return VolumeTaskReply(done=True, backup_id=request.backup_id)
         except (NomadError, OSError, RecursionError) as error:
             log.error("volume operation failed", volume_id=record.id, error=str(error))
