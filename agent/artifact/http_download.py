@@ -37,7 +37,7 @@ _CONFINED_CONNECT_S = 15.0
 """Network policy drops packets, so a blocked connection can only time out."""
 _NAMESPACE = contextvars.ContextVar("namespace", default="")
 """The current request's network namespace. The HTTP client gives its socket factory nothing but the address."""
-_POLICY_HINT = ". Downloads use the group's network, so network policy must allow the connection"
+_POLICY_HINT = ". Downloads use the group's network, so network policy must allow the connection: check this job's `egress { allow }` and the server's `allow_from`"
 _MOVED = (301, 302, 303, 307, 308)
 _PASSING = (408, 425, 429)
 """HTTP errors that may succeed on retry."""

@@ -83,9 +83,13 @@ async def _run(
         network = host_network(config)
         node = build(config)
     except OSError as cause:
-        raise DefiniteError(
-            f"cannot access a file or directory that the agent needs: {cause}"
-        ) from cause
+        message = f"cannot access a file or directory that the agent needs: {cause}"
+        if config.client.enabled and "no space left" in message.lower():
+            message += (
+                "\nIf a task keeps filling the disk, `nomadpy node cleanup -force` stops all of this"
+                " host's tasks and keeps their volumes."
+            )
+        raise DefiniteError(message) from cause
     _say("==> nomadpy agent configuration:\n")
     width = max(len(name) for name, _ in describe(node))
     for name, value in describe(node):

@@ -29,9 +29,9 @@ def lock_data_dir(home: Path) -> IO[str]:
             f"agent{f', process {holder}' if holder else ''}; stop that agent, or use a different "
             "data_dir"
         ) from cause
-    file.truncate(0)
-    file.write(f"{os.getpid()}\n")
-    file.flush()
+    # The PID only improves an error message, and `node cleanup` must get the lock on a full disk.
+    with contextlib.suppress(OSError):
+        file.truncate(os.pwrite(file.fileno(), f"{os.getpid()}\n".encode(), 0))
     return file
 
 

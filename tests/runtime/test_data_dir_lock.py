@@ -38,3 +38,11 @@ def test_a_killed_holder_gives_the_directory_back(tmp_path: Path) -> None:
 def test_the_lock_file_is_readable_by_its_owner_only(tmp_path: Path) -> None:
     lock_data_dir(tmp_path).close()
     assert (tmp_path / LOCK_FILE).stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.real_time
+def test_the_lock_can_be_taken_on_a_full_disk(tmp_path):
+    lock = "import pathlib, nomadpy.runtime.data_dir_lock as m; f = m.lock_data_dir(pathlib.Path()); print(m.is_locked('.')); f.close()"
+    script = 'mount -t tmpfs -o size=4k full "$1" && cd "$1" && echo > filler && "$2" -c "$3"'
+    command = ["unshare", "-rm", "sh", "-c", script, "-", tmp_path, sys.executable, lock]
+    assert subprocess.check_output(command, text=True) == "True\n"

@@ -26,7 +26,9 @@ def network_policy_errors(job: Job) -> list[str]:
         if len(entries) > MAX_ENTRIES
     ]
     if not sources and policy.egress is None and not policy.isolate:
-        problems.append("the block has no effect: set allow_from or add an egress block")
+        problems.append(
+            "the block has no effect: set isolate or allow_from, add an egress block, or remove it"
+        )
     problems += [
         f'allow_from entries must have the form "NAMESPACE/JOB", "NAMESPACE/*" or "*"; got '
         f"{go_quote(entry)}. Jobs in the same namespace can connect unless isolate is set"

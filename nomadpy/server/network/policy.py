@@ -88,6 +88,7 @@ class NetworkPolicies:
                 request.flags.get("to", ""),
                 lambda name: granted(context.needs, context.principal.rights, name),
                 self._closed_ports(snapshot)[1],
+                strict=self._core.settings.strict_network_policy,
             )
             return Found(index=snapshot.table_index(ALLOC_ENDPOINTS.name), value=result)
 

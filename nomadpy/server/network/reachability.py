@@ -18,11 +18,13 @@ from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, gateway_of
 from nomadpy.models.network.policy import AllocEndpoint, CheckedPath, CheckStep, NetworkCheck
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
+from nomadpy.server.network._proxy_policy import ProxyPolicy
 from nomadpy.state.engine.table import prefixed, select
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALLOC_ENDPOINTS, ALLOCS, SERVICES, VIRTUAL_ADDRESSES
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.node_subnets import cluster_network, contains, node_subnet
+from nomadpy.state.tables.proxies import table_of
 from nomadpy.state.tables.virtual_addresses import virtual_address
 
 MAX_ALLOCATIONS = 10
@@ -49,15 +51,17 @@ def check(
     to: str,
     may_read: MayRead,
     closed: Sequence[policy.ClosedPorts] = (),
+    *,
+    strict: bool = False,
 ) -> NetworkCheck:
     """Check each path from a job or allocation to a service, job, allocation or IPv4 address, with an optional port.
 
-    Raises InvalidRequestError, NotFoundError or PermissionDeniedError.
+    strict: whether policy also applies to the proxy. Raises InvalidRequestError, NotFoundError or PermissionDeniedError.
     """
     if not 0 < len(source) <= _MAX_TEXT or not 0 < len(to) <= _MAX_TEXT:
         raise InvalidRequestError(f"from and to are required, with at most {_MAX_TEXT} characters")
     name, port = _split_port(to)
-    tracer = _Tracer(reads, namespace, may_read, port, closed)
+    tracer = _Tracer(reads, namespace, may_read, port, closed, strict=strict)
     sources, targets = tracer.allocations(source), tracer.targets(name)
     paths = [tracer.path(one, target) for one in sources for target in targets]
     return NetworkCheck(allowed=all(one.allowed for one in paths), paths=paths)
@@ -71,7 +75,10 @@ class _Tracer:
         may_read: MayRead,
         port: int,
         closed: Sequence[policy.ClosedPorts],
+        *,
+        strict: bool,
     ) -> None:
+        self._strict = strict
         self._closed = closed
         self._reads = reads
         self._config = cluster_network(reads)
@@ -258,11 +265,29 @@ class _Tracer:
                         "accepts only the node's proxy",
                     )
 
+    def _gateway(self, source: policy.Profile) -> CheckStep:
+        services = table_of(self._reads) if self._strict and self._port else []
+        listening = [service for service in services if service.port == self._port]
+        instances = [
+            instance
+            for service in ProxyPolicy(self._reads, listening).restricted()
+            for instance in service.instances
+        ]
+        if instances and all(
+            instance.callers and set(instance.callers).isdisjoint(source.names)
+            for instance in instances
+        ):
+            return _blocked(
+                "policy",
+                f'the job behind proxy port {self._port} needs "{source.names[0]}" in its allow_from',
+            )
+        return _passed("policy", "the node's gateway address is reachable")
+
     def _address(self, source: AllocEndpoint, address: str) -> CheckStep:
         """Judge an address that has no owner that the caller may see."""
         config, subnet = self._config, node_subnet(self._reads, source.node_id)
         if subnet is not None and address == gateway_of(subnet.subnet):
-            return _passed("policy", "the node's gateway address is always reachable")
+            return self._gateway(source.profile)
         if contains(config.cidr, address) or contains(config.service_cidr, address):
             virtual = self._reads.rows(VIRTUAL_ADDRESSES).get(address)
             owners = (

@@ -135,8 +135,8 @@ def check_quota(state: Reads, volume: HostVolume, *, present: int = 0) -> None:
         return
     if not size_of(volume):
         raise InvalidRequestError(
-            f'volume "{volume.name}" has no size, and quota "{quota.name}" limits that of host volumes: '
-            "give a capacity_max, or the capacity of a volume that is registered"
+            f'volume "{volume.name}" has no size, and quota "{quota.name}" limits host volume storage: '
+            "set capacity_max, or capacity if you are registering the volume"
         )
     more = {HOST_VOLUMES: size_of(volume) - present}
     # The new size covers data that already counts, but overfilling a volume must not earn it a size beyond the quota.

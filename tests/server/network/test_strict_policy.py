@@ -115,13 +115,19 @@ async def test_ports_stay_open_without_the_setting_or_if_declared_public(strict,
 @pytest.mark.parametrize(("strict", "publish"), [(True, False), (True, True), (False, False)])
 async def test_an_unpublished_proxy_admits_only_what_policy_does(strict, publish):
     service = {"Name": "db", "PortLabel": "sql", "Proxy": {"Port": 7000, "Publish": publish}}
-    async with two_clients(strict_network_policy=strict) as (world, first, _):
+    async with two_clients(strict_network_policy=strict) as (world, first, second):
         alloc, host = await start_db(world, first, Services=[service])
         await first.serve(alloc, "db", address=host, port=15432)
         [instance] = (await table(world, first.node)).services[0].instances
+        await second.start("guest", "10.160.1.2", "other")
+        await second.start("friend", "10.160.1.3", "other")
+        state = world.state
     for name, allowed in (("friend", True), ("guest", publish or not strict)):
         caller = Resident(alloc_id="", identity="", inside="", namespace="other", job=name)
         assert policy_admits(instance, caller) is allowed
+        assert (
+            check(state, "other", name, "10.160.1.1:7000", bool, strict=strict).allowed is allowed
+        )
 
 
 @pytest.mark.parametrize("strict", [True, False])
