@@ -70,6 +70,27 @@ def test_replacing_the_writers_never_shares_their_volumes(production):
         production.nomadpy("job restart -yes -reschedule journal")
 
 
+def test_another_team_reaches_only_the_public_site(production):
+    def address(job):
+        alloc = production.running(job)[0]
+        return production.get(f"/v1/allocation/{alloc['ID']}")["NetworkStatus"]["Address"]
+
+    def finished():
+        allocs = production.get("/v1/allocations", namespace="neighbor")
+        return {a["TaskGroup"]: a for a in allocs if a["ClientStatus"] in ("complete", "failed")}
+
+    with production.step("Another team"):
+        production.nomadpy("namespace apply neighbor")
+        production.nomadpy(
+            f"job run -detach -var node={production.console.address} -var db={address('ledger-db')}"
+            f" -var web={address('ledger-web')} neighbor.hcl"
+        )
+        wait(lambda: len(finished()) == 2, "the other team's job to finish")
+        assert finished()["connect"]["ClientStatus"] == "complete"
+        assert "Failed Artifact Download" in str(finished()["download"])
+        production.nomadpy("job stop -purge -detach -namespace neighbor neighbor")
+
+
 def test_a_hung_database_is_reported(production):
     (pid,) = writers(production.processes(), "ledger-data")
     with production.step("Hung database", outage=True):
