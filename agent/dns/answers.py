@@ -130,7 +130,7 @@ def _records(
     if kind == messages.SRV:
         places = [one for one in places if one.port or entry.with_ports]
         top = CONSUL if is_consul(question) else _TOP
-        targets = {one.address: _target(one, top) for one in places}
+        targets = {place.address: _target(place, top) for place in places}
         return (
             [messages.service_record(one.port, targets[one.address], one.weight) for one in places],
             [messages.address_record(target, address) for address, target in targets.items()],

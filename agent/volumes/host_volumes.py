@@ -128,7 +128,7 @@ class HostVolumes:
 
     @asynccontextmanager
     async def without_size_limit(self, record: VolumeRecord) -> AsyncIterator[None]:
-        """Lift an unused volume's project quota. If the agent dies meanwhile, its next start sets it again."""
+        """Lift an unused volume's project quota. If the agent dies in the meantime, its next start sets it again."""
         if record.id not in self._has_project_quota:
             yield
             return

@@ -86,7 +86,9 @@ class Project:
         return self.root[section][name]
 
     def _load(self, paths: list[str], named_by: Field | None = None) -> list[Field]:
-        documents = [one for path in paths for one in self.inputs.parse(path, named_by, TAGS)]
+        documents = [
+            document for path in paths for document in self.inputs.parse(path, named_by, TAGS)
+        ]
         for document in documents:
             for holder in (document, *document["services"].entries().values()):
                 holder.ignore(*(key for key in holder.entries() if key.startswith("x-")))

@@ -65,13 +65,13 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
     block.blocks += _services(group, workload, names)
     block.blocks += [
         task_block(
-            one,
+            container,
             group,
             names.hosts,
             variables,
             has_deployments=workload.type in ("service", "system"),
         )
-        for one in group.containers
+        for container in group.containers
     ]
     return block
 

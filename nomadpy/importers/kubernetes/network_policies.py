@@ -135,7 +135,9 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
             inbound[0].differs(
                 f'it does not restrict the published ports and routes of job "{workload.id}"'
             )
-    elif not is_open and (public or set(pod.group.ports) - {one.label for one in endpoints}):
+    elif not is_open and (
+        public or set(pod.group.ports) - {endpoint.label for endpoint in endpoints}
+    ):
         inbound[0].differs(
             f'job "{workload.id}" has ports that anyone who reaches its node can use: those that are '
             "published, routed, UDP or in no Service"

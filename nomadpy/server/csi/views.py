@@ -80,7 +80,7 @@ def plugin_view(snapshot: Snapshot, plugin: PluginRef) -> CSIPlugin:
         provider=_attribute(every, PROVIDER_ATTRIBUTE.format(plugin.id)),
         version=_attribute(every, VERSION_ATTRIBUTE.format(plugin.id)),
         controller_required=has_controller_job(jobs, plugin)
-        and any(one.info.requires_controller_plugin for one in every),
+        and any(instance.info.requires_controller_plugin for instance in every),
         controllers=_by_node(control),
         nodes=_by_node(nodes),
         controllers_healthy=sum(one.healthy for one in control),
