@@ -17,6 +17,7 @@ from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
+from nomadpy.models.allocations._lease import Lease
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.template_inputs import deploys_inputs
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
@@ -356,6 +357,13 @@ ALLOCS: TableSpec[str, Allocation] = TableSpec(
     orders={"created": _CREATED},
     sums=SumSpec(kind=_kind_of_alloc, amounts=_use_of_alloc),
 )
+LEASES: TableSpec[str, Lease] = TableSpec(
+    "alloc_leases",
+    key_type=str,
+    row_type=Lease,
+    multi_indexes={"guard": lambda row: [(row.namespace, guard) for guard in row.guards]},
+)
+"""By allocation ID."""
 EVALS: TableSpec[str, Evaluation] = TableSpec(
     "evals",
     key_type=str,
@@ -714,6 +722,7 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         CSI_VOLUMES,
         CSI_ATTACHMENTS,
         IMAGES,
+        LEASES,
     )
 }
 
