@@ -9,6 +9,7 @@ import inspect
 import os
 import selectors
 import tempfile
+import uuid
 from pathlib import Path
 from typing import Any
 
@@ -90,6 +91,17 @@ _REAL = ("clients", "docs", "e2e", "integration", "jepsen", "wire")
 
 _left_out: dict[str, int] = {}
 _closing = contextlib.ExitStack()
+
+# A developer's default context may be a production cluster, so no test or fixture may see it.
+_CONTEXTS = _closing.enter_context(tempfile.TemporaryDirectory(prefix="nomadpy-contexts-"))
+os.environ["NOMADPY_CONFIG_DIR"] = _CONTEXTS
+os.environ.pop("NOMADPY_CONTEXT", None)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Start each test without contexts."""
+    os.environ["NOMADPY_CONFIG_DIR"] = os.path.join(_CONTEXTS, uuid.uuid4().hex[:12])
 
 
 def pytest_configure(config: pytest.Config) -> None:

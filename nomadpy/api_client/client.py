@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import http.client
 import json
 import socket
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
@@ -18,13 +20,15 @@ if TYPE_CHECKING:
 DEFAULT_ADDRESS = "http://127.0.0.1:4646"
 CONNECT_S = 10.0
 ANSWER_S = 330.0  # the longest blocking query plus jitter
+_SSH_LOGIN_S = 120.0  # The user may have to answer a prompt.
+_READ_ONLY_PUTS = ("/v1/search", "/v1/validate/", "/v1/jobs/parse", "/v1/jobs/statuses")
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
 
 Query = dict[str, Any]
 
 
 class Settings(NamedTuple):
-    """The agent's address and the caller's credentials."""
+    """The agent's address and the caller's credentials. The last four fields come from a named context."""
 
     address: str = DEFAULT_ADDRESS
     region: str = ""
@@ -36,6 +40,10 @@ class Settings(NamedTuple):
     client_key: str = ""
     server_name: str = ""
     skip_verify: bool = False
+    context: str = ""
+    ca_pem: str = ""
+    ssh: str = ""
+    ssh_options: tuple[str, ...] = ()
 
 
 class Answered(NamedTuple):
@@ -129,6 +137,8 @@ class Client:
         headers: dict[str, str] | None = None,
     ) -> Answered:
         """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
+        if self.settings.context and _is_write(method, path):
+            _announce(self.settings.context)
         fresh = self._connection is None
         try:
             response = self._send(method, path, data, query, headers)
@@ -170,6 +180,8 @@ class Client:
 
     def open_socket(self) -> socket.socket:
         """Return a connected socket for a WebSocket, with the TLS handshake complete."""
+        if self.settings.context:
+            _announce(self.settings.context)
         connection = self._connect(timeout_s=CONNECT_S)
         try:
             connection.connect()
@@ -227,19 +239,28 @@ class Client:
                 f"Invalid address {self.settings.address}: {cause}.\nCheck NOMAD_ADDR."
             ) from cause
         if self._parts.scheme == "http":
-            return _PlainConnection(host, port, timeout_s)
-        return _TLSConnection(
-            host, port, timeout_s, self._tls_context(), self.settings.server_name or host
-        )
+            connection = _PlainConnection(host, port, timeout_s)
+        else:
+            connection = _TLSConnection(
+                host, port, timeout_s, self._tls_context(), self.settings.server_name or host
+            )
+        if self.settings.ssh:
+            from nomadpy.api_client import _ssh_tunnel
+
+            connection.open_tunnel = lambda: _ssh_tunnel.connect(self.settings, host, port)
+        return connection
 
     def _tls_context(self) -> ssl.SSLContext:
         import ssl
 
-        from nomadpy.pki.pem import client_context, load_certificate
+        from nomadpy.pki.pem import client_context, load_certificate, verifying_context
 
         mine = self.settings
         try:
-            context = client_context(mine.ca_cert, mine.ca_path)
+            if mine.ca_pem and not (mine.ca_cert or mine.ca_path):
+                context = verifying_context(cadata=mine.ca_pem.encode("ascii", "ignore").decode())
+            else:
+                context = client_context(mine.ca_cert, mine.ca_path)
             if mine.client_cert:
                 load_certificate(context, mine.client_cert, mine.client_key)
         except OSError as cause:
@@ -247,7 +268,7 @@ class Client:
                 f for f in (mine.ca_cert, mine.ca_path, mine.client_cert, mine.client_key) if f
             )
             raise CliError(
-                f"Cannot load the TLS files ({files}): {cause}.\n"
+                f"Cannot load the TLS files ({files or 'context ' + mine.context}): {cause}.\n"
                 "Check that NOMAD_CACERT, NOMAD_CLIENT_CERT, and NOMAD_CLIENT_KEY point to PEM files."
             ) from cause
         if mine.skip_verify:
@@ -256,6 +277,25 @@ class Client:
         return context
 
     def _unreachable(self, error: Exception) -> CliError:
+        settings, general = self.settings, self._connection_error(error)
+        untrusted = type(error).__name__ == "SSLCertVerificationError"
+        if settings.ssh and not untrusted:
+            return CliError(
+                f"Cannot reach the agent at {settings.address} through {settings.ssh}.\n"
+                f"Check that `ssh {settings.ssh}` works, that its sshd allows TCP forwarding, and that the agent is running.",
+                away=True,
+            )
+        if not settings.context:
+            return general
+        advice = "Check that the agent is running, or choose another from `nomadpy context list`."
+        if untrusted:
+            advice = f"If the CA was rotated, run: nomadpy context save -replace -context {settings.context} -ca-cert FILE {settings.context}"
+        cause = str(general).partition("\n")[0]
+        return CliError(
+            f'{cause}\nThe context is "{settings.context}". {advice}', away=general.away
+        )
+
+    def _connection_error(self, error: Exception) -> CliError:
         address = self.settings.address
         name = type(error).__name__
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
@@ -310,9 +350,13 @@ class _PlainConnection(http.client.HTTPConnection):
     def __init__(self, host: str, port: int, timeout_s: float | None) -> None:
         super().__init__(host, port, timeout=CONNECT_S)
         self._answer_s = timeout_s
+        self.open_tunnel: Callable[[], socket.socket] | None = None
 
     def connect(self) -> None:
-        super().connect()
+        if self.open_tunnel:
+            self.sock = self.open_tunnel()
+        else:
+            super().connect()
         self.sock.settimeout(self._answer_s)
 
 
@@ -330,7 +374,7 @@ class _TLSConnection(_PlainConnection):
 
     def connect(self) -> None:
         super().connect()
-        self.sock.settimeout(CONNECT_S)
+        self.sock.settimeout(_SSH_LOGIN_S if self.open_tunnel else CONNECT_S)
         self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name)
         self.sock.settimeout(self._answer_s)
 
@@ -353,6 +397,17 @@ class _UnixConnection(http.client.HTTPConnection):
 def escaped(name: str) -> str:
     """Escape a name as a single path segment, so that proxies do not interpret slashes or `..`."""
     return name.replace(".", "%2E") if name.strip(".") == "" else quote(name, safe="")
+
+
+def _is_write(method: str, path: str) -> bool:
+    is_plan = path.startswith("/v1/job/") and path.split("/")[4:] == ["plan"]
+    return method not in ("GET", "HEAD") and not is_plan and not path.startswith(_READ_ONLY_PUTS)
+
+
+@functools.cache
+def _announce(context: str) -> None:
+    """Name the context before the process first changes something through it."""
+    sys.stderr.write(f'Using context "{context}"\n')
 
 
 def _word(value: Any) -> str:

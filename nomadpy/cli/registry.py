@@ -68,6 +68,10 @@ COMMANDS: dict[str, Entry] = {
     "config validate": Entry(
         "config_validate", "validate", "Validate configuration and specification files"
     ),
+    "context delete": Entry("_context", "delete", "Delete a context"),
+    "context list": Entry("_context", "list_", "List contexts"),
+    "context save": Entry("_context", "save", "Save a cluster's address and credentials"),
+    "context use": Entry("_context", "use", "Select the default context"),
     "demo": Entry("demo", "demo", "Run a demo cluster on this machine"),
     "cluster finalize": Entry("cluster.status", "finalize", "Finalize an upgrade"),
     "cluster ca": Entry("trust", "ca", "Print or save the cluster's CA certificates"),

@@ -119,7 +119,11 @@ def shell_in(folder: Path) -> Iterator[Shell]:
     with subprocess.Popen(
         [*namespaces(), "bash"],
         cwd=folder,
-        env={**_environment(), "TMPDIR": str(temporary)},
+        env={
+            **_environment(),
+            "TMPDIR": str(temporary),
+            "NOMADPY_CONFIG_DIR": str(temporary / "cli"),
+        },
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         bufsize=0,

@@ -181,6 +181,10 @@ def _reachable_servers(call: Call) -> dict[str, str]:
 
 def _hand_on(call: Call) -> None:
     """Point fault commands at the same agent. Use the environment, where other users cannot read the token."""
+    if call.options.text("context"):
+        for variable in (*_VARIABLES.values(), "NOMAD_SKIP_VERIFY"):
+            os.environ.pop(variable, None)
+        os.environ["NOMADPY_CONTEXT"] = call.options.text("context")
     for flag, variable in _VARIABLES.items():
         if call.options.text(flag):
             os.environ[variable] = call.options.text(flag)

@@ -86,7 +86,7 @@ def _findings(call: Call) -> Iterator[Finding]:
     installed = (Path("/etc/nomadpy"), Path.home() / ".nomadpy" / "config")
     paths = call.options.many("config") or [str(one) for one in installed if one.is_dir()][:1]
     settings = settings_from(call.options)
-    remote = bool(call.options.text("address") or os.environ.get("NOMAD_ADDR"))
+    remote = bool(settings.context or call.options.text("address") or os.environ.get("NOMAD_ADDR"))
     if not paths:
         fix = "Pass -config, or run `nomadpy cluster init` or `nomadpy cluster join`."
         if remote:

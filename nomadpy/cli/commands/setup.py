@@ -149,6 +149,8 @@ def _auth_config(call: Call) -> dict[str, Any]:
         url = f"{settings.address.rstrip('/')}/.well-known/jwks.json"
         ca_file = ca_file or (settings.ca_cert if url.startswith("https:") else "")
     config = {"jwks_url": url, "jwt_supported_algs": ["RS256"], "default_role": NAME}
+    if not call.options.text("jwks-url") and call.client.settings.ca_pem:
+        config["jwks_ca_pem"] = call.client.settings.ca_pem
     if ca_file:
         from nomadpy.pki.pem import plain_pem
 

@@ -210,27 +210,33 @@ def _agents(agents: list[Row]) -> str:
     "Print the CA certificates that the cluster's agents trust.",
     flags=(
         Flag(
-            "update", "Write them to the file in -ca-cert or NOMAD_CACERT, replacing retired CAs."
+            "update",
+            "Write them to the context, or to the file in -ca-cert or NOMAD_CACERT, replacing retired CAs.",
         ),
     ),
 )
 def ca(call: Call) -> int:
     """Print or save the CAs."""
     name = call.client.settings.ca_cert
-    if call.options.on("update") and not name:
-        raise UsageError("-update requires -ca-cert or NOMAD_CACERT")
+    if call.options.on("update") and not (name or call.client.settings.ca_pem):
+        raise UsageError("-update requires -ca-cert or NOMAD_CACERT, or a context with a CA")
     found = call.client.get("/v1/cluster/authority", doing="querying the CA")
     trusted = found.get("Trusted") or [found["Certificate"]]
     if not call.options.on("update"):
         say("".join(trusted).rstrip())
         return 0
+    from nomadpy.api_client.contexts import get_context, save_context
     from nomadpy.cli.commands.cluster.files import write
 
     path, current = Path(name).resolve(), [pem.encode() for pem in trusted]
     managed = [*current, *(pem.encode() for pem in found.get("Retired") or ())]
-    before = _certificates(path)
+    context = None if name else get_context(call.client.settings.context)
+    before = _CERTIFICATE.findall(context.ca_pem.encode()) if context else _certificates(path)
     after = [*current, *(pem for pem in before if pem not in managed)]
-    if after != before:
+    if context:
+        name = f'context "{context.name}"'
+        save_context(context._replace(ca_pem=b"".join(after).decode()))
+    elif after != before:
         write(path, b"".join(after))
     say(f"{name} is up to date" if after == before else f"Updated {name}")
     return 0

@@ -28,6 +28,11 @@ GENERAL = (
         "The agent's address. Overrides NOMAD_ADDR. Defaults to http://127.0.0.1:4646.",
         "addr",
     ),
+    text(
+        "context",
+        "The saved context to use instead of the default one and the NOMAD_* variables.",
+        "name",
+    ),
     text("region", "The target region. Overrides NOMAD_REGION.", "region"),
     text(
         "namespace",

@@ -9,7 +9,7 @@ COMMON = ("run", "plan", "status", "stop", "logs", "exec", "agent", "ui")
 # A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
     "Workloads": "up down job alloc deployment eval service var volume image stack scaling recommendation",
-    "Cluster management": "cluster node server namespace quota rebalance operator system",
+    "Cluster management": "cluster context node server namespace quota rebalance operator system",
     "Security": "acl login tls sentinel setup",
     "Monitoring and troubleshooting": "top waste doctor monitor event agent-info",
     "Files and migration": "config fmt import export migrate-from",
@@ -23,6 +23,7 @@ GROUPS = {
     "alloc": "Inspect and control allocations",
     "cluster": "Create a cluster and add machines to it",
     "config": "Validate configuration and specification files",
+    "context": "Save, select, and share access to clusters",
     "deployment": "Monitor, promote, and pause deployments",
     "eval": "Inspect scheduler evaluations",
     "event": "Stream cluster events",

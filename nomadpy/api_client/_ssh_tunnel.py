@@ -1,0 +1,53 @@
+"""Open a TCP connection from another host with the user's own `ssh`.
+
+Each connection is the standard input and output of `ssh -W`, so no local port is open to other users, and `ssh` exits when
+the connection closes. Its prompts and errors go to the terminal.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import socket
+import subprocess
+import threading
+
+from nomadpy.api_client.client import Settings
+from nomadpy.api_client.contexts import config_directory
+from nomadpy.api_client.errors import CliError
+
+_OPTIONS = ("-oConnectTimeout=10", "-oServerAliveInterval=10", "-oServerAliveCountMax=3")
+
+
+def connect(settings: Settings, host: str, port: int) -> socket.socket:
+    """Return a socket to `host`, as seen from `settings.ssh`. If `ssh` fails, the socket reaches EOF."""
+    target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    # ssh uses the first value of each option, so the user's come first.
+    options = [*settings.ssh_options, *_OPTIONS, *_multiplexing(settings)]
+    local, remote = socket.socketpair()
+    with remote:
+        try:
+            process = subprocess.Popen(
+                ["ssh", *options, "-W", target, "--", settings.ssh],
+                stdin=remote.fileno(),
+                stdout=remote.fileno(),
+            )
+        except OSError as error:
+            local.close()
+            raise CliError(
+                f"Cannot run ssh to reach {settings.ssh}: {error.strerror}. Install the OpenSSH client."
+            ) from error
+    threading.Thread(target=process.wait, daemon=True).start()
+    return local
+
+
+def _multiplexing(settings: Settings) -> list[str]:
+    """Share one login among connections, which avoids repeated prompts and firewall rate limits."""
+    digest = hashlib.sha256(repr((settings.ssh, settings.ssh_options)).encode()).hexdigest()
+    directory = config_directory()
+    path = os.path.join(directory, f"ssh-{digest[:12]}")
+    # ssh expands special characters, and appends 17 bytes to a path that macOS limits to 103.
+    if not re.fullmatch(r"/[\w./@-]{1,85}", path, re.ASCII) or not os.access(directory, os.W_OK):
+        return []
+    return ["-oControlMaster=auto", f"-oControlPath={path}", "-oControlPersist=15"]

@@ -1,0 +1,99 @@
+"""Named contexts select a cluster, and their tokens go nowhere else."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from nomadpy.api_client import client, contexts
+from nomadpy.api_client.contexts import Context, save_context
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.connection import settings_from
+from nomadpy.cli.core.flags import Options
+from nomadpy.cli.core.hints import proposed
+from tests.support.cli.faking import answering, run
+
+PROD = Context("prod", "https://127.0.0.1:1", "secret", "PEM", "shop", ssh="root@127.0.0.1")
+ROUTES = {"GET /v1/acl/token/self": {}, "GET /v1/jobs": [], "PUT /v1/system/gc": {}}
+
+
+def contexts_file() -> Path:
+    return Path(os.environ["NOMADPY_CONFIG_DIR"], "contexts.json")
+
+
+def test_commands_use_the_default_context_and_only_writes_name_it(capsys, monkeypatch):
+    client._announce.cache_clear()
+    with answering(ROUTES, monkeypatch) as agent:
+        saved = run(capsys, "context", "save", "-use", "-token=secret", "-namespace=shop", "prod")
+        assert "unset NOMAD_ADDR" in saved[2]
+        monkeypatch.delenv("NOMAD_ADDR")
+        assert run(capsys, "job", "status")[::2] == (0, "")
+        assert run(capsys, "system", "gc")[::2] == (0, 'Using context "prod"\n')
+    assert set(agent.tokens) == {"secret"}
+    assert agent.of("GET /v1/jobs")[0][0]["namespace"] == "shop"
+    assert contexts_file().stat().st_mode & 0o777 == 0o600
+    assert "prod *" in run(capsys, "context", "list")[1]
+    assert "secret" not in run(capsys, "context", "list", "-json")[1]
+
+
+def test_the_default_address_changes_only_while_a_context_is_selected(capsys):
+    for undo in (("use", "-none"), ("delete", "prod")):
+        save_context(PROD)
+        assert settings_from(Options({})) == client.Settings()
+        run(capsys, "context", "use", "prod")
+        assert settings_from(Options({})) == PROD.settings()
+        run(capsys, "context", *undo)
+        assert settings_from(Options({})) == client.Settings()
+
+
+def test_an_address_and_a_context_share_no_settings(monkeypatch):
+    save_context(PROD, select=True)
+    assert settings_from(Options({"address": "http://a"})) == client.Settings("http://a")
+    monkeypatch.setenv("NOMAD_ADDR", "http://b")
+    assert settings_from(Options({})) == client.Settings("http://b")
+    monkeypatch.setenv("NOMAD_TOKEN", "other")
+    assert settings_from(Options({"context": "prod"})) == PROD.settings()
+    with pytest.raises(CliError, match="mutually exclusive"):
+        settings_from(Options({"context": "prod", "address": "http://a"}))
+
+
+def test_suggested_commands_target_the_same_cluster():
+    save_context(PROD)
+    assert proposed(PROD.settings(), "up") == "nomadpy up -context prod -namespace shop"
+    contexts.select_context("prod")
+    assert proposed(PROD.settings(), "up", namespace="default") == "nomadpy up -namespace default"
+    assert proposed(client.Settings(), "up") == "nomadpy up -address http://127.0.0.1:4646"
+
+
+def test_a_saved_token_is_not_replaced_by_accident_or_by_a_rejected_one(capsys, monkeypatch):
+    save_context(PROD)
+    with answering({"GET /v1/acl/token/self": (403, "ACL token not found")}, monkeypatch):
+        assert "add -replace" in run(capsys, "context", "save", "prod")[2]
+        assert "not saved" in run(capsys, "context", "save", "-replace", "-token=a", "prod")[2]
+    assert contexts.list_contexts() == [PROD]
+
+
+def test_concurrent_saves_keep_every_context():
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(save_context, [PROD._replace(name=f"c{n}") for n in range(8)]))
+    assert len(contexts.list_contexts()) == 8
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"contexts": 1}', '{"token": "secret'])
+def test_a_corrupt_file_is_reported_and_kept(content):
+    save_context(PROD)
+    contexts_file().write_text(content)
+    with pytest.raises(CliError, match="not a valid contexts file"):
+        save_context(PROD)
+    assert contexts_file().read_text() == content
+
+
+@pytest.mark.parametrize(
+    "change", [{"name": "a b"}, {"ssh": "-v"}, {"address": "https://a:b"}, {"token": "a\n"}]
+)
+def test_invalid_contexts_are_rejected(change):
+    with pytest.raises(CliError, match=r"(?i)invalid"):
+        save_context(PROD._replace(**change))
