@@ -21,6 +21,7 @@ import msgspec
 from nomadpy.agent.runner.task_machine import TaskRecord
 from nomadpy.agent.state.local_database import DamagedError, open_or_replace, opened, sealed
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus
+from nomadpy.models.nodes.volume_backup import VolumeCopy
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)
@@ -64,6 +65,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     """A dynamic volume on this node. plugin_id: "" if it was registered rather than created. path: "" until created.
 
     Capacities are in bytes; 0 means no limit. deleting: deletion started but has not succeeded yet.
+    arrival_time: when its move or recovery to this node started. copy: set once the volume has been set aside.
     """
 
     id: str
@@ -76,6 +78,8 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     capacity_max_bytes: int = 0
     parameters: dict[str, str] = {}
     deleting: bool = False
+    arrival_time: int = 0
+    copy: VolumeCopy | None = None
 
 
 class LocalState(Protocol):

@@ -18,8 +18,10 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.agent.alloc_dir._host_layout import create_traversable
+from nomadpy.agent.alloc_dir.private_paths import is_within
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
+from nomadpy.agent.volumes._copies import VolumeCopies
 from nomadpy.agent.volumes._usage import VolumeMeter, declared_size
 from nomadpy.agent.volumes.host_volume_plugins import (
     MKDIR,
@@ -38,8 +40,10 @@ from nomadpy.models.calls import (
     ClientHostVolumeRegisterRequest,
     Empty,
 )
+from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.nodes import _volume_usage
 from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError, NotFoundError
@@ -100,6 +104,7 @@ class HostVolumes:
         self._changed = changed
         self._users = users
         self._records: dict[str, VolumeRecord] = {}
+        self._copies = VolumeCopies(state)
         self._ready: set[str] = set()
         self._plugins: dict[str, VolumePlugin] = {}
         self._locks: dict[str, asyncio.Lock] = {}
@@ -154,13 +159,17 @@ class HostVolumes:
                 attributes[_volume_usage.ENFORCEMENT_ATTRIBUTE.format(record.id)] = (
                     _volume_usage.PROJECT_QUOTA if has_quota else _volume_usage.PRESSURE
                 )
-        return attributes
+        if unavailable := sorted(self._records.keys() - self._ready):
+            attributes[UNAVAILABLE_ATTRIBUTE] = " ".join(unavailable)
+        return attributes | self._copies.attributes()
 
     # -- life -------------------------------------------------------------------------------------
 
     async def load(self) -> None:
         """Read what is stored and find the plugins; nothing is offered before `run` has looked for it."""
-        self._records = {record.id: record for record in await self._state.volumes()}
+        stored = await self._state.volumes()
+        self._records = {record.id: record for record in stored if record.copy is None}
+        await self._copies.load(stored)
         for record in self._records.values():
             if record.name in self._static:
                 log.warning(
@@ -231,6 +240,7 @@ class HostVolumes:
         registry.register(client.CREATE_VOLUME, self.create)
         registry.register(client.REGISTER_VOLUME, self.register)
         registry.register(client.DELETE_VOLUME, self.delete)
+        registry.register(client.VOLUME_COPY, self._change_copy)
 
     # -- what servers ask for ---------------------------------------------------------------------
 
@@ -243,6 +253,7 @@ class HostVolumes:
         _check(request.id, request.name)
         plugin = self._plugin(request.plugin_id)
         async with self._alone(request.name):
+            await self._make_room(request)
             known = self._known(request.id, request.name)
             wanted = VolumeRecord(
                 id=request.id,
@@ -254,6 +265,7 @@ class HostVolumes:
                 capacity_min_bytes=request.requested_capacity_min_bytes,
                 capacity_max_bytes=request.requested_capacity_max_bytes,
                 parameters=request.parameters,
+                arrival_time=known.arrival_time if known is not None else request.arrival_time,
             )
             if known is not None and known.plugin_id != request.plugin_id:
                 raise InvalidRequestError(
@@ -310,7 +322,7 @@ class HostVolumes:
             record = self._records.get(request.id)
             if record is None:
                 await self._delete_unknown(request)
-            else:
+            elif record.arrival_time >= request.arrival_time:
                 users = self._users(record.name)
                 if users:
                     raise VolumeInUseError(
@@ -328,6 +340,7 @@ class HostVolumes:
                     await self._plugin(record.plugin_id).delete(record, self._node_id())
                 await self._state.delete_volume(record.id)
                 self._records.pop(record.id, None)
+                self._changed()
                 log.info("host volume deleted", name=record.name, id=record.id, path=record.path)
         return ClientHostVolumeDeleteReply(volume_name=request.name, volume_id=request.id)
 
@@ -342,7 +355,12 @@ class HostVolumes:
 
     async def _delete_unknown(self, request: ClientHostVolumeDeleteRequest) -> None:
         plugin = self._plugins.get(request.plugin_id)
-        if plugin is None:
+        copies = self._copies
+        if (
+            plugin is None
+            or copies.occupies(request.id)
+            or copies.conflict(request.name, request.plugin_id)
+        ):
             return
         record = VolumeRecord(
             id=request.id,
@@ -353,6 +371,73 @@ class HostVolumes:
             parameters=request.parameters,
         )
         await plugin.delete(record, self._node_id())
+
+    # -- copies -----------------------------------------------------------------------------------
+
+    async def _change_copy(self, _context: object, request: VolumeCopyRequest) -> Empty:
+        """ClientHostVolume.Copy. Raises VolumeInUseError, VolumeNameTakenError and VolumePluginError."""
+        records = self._records if request.action == "set-aside" else self._copies.records
+        if request.id not in records:
+            return Empty()
+        async with self._alone(records[request.id].name):
+            if (record := records.get(request.id)) is None:
+                return Empty()
+            try:
+                if request.action == "delete":
+                    await self._delete_copy(request.id, record)
+                elif request.action == "reinstate":
+                    await self._reinstate(request.id, record)
+                elif record.arrival_time < request.time:
+                    await self._set_aside(record, request.reason, request.time)
+            except OSError as cause:
+                raise VolumePluginError(f"failed to update {record.path}: {cause}") from cause
+            finally:
+                self._changed()
+        await self._look_at(record.id, record.name)
+        return Empty()
+
+    async def _set_aside(self, record: VolumeRecord, reason: str, time_ns: int) -> None:
+        if users := self._users(record.name):
+            raise VolumeInUseError(f"volume {record.name!r} is in use by allocation {users[0]}")
+        self._ready.discard(record.id)
+        self._changed()
+        if self.before_delete is not None:
+            await self.before_delete(record.id)
+        await self._set_limit(record, 0)
+        await self._copies.add(record, self._node_id(), reason, time_ns)
+        del self._records[record.id]
+        if reason == "replaced":
+            await self._copies.vacate(record.id)
+
+    async def _make_room(self, request: ClientHostVolumeCreateRequest) -> None:
+        """Make sure that creating a volume neither reuses nor overwrites the data from its earlier stay on this node."""
+        earlier = self._records.get(request.id)
+        if request.arrival_time:
+            if earlier is not None and earlier.arrival_time < request.arrival_time:
+                await self._set_aside(earlier, "replaced", request.arrival_time)
+            await self._copies.vacate(request.id)
+        if self._copies.conflict(request.name, request.plugin_id) or (
+            earlier is None and not request.arrival_time and self._copies.has_copy_of(request.id)
+        ):
+            raise VolumeNameTakenError(
+                f"this node has set aside a copy of volume {request.name!r}; see `nomadpy volume copy list`"
+            )
+
+    async def _reinstate(self, copy_id: str, record: VolumeRecord) -> None:
+        if record.id != copy_id and self._known(record.id, record.name) is None:
+            await self._keep(msgspec.structs.replace(record, copy=None))
+            del self._copies.records[copy_id]
+            log.info("host volume reinstated", name=record.name, id=record.id)
+
+    async def _delete_copy(self, copy_id: str, record: VolumeRecord) -> None:
+        if record.plugin_id:
+            for other in (*self._records.values(), *self._static.values()):
+                if is_within(other.path, record.path):
+                    raise VolumeInUseError(f"the copy is in use as volume {other.name!r}")
+            await self._plugin(record.plugin_id).delete(record, self._node_id())
+        await self._state.delete_volume(record.id)
+        del self._copies.records[copy_id]
+        log.info("host volume copy deleted", name=record.name, path=record.path)
 
     # -- helpers ----------------------------------------------------------------------------------
 

@@ -146,9 +146,9 @@ def check_backup_policy(snapshot: Snapshot, volume: HostVolume, before: HostVolu
 def check_idle(volume: HostVolume) -> None:
     """Raise ConflictError while a backup, restore or move is in progress."""
     if volume.operation is not None and volume.is_busy:
+        kind = "recovery" if volume.operation.kind == "recover" else volume.operation.kind
         raise ConflictError(
-            f"a {volume.operation.kind} of the volume is in progress; wait for it, or run "
-            "`nomadpy volume cancel`"
+            f"a {kind} of the volume is in progress; wait for it, or run `nomadpy volume cancel`"
         )
 
 

@@ -124,6 +124,7 @@ from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.server.trust.distribution import TrustDistribution
 from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
+from nomadpy.server.volume_operations._copies import VolumeCopyEndpoints, VolumeReconciler
 from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
 from nomadpy.server.volume_operations.runner import VolumeOperations
 from nomadpy.server.web_certificates.endpoints import WebCertificates
@@ -188,6 +189,7 @@ _ENDPOINTS = (
     Revocations,
     HostVolumes,
     VolumeOperationEndpoints,
+    VolumeCopyEndpoints,
     Policies,
     Roles,
     Namespaces,
@@ -285,6 +287,7 @@ class Server:
         self._trust = TrustDistribution(services, gate or PeerGate())
         self.duties.add(CaRotation(services))
         self.duties.add(VolumeOperations(self.core, self.router))
+        self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
         self.duties.add(ImageKeeper(self.core, self.router))
         self.duties.add(

@@ -254,7 +254,7 @@ def test_a_drain_shows_what_is_left(
         "GET /v1/nodes": [node],
         f"PUT {path}/drain": recorded("nodes", "drain"),
         f"GET {path}": sequence({**node, "DrainStrategy": {"Deadline": 1}}, node),
-        f"GET {path}/allocations": sequence(rows, ended),
+        f"GET {path}/allocations": sequence(rows, rows, ended),
     }
     with answering(routes, monkeypatch):
         terminal = OnTerminal(*NOMADPY, "node", "drain", "-enable", "-yes", node["ID"])

@@ -109,7 +109,8 @@ class BackupTasks:
 
     async def backups(self, _context: object, request: VolumeBackupsRequest) -> VolumeBackupsReply:
         """ClientHostVolume.Backups. Raises BackupError and NotFoundError."""
-        repository = self._repository(self._volumes.available(request.volume_id))
+        named = VolumeRecord(id=request.volume_id, name=request.name, namespace=request.namespace)
+        repository = self._repository(named if named.name else self._volumes.available(named.id))
         found = await repository.backups()
         if request.delete:
             if all(one.id != request.delete for one in found):

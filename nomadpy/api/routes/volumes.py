@@ -15,6 +15,7 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import csi, host_volumes
 from nomadpy.runtime.errors import InvalidRequestError
 
+_WORDS = ("backup", "node_id")
 NODE_WAIT_S = 90.0
 """A plugin has a minute, and the way there takes its time too."""
 
@@ -52,12 +53,12 @@ async def delete_volume(api: Api, request: Request) -> Reply:
     return await write_response(request, answer)
 
 
-def _operation(method: Method[calls.Write, Answer]) -> Handler:
+def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
     async def handle(api: Api, request: Request) -> Reply:
         call = calls.Write(
             id=request.match_info["id"],
             options=write_options(api, request),
-            flags=flags(request, words=("backup", "node_id")),
+            flags=flags(request, switches=switches, words=_WORDS),
         )
         answer = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
         return await write_response(request, answer)
@@ -104,6 +105,11 @@ ROUTES = [
     Route("PUT POST", "/v1/volume/host/{id}/backup", _operation(host_volumes.BACK_UP)),
     Route("PUT POST", "/v1/volume/host/{id}/restore", _operation(host_volumes.RESTORE)),
     Route("PUT POST", "/v1/volume/host/{id}/move", _operation(host_volumes.MOVE)),
+    Route("GET", "/v1/volume/host/{id}/move", reader(host_volumes.PLAN_MOVE, words=("node_id",))),
+    Route("GET", "/v1/volume/host/{id}/recover", reader(host_volumes.PLAN_RECOVERY, words=_WORDS)),
+    Route("PUT POST", "/v1/volume/host/{id}/recover", _operation(host_volumes.RECOVER, "force")),
+    Route("GET", "/v1/volumes/copies", reader(host_volumes.LIST_COPIES)),
+    Route("DELETE", "/v1/volumes/copy/{id}", _operation(host_volumes.DELETE_COPY)),
     Route("PUT POST", "/v1/volume/host/{id}/cancel", _operation(host_volumes.CANCEL)),
     Route("DELETE", "/v1/volume/host/{id}/delete", delete_volume),
 ]

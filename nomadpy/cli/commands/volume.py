@@ -107,7 +107,7 @@ def status(call: Call) -> int:
     if call.operand():
         if found := _as_csi(call):
             return csi_volume.show(call, found)
-        volume = _whole(call.client, find_volume(call.client, call.operand()))
+        volume = read_volume(call.client, find_volume(call.client, call.operand()))
         if not call.formatted(volume):
             _show(volume, call.id_length, allocations=not call.options.on("short"))
         return 0
@@ -286,7 +286,7 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
             f"Check that the client is running. To see the volume, run: {shown}"
         )
     say(f'  ✓ Host volume "{short(made["ID"])}" ready\n')
-    _show(_whole(call.client, made), call.id_length, allocations=False, indent="    ")
+    _show(read_volume(call.client, made), call.id_length, allocations=False, indent="    ")
     return 0
 
 
@@ -332,7 +332,8 @@ def _row(row: Row, length: int) -> list[object]:
     ]
 
 
-def _whole(client: Client, row: Row) -> Row:
+def read_volume(client: Client, row: Row) -> Row:
+    """Return the full volume for a row of a listing."""
     volume: Row = client.get(
         f"/v1/volume/host/{row['ID']}", in_namespace(row), doing="querying volume"
     )

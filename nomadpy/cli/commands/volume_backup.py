@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
@@ -86,7 +87,7 @@ def delete(call: Call) -> int:
     "Move a host volume and its data to another node, through the backup repository. The allocations that "
     "use it are stopped during the final copy, and then start on the new node.",
     flags=(
-        text("node", "The target. Defaults to the pool's node with the fewest volumes.", "node"),
+        text("node", "The target. Defaults to a node that can run the volume's jobs.", "node"),
         _DETACH,
     ),
     operands=(1, 1),
@@ -100,7 +101,7 @@ def move(call: Call) -> int:
 
 @command(
     "volume cancel [options] <volume>",
-    "Cancel a host volume's backup, restore or move. After a canceled restore, the volume is unavailable "
+    "Cancel a host volume's backup, restore, move or recovery. After a canceled restore, the volume is unavailable "
     "until another restore succeeds.",
     operands=(1, 1),
     examples=("nomadpy volume cancel database",),
@@ -126,22 +127,33 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
     if call.options.on("detach"):
         say(f"Started the {kind}")
         return 0
+    volume = follow_operation(call.client, volume, started)
+    say(success.format(backup=volume["Operation"]["BackupID"], now=short(volume["NodeID"])))
+    return 0
+
+
+def follow_operation(client: Client, volume: Row, started: Row) -> Row:
+    """Print an operation's steps, and return the volume once it has succeeded. Raises CliError."""
+    kind = "recovery" if started["Kind"] == "recover" else started["Kind"]
+    namespace, source_id = in_namespace(volume), volume["NodeID"]
     index, shown = 0, ""
     while True:
-        volume, index = call.client.get_indexed(
+        volume, index = client.get_indexed(
             f"/v1/volume/host/{volume['ID']}",
             {**namespace, "index": index or None, "wait": "30s"},
             doing=f"following the {kind}",
         )
         operation = volume["Operation"]
         if operation["ID"] != started["ID"]:
+            if volume["NodeID"] == started["NodeID"] != source_id:
+                # It succeeded, and a scheduled backup that was overdue has already started.
+                return {**volume, "Operation": started}
             raise CliError(f"The {kind} ended, and another operation has replaced its result")
         names = {"node": short(operation["NodeID"]), "backup": operation["BackupID"]}
         if not operation["Step"]:
             if operation["Error"]:
                 raise CliError(f"The {kind} failed: {operation['Error']}")
-            say(success.format(**names, now=short(volume["NodeID"])))
-            return 0
+            return volume
         line = _STEPS[operation["Step"]].format(**names)
         line += f": {operation['Waiting']}" if operation["Waiting"] else ""
         if line != shown:

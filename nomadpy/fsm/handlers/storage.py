@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from nomadpy.fsm import commands
 from nomadpy.models.access.variable import HeldLock
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import host_volumes, images, operator, variables, web_certificates
+from nomadpy.state.tables import evals, host_volumes, images, operator, variables, web_certificates
 
 
 def apply_variable_set(tx: Transaction, c: commands.VariableSet) -> object:
@@ -52,6 +52,9 @@ def apply_host_volume_operation_set(tx: Transaction, c: commands.HostVolumeOpera
     volume = host_volumes.with_operation(tx, (c.namespace, c.id), c.before, c.after)
     if c.restore_incomplete is not None:
         volume = replace(volume, restore_incomplete=c.restore_incomplete)
+    if c.node_id and c.after.kind == "recover":
+        host_volumes.abandon_users(tx, volume)
+        evals.upsert(tx, c.evaluations)
     if c.node_id:
         volume = replace(
             volume,

@@ -96,6 +96,7 @@ class ClientHostVolumeCreateRequest(Call, frozen=True, kw_only=True, omit_defaul
     """ClientHostVolume.Create: create a volume with one of the node's plugins. Idempotent for a given ID.
 
     Capacities are in bytes, and 0 means unspecified. If `host_path` is "", the node chooses it.
+    `arrival_time` is when the move or recovery to this node started. Data from before then is set aside.
     """
 
     id: str
@@ -107,6 +108,7 @@ class ClientHostVolumeCreateRequest(Call, frozen=True, kw_only=True, omit_defaul
     requested_capacity_min_bytes: int = 0
     requested_capacity_max_bytes: int = 0
     parameters: dict[str, str] = {}
+    arrival_time: int = 0
 
 
 class ClientHostVolumeCreateReply(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -133,7 +135,7 @@ class ClientHostVolumeRegisterRequest(Call, frozen=True, kw_only=True, omit_defa
 class ClientHostVolumeDeleteRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """ClientHostVolume.Delete: delete a volume and its data. Deleting a missing volume succeeds.
 
-    A registered volume has no `plugin_id`, and its directory is kept.
+    A registered volume has no `plugin_id`, and its directory is kept. So is a volume that arrived before `arrival_time`.
     """
 
     id: str
@@ -143,6 +145,7 @@ class ClientHostVolumeDeleteRequest(Call, frozen=True, kw_only=True, omit_defaul
     namespace: str = "default"
     host_path: str = ""
     parameters: dict[str, str] = {}
+    arrival_time: int = 0
 
 
 class ClientHostVolumeDeleteReply(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -34,14 +34,32 @@ class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ClientHostVolume.Backups: list the backups of all volumes with this one's name, after deleting `delete` if it is set."""
+    """ClientHostVolume.Backups: list the backups of all volumes with this one's name, after deleting `delete` if it is set.
+
+    With `namespace` and `name`, the node does not need to have the volume.
+    """
 
     node_id: str
     volume_id: str
     delete: str = ""
+    namespace: str = ""
+    name: str = ""
 
 
 class VolumeBackupsReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Oldest first."""
 
     backups: list[VolumeBackup] = []
+
+
+class VolumeCopyRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientHostVolume.Copy: set the volume `id` aside, or reinstate or delete the copy `id`. Idempotent.
+
+    time: when the leader decided, in Unix nanoseconds. A volume that has moved to the node since then is not set aside.
+    """
+
+    node_id: str
+    id: str
+    action: Literal["set-aside", "reinstate", "delete"]
+    reason: str = ""
+    time: int = 0

@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Literal
 
+import msgspec
+
 from nomadpy.models.base import Wire
+from nomadpy.models.nodes.node import Node
 
 BACKUP_FORMAT = 10
+RECOVERY_FORMAT = 11
+_COPY_PREFIX = "unique.host_volume.copy."
+COPY_ATTRIBUTE = _COPY_PREFIX + "{}"
+"""The node attribute that holds a VolumeCopy as JSON."""
+UNAVAILABLE_ATTRIBUTE = "unique.host_volume.unavailable"
+"""The node attribute that lists the IDs of the volumes that a node has a record of, but cannot offer."""
 RESTIC_ATTRIBUTE = "volume_backups.restic.version"
 """The node attribute that is set if the node can back up volumes."""
 DEFAULT_KEEP = 7
@@ -28,12 +38,12 @@ class BackupPolicy(Wire, frozen=True, kw_only=True):
 class VolumeOperation(Wire, frozen=True, kw_only=True):
     """A volume's current or last operation. It has finished when `step` is empty, and failed if it has an `error`.
 
-    `node_id` is the other node of a move: the target, and after the switch, the source. `waiting` says why the step is not
+    `node_id` is the other node of a move or recovery: the target, and after the switch, the source. `waiting` says why the step is not
     progressing. Times are Unix nanoseconds.
     """
 
     id: str
-    kind: Literal["backup", "restore", "move"]
+    kind: Literal["backup", "restore", "move", "recover"]
     step: Step
     scheduled: bool = False
     backup_id: str = ""
@@ -46,7 +56,12 @@ class VolumeOperation(Wire, frozen=True, kw_only=True):
     @property
     def needs_volume_unused(self) -> bool:
         """Whether no allocation may start using the volume."""
-        return self.step in ("stop", "final-backup", "restore")
+        return self.step in ("stop", "final-backup", "restore") or self.is_recovering
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether this is a recovery that has neither failed nor switched the volume's node."""
+        return self.kind == "recover" and self.step in ("create", "restore")
 
 
 class VolumeBackup(Wire, frozen=True, kw_only=True):
@@ -56,3 +71,49 @@ class VolumeBackup(Wire, frozen=True, kw_only=True):
     time: int
     volume_id: str
     reason: str
+
+
+class VolumePlan(Wire, frozen=True, kw_only=True):
+    """What a move or recovery would do. `writer_risk` explains why a recovery needs `force`, if it does."""
+
+    node_id: str
+    node_name: str
+    jobs: list[str]
+    warnings: list[str]
+    backup: VolumeBackup | None = None
+    writer_risk: str = ""
+
+
+class VolumeCopy(Wire, frozen=True, kw_only=True):
+    """A volume's data that a node set aside at `time`, in Unix nanoseconds.
+
+    `reason` is "replaced" if the volume is on another node, or "unregistered" if the servers have no record of it.
+    """
+
+    id: str
+    volume_id: str
+    name: str
+    namespace: str
+    plugin_id: str
+    reason: str
+    time: int
+    host_path: str = ""
+    node_id: str = ""
+    node_name: str = ""
+
+
+def copies_on(node: Node) -> list[VolumeCopy]:
+    """Return the copies that a node reports."""
+    copies = []
+    for name, text in (node.attributes or {}).items():
+        if _COPY_PREFIX in name:
+            with contextlib.suppress(msgspec.DecodeError):
+                copy = msgspec.json.decode(text, type=VolumeCopy)
+                copies.append(msgspec.structs.replace(copy, node_id=node.id, node_name=node.name))
+    return copies
+
+
+def held_volume_ids(node: Node) -> set[str]:
+    """Return the IDs of the dynamic volumes that a node considers its own."""
+    offered = {volume.id for volume in (node.host_volumes or {}).values() if volume.id}
+    return offered.union((node.attributes or {}).get(UNAVAILABLE_ATTRIBUTE, "").split())

@@ -83,3 +83,10 @@ VOLUME_BACKUPS = Method(
     where="node",
     roles=SERVERS,
 )
+VOLUME_COPY = Method(
+    name="ClientHostVolume.Copy",
+    request=backups.VolumeCopyRequest,
+    reply=calls.Empty,
+    where="node",
+    roles=SERVERS,
+)

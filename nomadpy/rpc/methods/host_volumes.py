@@ -26,6 +26,13 @@ DELETE_BACKUP = write(
 RESTORE = write("HostVolume.Restore", calls.Write, "namespace:host-volume-delete", slow=True)
 MOVE = write("HostVolume.Move", calls.Write, "namespace:host-volume-delete")
 CANCEL = write("HostVolume.Cancel", calls.Write, "namespace:host-volume-delete")
+RECOVER = write("HostVolume.Recover", calls.Write, "namespace:host-volume-delete", slow=True)
+PLAN_MOVE = read("HostVolume.PlanMove", "namespace:host-volume-delete")
+PLAN_RECOVERY = read("HostVolume.PlanRecovery", "namespace:host-volume-delete", where="leader")
+
+# A copy can outlive its namespace, so it belongs to its node.
+LIST_COPIES = read("HostVolume.Copies", "node:read")
+DELETE_COPY = write("HostVolume.DeleteCopy", calls.Write, "management", slow=True)
 
 LIST_CLAIMS = read(
     "TaskGroupHostVolumeClaim.List", "namespace:host-volume-read", authorize=in_listed_namespaces

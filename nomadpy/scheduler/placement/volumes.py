@@ -208,7 +208,7 @@ def lacks(
     if volume is None:
         return f'its volume "{source}" is not in namespace "{job.namespace}"'
     if volume.node_id != node.id:
-        return f'it has only a temporary copy of volume "{source}" from a move'
+        return f'it has only a copy of volume "{source}", which is on another node'
     if volume.state != READY:
         return f'its volume "{source}" is {volume.state}'
     access, attachment = access_of(request), attachment_of(request)

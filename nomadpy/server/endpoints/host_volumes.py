@@ -375,7 +375,7 @@ class HostVolumes:
         return written(HostVolumeWritten(volume=volume, index=index), index)
 
 
-async def create_on_node(router: Router, volume: HostVolume) -> HostVolume:
+async def create_on_node(router: Router, volume: HostVolume, arrival_time: int = 0) -> HostVolume:
     """Create or update a volume on its node, and return it with its path and size."""
     reply: calls.ClientHostVolumeCreateReply = await router.call(
         client.CREATE_VOLUME,
@@ -388,6 +388,7 @@ async def create_on_node(router: Router, volume: HostVolume) -> HostVolume:
             requested_capacity_min_bytes=volume.requested_capacity_min_bytes,
             requested_capacity_max_bytes=volume.requested_capacity_max_bytes,
             parameters=volume.parameters or {},
+            arrival_time=arrival_time,
         ),
         timeout_s=NODE_TIMEOUT_S,
     )
@@ -396,7 +397,7 @@ async def create_on_node(router: Router, volume: HostVolume) -> HostVolume:
     )
 
 
-async def delete_on_node(router: Router, volume: HostVolume) -> None:
+async def delete_on_node(router: Router, volume: HostVolume, arrival_time: int = 0) -> None:
     """Delete a volume and its data from its node."""
     await router.call(
         client.DELETE_VOLUME,
@@ -408,6 +409,7 @@ async def delete_on_node(router: Router, volume: HostVolume) -> None:
             namespace=volume.namespace,
             host_path=volume.host_path,
             parameters=volume.parameters or {},
+            arrival_time=arrival_time,
         ),
         timeout_s=NODE_TIMEOUT_S,
     )

@@ -1,4 +1,4 @@
-"""HostVolume.Backup, Restore, Move and Cancel record an operation for runner.py. Backups and DeleteBackup go to the node."""
+"""HostVolume.Backup, Restore, Move, Recover and Cancel record an operation for runner.py. Backups and DeleteBackup go to the node."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ from msgspec.structs import replace
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.envelope import Answer
-from nomadpy.models.nodes.host_volume import PENDING, HostVolume
-from nomadpy.models.nodes.volume_backup import VolumeBackup, VolumeOperation
+from nomadpy.models.nodes.host_volume import PENDING, UNAVAILABLE, HostVolume
+from nomadpy.models.nodes.volume_backup import VolumeBackup, VolumeOperation, VolumePlan
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S
-from nomadpy.server.host_volume_rules import backup_problem, check_idle, place
-from nomadpy.server.volume_operations import progress
+from nomadpy.server.endpoints.job_reads import truth
+from nomadpy.server.host_volume_rules import backup_problem, check_idle
+from nomadpy.server.volume_operations import _recovery, progress
+from nomadpy.server.volume_operations._targets import Obstacles, choose_target, consumers
+from nomadpy.state.tables.host_volumes import is_reachable
 
 log = logs.get(__name__)
 
@@ -35,13 +38,26 @@ class VolumeOperationEndpoints:
         register(host_volumes.BACK_UP, self.back_up)
         register(host_volumes.RESTORE, self.restore)
         register(host_volumes.MOVE, self.move)
+        register(host_volumes.PLAN_MOVE, self.plan_move)
+        register(host_volumes.PLAN_RECOVERY, self.plan_recovery)
+        register(host_volumes.RECOVER, self.recover)
         register(host_volumes.CANCEL, self.cancel)
 
     async def list_backups(self, context: CallContext, request: calls.Read) -> Answer:
-        """List the backups of all volumes with this one's name."""
-        return written(
-            await self._visible_backups(context, self._volume(request)), self._core.snapshot().index
+        """List the backups of all volumes with this one's name. For a lost volume, another node reads the repository."""
+        snapshot, volume = self._core.snapshot(), self._find(request)
+        readers = [
+            node.id
+            for node in snapshot.nodes_by_pool(volume.node_pool)
+            if node.status == "ready" and not backup_problem(node)
+        ]
+        is_lost = volume.state == UNAVAILABLE and not is_reachable(
+            snapshot.node(volume.node_id), volume
         )
+        volume = (
+            replace(volume, node_id=readers[0]) if is_lost and readers else self._volume(request)
+        )
+        return written(await self._visible_backups(context, volume), snapshot.index)
 
     async def delete_backup(self, context: CallContext, request: calls.Write) -> Answer:
         """Delete the backup in the `backup` flag."""
@@ -67,16 +83,34 @@ class VolumeOperationEndpoints:
 
     async def move(self, _: CallContext, request: calls.Write) -> Answer:
         """Start a move to the node in the `node_id` flag, or to the best one in the volume's pool."""
-        volume, node_id = self._intact(request), request.flags.get("node_id", "")
-        if not volume.plugin_id:
-            raise InvalidRequestError(
-                "a registered volume cannot move; back it up, and restore it into a new volume"
-            )
-        pool = "" if node_id else volume.node_pool
-        wanted = replace(volume, node_id=node_id, node_pool=pool)
-        target = place(self._core.snapshot(), wanted, moving_from=volume.node_id)
-        operation = VolumeOperation(id="", kind="move", step="backup", node_id=target.id)
+        volume = self._movable(request)
+        target = self._plan(volume, request).node_id
+        operation = VolumeOperation(id="", kind="move", step="backup", node_id=target)
         return await self._start(volume, operation)
+
+    async def plan_move(self, _: CallContext, request: calls.Read) -> Answer:
+        """Report what `move` would do."""
+        return written(self._plan(self._movable(request), request), self._core.snapshot().index)
+
+    async def plan_recovery(self, context: CallContext, request: calls.Read) -> Answer:
+        """Report what `recover` would do."""
+        return written(await self._recovery_plan(context, request), self._core.snapshot().index)
+
+    async def recover(self, context: CallContext, request: calls.Write) -> Answer:
+        """Start restoring a lost volume on another node. Flags: backup, node_id, and force to confirm that its host is off."""
+        plan = await self._recovery_plan(context, request)
+        if plan.writer_risk and not truth(request.flags, "force"):
+            raise ConflictError(f"{plan.writer_risk}; power off the host, then force the recovery")
+        assert plan.backup is not None
+        operation = VolumeOperation(
+            id=self._core.entropy.uuid(),
+            kind="recover",
+            step="create",
+            node_id=plan.node_id,
+            backup_id=plan.backup.id,
+        )
+        applied = await self._core.propose(progress.change(self._find(request), operation))
+        return written(operation, applied.index)
 
     async def cancel(self, _: CallContext, request: calls.Write) -> Answer:
         """Cancel the operation in progress."""
@@ -111,6 +145,40 @@ class VolumeOperationEndpoints:
         applied = await self._core.propose(progress.change(volume, operation))
         return written(operation, applied.index)
 
+    def _plan(self, volume: HostVolume, request: calls.Read | calls.Write) -> VolumePlan:
+        snapshot = self._core.snapshot()
+        target = choose_target(snapshot, volume, request.flags.get("node_id", ""))
+        return VolumePlan(
+            node_id=target.id,
+            node_name=target.name,
+            jobs=sorted({consumer.job.id for consumer in consumers(snapshot, volume)}),
+            warnings=Obstacles(snapshot, volume).on(target),
+        )
+
+    async def _recovery_plan(
+        self, context: CallContext, request: calls.Read | calls.Write
+    ) -> VolumePlan:
+        volume = self._find(request)
+        _recovery.check_recoverable(self._core.snapshot(), volume)
+        plan = self._plan(volume, request)
+        backups = await self._visible_backups(context, replace(volume, node_id=plan.node_id))
+        # The node may have returned while the repository was read.
+        snapshot, volume = self._core.snapshot(), self._find(request)
+        _recovery.check_recoverable(snapshot, volume)
+        return replace(
+            plan,
+            backup=_recovery.choose_backup(volume, backups, request.flags.get("backup", "")[:64]),
+            writer_risk=_recovery.writer_risk(snapshot, volume),
+        )
+
+    def _movable(self, request: calls.Read | calls.Write) -> HostVolume:
+        volume = self._intact(request)
+        if not volume.plugin_id:
+            raise InvalidRequestError(
+                "a registered volume cannot move; back it up, and restore it into a new volume"
+            )
+        return volume
+
     def _find(self, request: calls.Read | calls.Write) -> HostVolume:
         volume = self._core.snapshot().host_volume(request.options.namespace, request.id)
         if volume is None:
@@ -124,14 +192,14 @@ class VolumeOperationEndpoints:
         node = self._core.snapshot().node(volume.node_id)
         if node is None or node.status != "ready":
             raise ConflictError(
-                "the volume's node is down. To recover its data, create a volume with the same "
-                "name on another node, and restore a backup into it"
+                "the volume's node is down. If it will not return, `nomadpy volume recover` "
+                "restores a backup on another node"
             )
         if problem := backup_problem(node):
             raise InvalidRequestError(f"cannot use backups on node {node.name}: {problem}")
         return volume
 
-    def _intact(self, request: calls.Write) -> HostVolume:
+    def _intact(self, request: calls.Read | calls.Write) -> HostVolume:
         volume = self._volume(request)
         if volume.restore_incomplete:
             raise ConflictError("a restore of the volume did not finish; restore it again")
@@ -168,7 +236,13 @@ class VolumeOperationEndpoints:
         return namespace.history_start or 0
 
     async def _backups(self, volume: HostVolume, delete: str = "") -> list[VolumeBackup]:
-        request = VolumeBackupsRequest(node_id=volume.node_id, volume_id=volume.id, delete=delete)
+        request = VolumeBackupsRequest(
+            node_id=volume.node_id,
+            volume_id=volume.id,
+            delete=delete,
+            namespace=volume.namespace,
+            name=volume.name,
+        )
         reply = await self._router.call(client.VOLUME_BACKUPS, request, timeout_s=NODE_TIMEOUT_S)
         return reply.backups
 

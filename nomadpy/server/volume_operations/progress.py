@@ -3,6 +3,8 @@
 A move backs up the running volume, creates the target and checks that it sees that backup, stops the allocations, backs up what
 changed, restores on the target, switches the volume's node, and deletes the source. The source stays intact until the switch, so
 a move that fails before it only deletes the target.
+
+A recovery creates the target, restores on it and switches. It never touches the source, which its node sets aside if it returns.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ _MOVE: dict[Step, Step] = {
     "restore": "cleanup",
     "cleanup": "",
 }
+_NEXT: dict[str, dict[Step, Step]] = {"move": _MOVE, "recover": {"create": "restore"}}
 
 
 def step_node_id(volume: HostVolume, operation: VolumeOperation) -> str:
@@ -47,13 +50,15 @@ def succeeded(volume: HostVolume, *, backup_id: str = "") -> HostVolumeOperation
     """Return the command that follows a successful step. A move's switch needs the target's details added."""
     assert volume.operation is not None
     operation = volume.operation
-    step = _MOVE[operation.step] if operation.kind == "move" else ""
+    step = _NEXT.get(operation.kind, {}).get(operation.step, "")
     after = replace(operation, step=step, waiting="", backup_id=backup_id or operation.backup_id)
     if operation.step != "restore":
         return change(volume, after)
     if operation.kind == "restore":
         return replace(change(volume, after), restore_incomplete=False)
     switched = change(volume, replace(after, node_id=volume.node_id))
+    if operation.kind == "recover":
+        switched = replace(switched, restore_incomplete=False)
     return replace(switched, node_id=operation.node_id)
 
 
@@ -64,7 +69,7 @@ def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOpe
     if operation.step == "cleanup":
         left = f"a copy of the data may remain on node {operation.node_id}: {error}"
         error = f"{operation.error}; {left}" if operation.error else f"the volume moved, but {left}"
-    has_target = operation.kind == "move" and operation.step not in ("backup", "cleanup")
+    has_target = operation.kind in _NEXT and operation.step not in ("backup", "cleanup")
     after = replace(operation, step="cleanup" if has_target else "", waiting="", error=error)
     if incomplete and operation.kind == "restore":
         return replace(change(volume, after), restore_incomplete=True)

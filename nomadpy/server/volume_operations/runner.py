@@ -15,6 +15,7 @@ from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, Reason, VolumeOperation
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
@@ -25,6 +26,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.volume_operations import progress
+from nomadpy.server.volume_operations._targets import consumers
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import HOST_VOLUMES, VolumeKey
@@ -138,20 +140,22 @@ class VolumeOperations(Duty):
         there = replace(volume, node_id=node_id)
         match operation.step:
             case "create":
-                await self._create_target(there, operation.backup_id)
+                await self._create_target(there, operation)
             case "stop":
                 await self._stop_users(volume)
             case "cleanup":
-                await delete_on_node(self._router, there)
+                # After a failure, delete only what this operation created.
+                arrival_time = operation.start_time if operation.error else 0
+                await delete_on_node(self._router, there, arrival_time)
             case _:
                 return await self._run_task(volume, operation, there, node.node_pool)
         return progress.succeeded(volume)
 
-    async def _create_target(self, target: HostVolume, backup_id: str) -> None:
-        await create_on_node(self._router, target)
+    async def _create_target(self, target: HostVolume, operation: VolumeOperation) -> None:
+        await create_on_node(self._router, target, operation.start_time)
         request = VolumeBackupsRequest(node_id=target.node_id, volume_id=target.id)
         reply = await self._router.call(client.VOLUME_BACKUPS, request, timeout_s=NODE_TIMEOUT_S)
-        if all(one.id != backup_id for one in reply.backups):
+        if all(backup.id != operation.backup_id for backup in reply.backups):
             raise InvalidRequestError(
                 "the target node does not see the volume's backup; give both nodes the same "
                 "volume_backups repository"
@@ -211,9 +215,22 @@ class VolumeOperations(Duty):
             return command
         # The volume exists, so this only returns its path and size.
         target = await create_on_node(self._router, there)
+        if operation.kind == "recover":
+            command = replace(command, evaluations=self._evaluations(volume))
         return replace(
             command,
             node_pool=node_pool,
             host_path=target.host_path,
             capacity_bytes=target.capacity_bytes,
         )
+
+    def _evaluations(self, volume: HostVolume) -> list[Evaluation]:
+        core, now_ns = self._core, self._core.clock.now_ns()
+        jobs = {consumer.job.id: consumer.job for consumer in consumers(core.snapshot(), volume)}
+        return [
+            new_evaluations.for_job(job, "node-update", entropy=core.entropy, now_ns=now_ns)
+            for job in jobs.values()
+            if job.status != "dead"
+            and job.periodic is None
+            and (job.parameterized_job is None or job.dispatched)
+        ]

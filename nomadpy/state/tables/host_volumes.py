@@ -42,6 +42,7 @@ CLAIMS_SINCE = 3
 
 _OPERATION = ("operation", "last_backup_time", "last_scheduled_time", "restore_incomplete")
 _GONE = ("down", "disconnected")
+_NODE_RETURNED = "the volume's node has returned, so the volume stays there with all of its writes"
 
 
 def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
@@ -106,14 +107,18 @@ def with_operation(
         raise ConflictError("the volume's operation has changed; try again")
     times = {}
     if before is None or before.id != after.id:
-        if after.needs_volume_unused and (users := users_of(tx, volume)):
+        if (
+            after.needs_volume_unused
+            and not after.is_recovering
+            and (users := users_of(tx, volume))
+        ):
             raise in_use(volume, users)
         after = msgspec.structs.replace(after, start_time=tx.now_ns)
     if not after.step:
         after = msgspec.structs.replace(after, end_time=tx.now_ns)
         if after.scheduled:
             times["last_scheduled_time"] = tx.now_ns
-        if after.kind != "restore" and not after.error:
+        if after.kind in ("backup", "move") and not after.error:
             times["last_backup_time"] = after.start_time
     return msgspec.structs.replace(volume, operation=after, **times)
 
@@ -126,6 +131,29 @@ def put_changed(tx: Transaction, volume: HostVolume) -> None:
     )
     tx.put(schema.HOST_VOLUMES, (volume.namespace, volume.id), stored)
     follow(tx, volume.node_id)
+
+
+def is_reachable(node: Node | None, volume: HostVolume) -> bool:
+    """Whether the node is connected and reports the volume."""
+    if node is None or node.status in _GONE:
+        return False
+    reported = (node.host_volumes or {}).get(volume.name)
+    return reported is not None and reported.id == volume.id
+
+
+def abandon_users(tx: Transaction, volume: HostVolume) -> None:
+    """Mark the allocations on a recovered volume's old node as lost, so that no `disconnect` block resumes them."""
+    for alloc in filter(None, map(tx.alloc, users_of(tx, volume))):
+        lost = msgspec.structs.replace(
+            alloc,
+            desired_status="stop",
+            desired_description="alloc is lost since its volume was recovered on another node",
+            client_status="lost",
+            modify_index=tx.index,
+            alloc_modify_index=tx.index,
+            modify_time=tx.now_ns,
+        )
+        tx.put(schema.ALLOCS, alloc.id, lost)
 
 
 def check_quota(state: Reads, volume: HostVolume, *, present: int = 0) -> None:
@@ -174,6 +202,12 @@ def follow(tx: Transaction, node_id: str) -> None:
     """Bring the volumes of a node to the state that the node is in."""
     node = tx.node(node_id)
     for volume in tx.host_volumes_by_node(node_id):
+        if volume.operation and volume.operation.is_recovering and is_reachable(node, volume):
+            canceled = msgspec.structs.replace(
+                volume.operation, step="cleanup", waiting="", error=_NODE_RETURNED
+            )
+            volume = msgspec.structs.replace(volume, operation=canceled, modify_index=tx.index)
+            tx.put(schema.HOST_VOLUMES, (volume.namespace, volume.id), volume)
         state, path = volume.state, volume.host_path
         there = (node.host_volumes or {}).get(volume.name) if node is not None else None
         has = there is not None and there.id == volume.id

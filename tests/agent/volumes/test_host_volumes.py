@@ -12,12 +12,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.agent.state.local_state import LocalState, MemoryState, SQLiteState
 from nomadpy.agent.volumes import host_volumes
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError, VolumeNameTakenError
 from nomadpy.models import calls
+from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.models.nodes.node import Node as ReportedNode
+from nomadpy.models.nodes.volume_backup import copies_on
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
 
 pytestmark = pytest.mark.real_time
@@ -444,3 +448,75 @@ async def test_every_answer_holds_whenever_the_agent_is_killed(tmp_path: Path) -
     # Directories of creates that nobody heard the end of: at most one for each death.
     left = [path for path in (tmp_path / "volumes").iterdir() if path.name != ".removed"]
     assert len(left) <= 6
+
+
+async def change_copy(volumes, action, target=ONE, reason="replaced", time=10):
+    request = VolumeCopyRequest(node_id="node", id=target, action=action, reason=reason, time=time)
+    await volumes._change_copy(None, request)
+
+
+def copies(volumes):
+    return copies_on(ReportedNode(attributes=volumes.attributes()))
+
+
+async def create_with_data(volumes, **more):
+    path = Path((await volumes.create(None, create(**more))).host_path)
+    (path / "ledger").write_text("last write")
+    return path
+
+
+@pytest.mark.parametrize("reconciled", [True, False])
+async def test_a_volume_that_moves_back_never_reuses_or_deletes_its_old_copy(tmp_path, reconciled):
+    node = Node(tmp_path)
+    async with node.agent() as volumes:
+        path = await create_with_data(volumes)
+        if reconciled:
+            await change_copy(volumes, "set-aside")
+        await volumes.delete(None, replace(delete(), arrival_time=15))  # A canceled move.
+        await volumes.create(None, create(arrival_time=20))
+        await change_copy(volumes, "set-aside")  # A delayed request.
+        assert (os.listdir(path), list(volumes.offered())) == ([], ["data"])
+        await volumes.delete(None, delete())
+    async with node.agent() as volumes:
+        (copy,) = copies(volumes)
+        assert (os.listdir(copy.host_path), volumes.offered()) == (["ledger"], {})
+        await volumes.register(None, register(copy.host_path, TWO, "salvage"))
+        with pytest.raises(VolumeInUseError, match="salvage"):
+            await change_copy(volumes, "delete", copy.id)
+        await volumes.delete(None, delete(TWO, "salvage", ""))
+        await change_copy(volumes, "delete", copy.id)
+        assert (copies(volumes), os.listdir(path.parent)) == ([], [".removed"])
+
+
+async def test_a_copy_survives_a_failure_in_the_middle_of_its_rename(tmp_path, monkeypatch):
+    async def fail(_):
+        raise OSError("disk failure")
+
+    node = Node(tmp_path)
+    async with node.agent() as volumes:
+        await create_with_data(volumes)
+        monkeypatch.setattr(node.state, "delete_volume", fail)
+        with pytest.raises(NomadError, match="disk failure"):
+            await change_copy(volumes, "set-aside")
+    monkeypatch.undo()
+    async with node.agent() as volumes:
+        (copy,) = copies(volumes)
+        assert (os.listdir(copy.host_path), len(await node.state.volumes())) == (["ledger"], 1)
+
+
+async def test_an_unregistered_copy_can_be_reinstated_in_place(tmp_path):
+    async with Node(tmp_path).agent() as volumes:
+        path = await create_with_data(volumes)
+        await change_copy(volumes, "set-aside", reason="unregistered")
+        await volumes.delete(None, delete())
+        assert volumes.offered() == {}
+        await change_copy(volumes, "reinstate", copies(volumes)[0].id)
+        assert (volumes.offered()["data"].path, os.listdir(path)) == (str(path), ["ledger"])
+
+
+async def test_a_plugin_that_stores_volumes_by_name_cannot_reuse_a_copy(tmp_path):
+    async with Node(tmp_path).agent() as volumes:
+        await create_with_data(volumes, plugin_id="plug")
+        await change_copy(volumes, "set-aside", reason="unregistered")
+        with pytest.raises(VolumeNameTakenError, match="volume copy list"):
+            await volumes.create(None, create(TWO, plugin_id="plug"))

@@ -13,9 +13,9 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.rpc.methods import host_volumes, namespaces
 from nomadpy.runtime.errors import NotFoundError
-from tests.server.volume_operations.test_volume_operations import ATTRIBUTES, WRITER, StorageNode
 from tests.support.server.acl_world import managed
 from tests.support.server.server_world import body
+from tests.support.server.volume_storage import ATTRIBUTES, WRITER, StorageNode
 
 
 class NodeWithOldBackup(StorageNode):

@@ -11,7 +11,7 @@ from nomadpy.cli.commands.node.status import self_node
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.id_lookup import find_node
-from nomadpy.cli.core.output import parse_duration, say, short
+from nomadpy.cli.core.output import parse_duration, say, short, warn
 from nomadpy.cli.files.text_input import agreed
 
 _HOUR_NS = 3_600_000_000_000
@@ -61,6 +61,10 @@ def eligibility(call: Call) -> int:
         text("m", "A message to store with the drain.", "message"),
         many("meta", "Metadata to store with the drain, as key=value.", "key=value"),
         Flag("monitor", "Monitor a drain that is already in progress."),
+        Flag(
+            "move-volumes",
+            "Move the node's dynamic host volumes and their jobs first. The drain starts once all have moved.",
+        ),
         Flag("no-deadline", "Wait indefinitely for allocations to migrate."),
         _SELF,
         Flag("yes", "Skip the confirmation prompt."),
@@ -77,6 +81,8 @@ def drain(call: Call) -> int:
     if call.options.on("monitor") and not call.options.on("enable"):
         return follow_drain(call, _node(call)["ID"])
     enable = _one_of(call, "enable", "disable")
+    if call.options.on("move-volumes") and not enable:
+        raise UsageError("-move-volumes requires -enable")
     spec = _spec(call) if enable else None
     meta = dict(_pair(word) for word in call.options.many("meta"))
     if note := call.options.text("m"):
@@ -90,6 +96,9 @@ def drain(call: Call) -> int:
         if not agreed(f"Are you sure you want to {verb} drain mode for node {name}?"):
             say("Canceling drain toggle")
             return 0
+    if enable and not _prepare_volumes(call, node["ID"], may_prompt=unsure):
+        say("Canceling drain toggle")
+        return 0
     body: dict[str, Any] = {
         "NodeID": node["ID"],
         "DrainSpec": spec,
@@ -102,6 +111,32 @@ def drain(call: Call) -> int:
         return 0
     say(f'Node "{node["ID"]}" drain strategy set')
     return 0 if call.options.on("detach") else follow_drain(call, node["ID"])
+
+
+def _prepare_volumes(call: Call, node_id: str, *, may_prompt: bool) -> bool:
+    """Move the node's volumes or warn about them, and return whether to start the drain."""
+    from nomadpy.cli.commands.node.drain_volumes import move_volumes, volume_warnings
+
+    is_moving = call.options.on("move-volumes")
+    if is_moving:
+        move_volumes(call.client, node_id)
+    if not (warnings := volume_warnings(call.client, node_id)):
+        return True
+    warn("Warning: the drain stops these jobs on this node, but their data stays here:")
+    for warning in warnings:
+        warn(f"  {warning}")
+    warn(
+        "They stay down until the node is eligible again, unless another node has a volume that they can use."
+    )
+    if not is_moving:
+        warn("To move dynamic host volumes along with their jobs, add -move-volumes.")
+    if not may_prompt or call.options.on("yes"):
+        return True
+    if not is_moving and agreed("Move the volumes first?"):
+        move_volumes(call.client, node_id)
+        if not volume_warnings(call.client, node_id):
+            return True
+    return agreed("Drain the node and leave volumes behind?")
 
 
 def _spec(call: Call) -> dict[str, Any]:

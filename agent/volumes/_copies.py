@@ -1,0 +1,107 @@
+"""Keep the data of volumes that the servers no longer assign to this node.
+
+A copy is never offered to jobs, and only an operator deletes it. It has its own ID, so that the volume can return to this node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import uuid
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.agent.state.local_state import LocalState, VolumeRecord
+from nomadpy.agent.volumes.host_volume_plugins import MKDIR
+from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+
+class VolumeCopies:
+    """The copies on one node. The caller serializes changes by volume name. Methods raise OSError."""
+
+    def __init__(self, state: LocalState) -> None:
+        self._state = state
+        self.records: dict[str, VolumeRecord] = {}
+        """By copy ID. A record keeps the volume's ID until its directory is renamed."""
+
+    async def load(self, records: Iterable[VolumeRecord]) -> None:
+        """Take the copies among the stored records, and finish any rename that a crash interrupted."""
+        for record in records:
+            # Of two records of one copy, keep the one that `vacate` has yet to delete.
+            if record.copy and (record.id != record.copy.id or record.copy.id not in self.records):
+                self.records[record.copy.id] = record
+        for record in list(self.records.values()):
+            if record.copy is not None and record.copy.reason == "replaced":
+                try:
+                    await self.vacate(record.copy.volume_id)
+                except OSError as error:
+                    log.warning("failed to rename volume copy", path=record.path, error=str(error))
+
+    def attributes(self) -> dict[str, str]:
+        """Return the node attributes that list the copies."""
+        return {
+            COPY_ATTRIBUTE.format(copy_id): msgspec.json.encode(
+                replace(record.copy, host_path=record.path)
+            ).decode()
+            for copy_id, record in sorted(self.records.items())
+            if record.copy is not None
+        }
+
+    def occupies(self, volume_id: str) -> bool:
+        """Whether a copy's data is where the plugin would look for this volume."""
+        return any(record.id == volume_id for record in self.records.values())
+
+    def has_copy_of(self, volume_id: str) -> bool:
+        """Whether this volume was set aside here."""
+        copies = (record.copy for record in self.records.values())
+        return any(copy is not None and copy.volume_id == volume_id for copy in copies)
+
+    def conflict(self, name: str, plugin_id: str) -> str:
+        """Return the ID of a copy that an external plugin could mistake for a new volume, or ""."""
+        for copy_id, record in self.records.items():
+            if plugin_id != MKDIR and (record.name, record.plugin_id) == (name, plugin_id):
+                return copy_id
+        return ""
+
+    async def add(self, record: VolumeRecord, node_id: str, reason: str, time_ns: int) -> None:
+        """Turn a volume's stored record into a copy's, in one write."""
+        copy = VolumeCopy(
+            id=str(uuid.uuid5(uuid.NAMESPACE_OID, f"{node_id}/{record.id}/{time_ns}")),
+            volume_id=record.id,
+            name=record.name,
+            namespace=record.namespace,
+            plugin_id=record.plugin_id,
+            reason=reason,
+            time=time_ns,
+        )
+        record = replace(record, copy=copy)
+        await self._state.put_volume(record)
+        self.records[copy.id] = record
+        log.warning("host volume set aside", name=record.name, copy_id=copy.id, reason=reason)
+
+    async def vacate(self, volume_id: str) -> None:
+        """Rename the directory of a `mkdir` volume's copy, so that the volume's own path is free. Idempotent."""
+        for copy_id, record in list(self.records.items()):
+            if record.id == volume_id and record.plugin_id == MKDIR:
+                path = os.path.join(os.path.dirname(record.path), copy_id)
+                await asyncio.to_thread(_rename, record.path, path)
+                renamed = replace(record, id=copy_id, path=path)
+                await self._state.put_volume(renamed)
+                await self._state.delete_volume(volume_id)
+                self.records[copy_id] = renamed
+
+
+def _rename(source: str, target: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        os.rename(source, target)
+    directory = os.open(os.path.dirname(target), os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

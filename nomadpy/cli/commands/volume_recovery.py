@@ -1,0 +1,216 @@
+"""The commands that recover the volumes of lost nodes, and manage the copies on nodes that return."""
+
+from __future__ import annotations
+
+import sys
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.volume import find_volume, read_volume
+from nomadpy.cli.commands.volume_backup import follow_operation
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
+from nomadpy.cli.core.output import age, pairs, say, short, stamp, table, warn
+from nomadpy.cli.files.text_input import agreed
+
+_YES = Flag("yes", "Skip the confirmation prompt.")
+
+
+@command(
+    "volume recover [options] [<volume>]",
+    "Restore the latest backup of a lost node's host volume on another node. Its jobs start there once the "
+    "restore is complete. Writes made after the backup are lost, so the command first shows the backup's age.\n\n"
+    "The servers carry out the recovery. If you interrupt the command, run it again to follow the progress.",
+    flags=(
+        Flag("all", "Recover every lost volume, in all namespaces unless one is selected."),
+        text("backup", "The backup to restore. Defaults to the volume's latest.", "id"),
+        text("node", "The target. Defaults to a node that can run the volume's jobs.", "node"),
+        Flag(
+            "force",
+            "Confirm that the old host is powered off. Not needed if the volume's writers are fenced.",
+        ),
+        _YES,
+    ),
+    operands=(0, 1),
+    examples=("nomadpy volume recover database", "nomadpy volume recover -all -force"),
+)
+def recover(call: Call) -> int:
+    """Recover host volumes from their backups."""
+    client = call.client
+    planned: list[tuple[Row, Row]] = []
+    running: list[tuple[Row, Row]] = []
+    failures: list[str] = []
+    for volume in _selected(call):
+        operation = volume.get("Operation") or {}
+        is_recovery = operation.get("Kind") == "recover"
+        if is_recovery and operation["Step"]:
+            running.append((volume, operation))
+        elif is_recovery and not operation["Error"] and volume["State"] == "ready":
+            say(
+                f"{_title(volume)} was recovered {age(operation['EndTime'])}, and is ready on "
+                f"node {short(volume['NodeID'])}. Nothing was changed."
+            )
+        else:
+            try:
+                planned.append((volume, _plan(call, volume)))
+            except CliError as error:
+                failures.append(f"{_title(volume)}: {error}")
+    if planned:
+        _confirm(call, "Recover, and lose the writes made after the backup?", failures)
+    for volume, plan in planned:
+        try:
+            running.append((volume, _start(call, volume, plan)))
+        except CliError as error:
+            failures.append(f"{_title(volume)}: {error}")
+    for volume, operation in running:
+        try:
+            _report(client, follow_operation(client, volume, operation))
+        except CliError as error:
+            failures.append(f"{_title(volume)}: {error}")
+    if failures:
+        raise CliError("\n".join(failures))
+    return 0
+
+
+@command(
+    "volume copy list [options]",
+    "List the copies that nodes have set aside, because their volume was recovered on another node "
+    "(replaced) or the servers have no record of it (unregistered). Jobs cannot use them.",
+    flags=(JSON, VERBOSE),
+    operands=(0, 0),
+    examples=("nomadpy volume copy list",),
+)
+def list_copies(call: Call) -> int:
+    """List set-aside copies of host volumes."""
+    copies = _copies(call.client)
+    if not call.formatted(copies):
+        rows = [
+            [
+                short(copy["ID"], call.id_length),
+                *(copy[key] for key in ("Name", "Namespace", "NodeName", "Reason")),
+                stamp(copy["Time"]),
+                copy["HostPath"],
+            ]
+            for copy in copies
+        ]
+        header = "ID|Volume|Namespace|Node|Reason|Set Aside|Host Path"
+        say(table(header, rows) if rows else "No volume copies")
+    return 0
+
+
+@command(
+    "volume copy delete [options] <copy>",
+    "Delete a set-aside copy of a host volume, by ID or ID prefix. A registered volume's directory is kept.",
+    flags=(_YES,),
+    operands=(1, 1),
+    examples=("nomadpy volume copy delete 5d0c7a12",),
+)
+def delete_copy(call: Call) -> int:
+    """Delete a set-aside copy."""
+    prefix = call.operand()
+    matches = [copy for copy in _copies(call.client) if prefix and copy["ID"].startswith(prefix)]
+    if len(matches) != 1:
+        raise CliError(
+            f'{"Multiple" if matches else "No"} volume copies match the prefix or ID "{prefix}". '
+            f"To list them, run: {proposed(call.client.settings, 'volume copy list')}"
+        )
+    (copy,) = matches
+    place = f"{copy['HostPath']} on node {copy['NodeName']}"
+    if copy["PluginID"]:
+        _confirm(call, f"Delete {place}, including any writes that no backup has?", [])
+    call.client.delete(f"/v1/volumes/copy/{copy['ID']}", doing="deleting the copy")
+    say(f"Deleted {place}" if copy["PluginID"] else f"Removed the record, and kept {place}")
+    return 0
+
+
+def _copies(client: Client) -> list[Row]:
+    copies: list[Row] = client.get("/v1/volumes/copies", doing="listing volume copies")
+    return copies
+
+
+def _selected(call: Call) -> list[Row]:
+    client, name = call.client, call.operand()
+    if call.options.on("all") == bool(name):
+        raise UsageError("Specify either a volume or -all")
+    if not name and call.options.text("backup"):
+        raise UsageError("-backup applies to a single volume")
+    query = {"type": "host"} | ({} if name or client.settings.namespace else {"namespace": "*"})
+    rows: list[Row] = client.get("/v1/volumes", query, doing="querying volumes")
+    lost = [row for row in rows if row["State"] == "unavailable" and name in ("", row["Name"])]
+    if name and len(lost) != 1:
+        lost = [find_volume(client, name)]
+    if not lost:
+        say("No volumes are unavailable. If a host has just failed, run `nomadpy node lost` first.")
+    return [read_volume(client, row) for row in lost]
+
+
+def _plan(call: Call, volume: Row) -> Row:
+    """Print what a recovery would do. Raises CliError if it would be rejected."""
+    query = {
+        **in_namespace(volume),
+        "backup": call.options.text("backup"),
+        "node_id": full_node_id(call.client, call.options.text("node")),
+    }
+    plan: Row = call.client.get(_route(volume), query, doing="planning the recovery")
+    backup = plan["Backup"]
+    rows = [
+        ("Volume", f"{volume['Name']} ({short(volume['ID'])}) in namespace {volume['Namespace']}"),
+        ("Backup", f"{backup['ID']}, started {age(backup['Time'])} ({stamp(backup['Time'])})"),
+        ("Old Writer", plan["WriterRisk"] or "stopped"),
+        ("Jobs", ", ".join(plan["Jobs"]) or "none"),
+    ]
+    if not call.options.on("all"):
+        rows.append(("New Node", plan["NodeName"]))
+    say(pairs(rows) + "\n")
+    for warning in plan["Warnings"]:
+        warn(f"Warning: {warning}")
+    if plan["WriterRisk"] and not call.options.on("force"):
+        raise CliError(
+            f"not recovered, because {plan['WriterRisk']}. It could acknowledge writes that the "
+            "recovered volume will not have. Power off the host, then rerun with -force."
+        )
+    return plan
+
+
+def _start(call: Call, volume: Row, plan: Row) -> Row:
+    # With -all, each target depends on where the previous volumes went.
+    is_pinned = call.options.text("node") or not call.options.on("all")
+    query = {
+        **in_namespace(volume),
+        "backup": plan["Backup"]["ID"],
+        "node_id": plan["NodeID"] if is_pinned else None,
+        "force": "true" if call.options.on("force") else None,
+    }
+    operation: Row = call.client.put(_route(volume), None, query, doing="starting the recovery")
+    return operation
+
+
+def _report(client: Client, volume: Row) -> None:
+    status = proposed(
+        client.settings, "volume status", [short(volume["ID"])], namespace=volume["Namespace"]
+    )
+    say(
+        f'Recovered volume "{volume["Name"]}" on node {short(volume["NodeID"])} from backup '
+        f"{volume['Operation']['BackupID']}. To see its allocations start, run: {status}"
+    )
+
+
+def _confirm(call: Call, question: str, warnings: list[str]) -> None:
+    if call.options.on("yes"):
+        return
+    for warning in warnings:
+        warn(warning)
+    if not sys.stdin.isatty():
+        raise CliError(f"{question} To confirm, rerun with -yes. Nothing was changed.")
+    if not agreed(question):
+        raise CliError("Canceled. Nothing was changed.")
+
+
+def _route(volume: Row) -> str:
+    return f"/v1/volume/host/{volume['ID']}/recover"
+
+
+def _title(volume: Row) -> str:
+    return f'Volume "{volume["Name"]}" ({short(volume["ID"])})'

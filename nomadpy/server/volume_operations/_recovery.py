@@ -1,0 +1,80 @@
+"""Decide whether a volume may be recovered from a backup, and from which one. Pure."""
+
+from __future__ import annotations
+
+from nomadpy.fsm.formats import needs_finalization
+from nomadpy.models.nodes.host_volume import PENDING, HostVolume
+from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.server.fencing.rules import fence_of
+from nomadpy.server.host_volume_rules import check_idle
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.host_volumes import in_use, is_reachable, users_of, uses
+
+
+def check_recoverable(snapshot: Snapshot, volume: HostVolume) -> None:
+    """Raise InvalidRequestError or ConflictError unless the volume's node, or its directory there, is lost."""
+    if (current := snapshot.log_format()) < RECOVERY_FORMAT:
+        raise InvalidRequestError(needs_finalization("volume recovery", RECOVERY_FORMAT, current))
+    if volume.deleting or volume.state == PENDING:
+        raise ConflictError("the volume is being created or deleted")
+    if not volume.plugin_id:
+        raise InvalidRequestError(
+            "a registered volume has no plugin to create it on another node; stop its jobs, "
+            "register a volume with the same name, and run `nomadpy volume backup restore`"
+        )
+    node = snapshot.node(volume.node_id)
+    if node is not None and is_reachable(node, volume):
+        raise ConflictError(
+            f"node {node.name} is {node.status} and has the volume, so `nomadpy volume move` can "
+            f"relocate it without losing data. If the host has failed, run `nomadpy node lost {node.id[:8]}` first"
+        )
+    if node is not None and node.status == "ready" and (users := users_of(snapshot, volume)):
+        raise in_use(volume, users)
+    # A backup or restore only waits for the lost node, so the recovery replaces it.
+    if volume.operation is not None and volume.operation.node_id:
+        check_idle(volume)
+
+
+def writer_risk(snapshot: Snapshot, volume: HostVolume) -> str:
+    """Return why something may still be writing to the lost volume, or "" if nothing can be."""
+    node = snapshot.node(volume.node_id)
+    if node is not None and node.status == "ready":
+        return ""
+    name = node.name if node is not None else volume.node_id[:8]
+    allocs = [
+        alloc
+        for alloc in snapshot.allocs_by_node(volume.node_id)
+        if alloc.namespace == volume.namespace and uses(alloc, volume)
+    ]
+    if not allocs:
+        # Lost allocations are garbage collected, so their absence proves nothing.
+        return f"the servers cannot confirm that nothing uses the volume on node {name}"
+    for alloc in allocs:
+        fence = fence_of(snapshot, alloc)
+        risk = (
+            f'allocation {alloc.id[:8]} of job "{alloc.job_id}" may still be running on node {name}'
+        )
+        if fence.state == "unfenced":
+            return risk
+        if fence.state == "leased":
+            return f"{risk} until it is lost and its lease expires (up to {fence.wait_s:.0f}s)"
+    return ""
+
+
+def choose_backup(volume: HostVolume, backups: list[VolumeBackup], backup_id: str) -> VolumeBackup:
+    """Return the requested backup, or the volume's latest. `backups` are oldest first. Raises NotFoundError."""
+    # Members of a group have volumes with the same name, and must not get each other's data.
+    for backup in reversed(backups):
+        if backup.id == backup_id or (not backup_id and backup.volume_id == volume.id):
+            return backup
+    problem = (
+        f'the volume has no backup "{backup_id}"' if backup_id else "the volume has no backups"
+    )
+    if backups:
+        raise NotFoundError(
+            f"{problem}; choose one from `nomadpy volume backup list`, which includes other volumes with its name"
+        )
+    raise NotFoundError(
+        f"{problem}; check that all nodes have the same volume_backups repository, or repair its host"
+    )
