@@ -10,6 +10,8 @@ from pathlib import Path
 import msgspec
 
 from nomadpy import __version__
+from nomadpy.agent._fencing.base import Watchdogs
+from nomadpy.agent._fencing.host import HostWatchdogs
 from nomadpy.agent._orphans.sweep import OrphanSweep
 from nomadpy.agent._orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.access import TokenCheck
@@ -109,8 +111,9 @@ class Agent:
         observers: Sequence[TaskObserver] = (),
         before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
         on_reply: Callable[[NodeReply], None] = lambda _: None,
+        watchdogs: Watchdogs | None = None,
     ) -> None:
-        """state, directories, credentials, renderer, connect_vault, csi_host: None uses the real ones; the simulator passes its own.
+        """state, directories, credentials, renderer, connect_vault, csi_host, watchdogs: None uses the real ones; the simulator passes its own.
 
         caller: connects to the servers. servers: updated with addresses from heartbeats. fingerprint: fingerprints
         the host. more_hooks: run after the standard hooks. inside: see agent/services/probes.py. Raises OSError if
@@ -295,6 +298,7 @@ class Agent:
             observers=observers,
             before_removal=before_removal,
             image_archive=self.images.archive,
+            watchdogs=watchdogs or self._host_watchdogs(),
         )
         self._entropy = entropy
         self.sync: AllocSync = AllocSync(
@@ -324,6 +328,11 @@ class Agent:
             checks=self.services.statuses,
             tokens=self.tokens,
         )
+
+    def _host_watchdogs(self) -> HostWatchdogs | None:
+        if not isinstance(self._directories, HostDirectories):
+            return None
+        return HostWatchdogs(Path(self.config.data_dir) / "leases", self._directories.root)
 
     def _orphan_sweep(self, hooks: HookOrder) -> OrphanSweep | None:
         """A simulated client has no host to sweep."""

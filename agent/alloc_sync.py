@@ -23,6 +23,7 @@ from nomadpy.agent.state.orphaned_tasks import end_strays
 from nomadpy.agent.task_env import group_of
 from nomadpy.agent.volumes.volume_mounts import source_of
 from nomadpy.models import gotime
+from nomadpy.models.allocations._lease import stop_after_s as stop_after_s
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
 from nomadpy.models.calls import (
@@ -30,16 +31,17 @@ from nomadpy.models.calls import (
     AllocsGetRequest,
     ClientAllocsReply,
     ClientAllocsRequest,
+    LeaseReply,
+    LeaseRequest,
     UpdateAllocsRequest,
 )
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
-from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.nodes.host_volume import SINGLE_WRITER, WRITER, access_of, host_requests
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.errors import NomadError, NotFoundError, UnsupportedError
 
 log = logs.get(__name__)
 
@@ -59,7 +61,7 @@ MAX_COLLECTED = 10_000
 
 _SECOND = 1_000_000_000
 _CALL_TIMEOUT_S = 15.0
-_CONTACT_CHECK_S = 10.0
+_LEASE_TIMEOUT_S = 3.0
 
 
 class Outbox:
@@ -183,7 +185,6 @@ class AllocSync:
             await self._restore()
             group.create_task(self.outbox.run(), name="alloc-updates")
             group.create_task(self._pull(), name="alloc-pull")
-            group.create_task(self._watch_contact(), name="alloc-contact")
 
     def runner(self, alloc_id: str) -> AllocRunner:
         """The runner of an allocation. Raises NotFoundError when this node does not have it."""
@@ -251,6 +252,7 @@ class AllocSync:
         hooks = {hook.name: hook for hook in self._context.hooks.allocs}
         able = {**self._context.drivers, **hooks}
         await end_strays(able, self._context.directories, self.runners, self._on_orphan)
+        self._retire_watchdogs()
         self.restored.set()
 
     # -- pull -------------------------------------------------------------------------------------
@@ -377,7 +379,11 @@ class AllocSync:
         alloc = record.alloc
         try:
             runner = AllocRunner(
-                self._context, record, report=self.outbox.put, predecessors=self._ended
+                self._context,
+                record,
+                report=self._report,
+                predecessors=self._ended,
+                renew_lease=self._renew_lease,
             )
         except LookupError as cause:
             log.error("allocation cannot run", alloc_id=alloc.id, error=str(cause))
@@ -418,33 +424,37 @@ class AllocSync:
                 alive.append(other.id)
         return alive
 
-    # -- without servers --------------------------------------------------------------------------
+    # -- leases -----------------------------------------------------------------------------------
 
-    async def _watch_contact(self) -> None:
-        """Stop allocations whose group limits how long they may run while disconnected."""
-        while True:
-            silence_s = self._silence_s()
-            wait_s = _CONTACT_CHECK_S
-            for runner in self.runners.values():
-                limit_s = stop_after_s(runner.group)
-                if limit_s is None or runner.is_ending:
-                    continue
-                if silence_s >= limit_s:
-                    log.warning(
-                        "lost contact with servers; stopping allocation", alloc_id=runner.alloc.id
-                    )
-                    runner.stop("Client is disconnected from servers")
-                else:
-                    wait_s = min(wait_s, limit_s - silence_s)
-            await asyncio.sleep(wait_s)
+    async def _renew_lease(
+        self, alloc_id: str, stops_within_s: float, enforced: bool
+    ) -> LeaseReply:
+        proof = self._proof()
+        request = LeaseRequest(
+            node_id=proof.node_id,
+            secret_id=proof.secret_id,
+            alloc_id=alloc_id,
+            stops_within_s=stops_within_s,
+            enforced=enforced,
+        )
+        try:
+            return await self._caller.call(allocs.RENEW_LEASE, request, timeout_s=_LEASE_TIMEOUT_S)
+        except UnsupportedError:
+            # Older servers record no leases and rely on none, so a timely heartbeat is enough.
+            if self._silence_s() or not self._registered.is_set():
+                raise
+            return LeaseReply(granted=True)
 
+    def _report(self, update: Allocation) -> None:
+        self.outbox.put(update)
+        runner = self.runners.get(update.id)
+        if runner is not None and runner.is_terminal and stop_after_s(runner.group):
+            self._retire_watchdogs()
 
-def stop_after_s(group: TaskGroup) -> float | None:
-    """How long the group's tasks may run while disconnected; None for no limit."""
-    duration = group.stop_after_client_disconnect
-    if group.disconnect is not None and group.disconnect.stop_on_client_after is not None:
-        duration = group.disconnect.stop_on_client_after
-    return None if duration is None else duration / _SECOND
+    def _retire_watchdogs(self) -> None:
+        if self._context.watchdogs is not None:
+            live = {alloc_id for alloc_id, runner in self.runners.items() if not runner.is_terminal}
+            self._context.watchdogs.retire(keep=live)
 
 
 def _written(alloc: Allocation) -> set[str]:

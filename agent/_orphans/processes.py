@@ -1,6 +1,7 @@
 """Attribute the host's processes to this client's tasks by reading /proc. Everything here blocks.
 
 Paths alone prove nothing, because another agent may use the same data directory path in another mount namespace.
+The lease watchdog imports this module without site-packages.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from nomadpy.agent.alloc_dir._mount_table import Location, MountTable
-from nomadpy.agent.alloc_dir.private_paths import is_within
 from nomadpy.agent.drivers.supervisor import process
 
 # An `exec` task's root is its task directory, and a container has these subdirectories of it.
@@ -55,12 +55,27 @@ def container_writers(alloc_dir: str, volumes: Sequence[str]) -> Iterator[Writer
                 yield Writer(pid, *owner, volume)
 
 
+def isolated_processes(alloc_root: str) -> Iterator[int]:
+    """Yield every process in the allocation's containers and `exec` tasks."""
+    alloc_dir, alloc_id = os.path.split(os.path.realpath(alloc_root))
+    base = MountTable().locate(alloc_dir)
+    is_owned = {os.readlink("/proc/self/ns/mnt"): False}
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            namespace = os.readlink(f"/proc/{pid}/ns/mnt")
+            if namespace not in is_owned:
+                owner = _task_of(MountTable(pid), base)
+                is_owned[namespace] = owner is not None and owner[0] == alloc_id
+            if is_owned[namespace]:
+                yield int(pid)
+
+
 def has_open(pid: int, directory: str) -> bool:
     """Return whether a process without isolation works in a directory or has a file in it open."""
-    directory = os.path.realpath(directory)
+    prefix = os.path.join(os.path.realpath(directory), "")
     for link in ("cwd", *(f"fd/{name}" for name in _list(f"/proc/{pid}/fd"))):
         with contextlib.suppress(OSError):
-            if is_within(os.readlink(f"/proc/{pid}/{link}"), directory):
+            if os.path.join(os.readlink(f"/proc/{pid}/{link}"), "").startswith(prefix):
                 return True
     return False
 

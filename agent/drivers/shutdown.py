@@ -95,9 +95,11 @@ class TaskNotes:
             process.unlink_if_there(self._prefix + suffix)
 
 
-def running_tasks(alloc_dir: str) -> list[tuple[TaskNotes, Note]]:
+def running_tasks(alloc_dir: str, alloc_id: str = "*") -> list[tuple[TaskNotes, Note]]:
     """Every task below `alloc_dir` whose main process is running."""
-    paths = glob.glob(f"{glob.escape(alloc_dir)}/*/{_STATE_DIR}/*{_NOTE}", include_hidden=True)
+    paths = glob.glob(
+        f"{glob.escape(alloc_dir)}/{alloc_id}/{_STATE_DIR}/*{_NOTE}", include_hidden=True
+    )
     found = [TaskNotes(path.removesuffix(_NOTE)) for path in sorted(paths)]
     return [(notes, note) for notes in found if (note := notes.read()) and note.lives()]
 

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
 from nomadpy.agent import task_env
+from nomadpy.agent._fencing.lease import AllocLease, Renew
 from nomadpy.agent.hooks.base import HookedAlloc, HookState, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, lifecycle
@@ -65,6 +66,7 @@ class AllocRunner:
         *,
         report: Report,
         predecessors: Predecessors,
+        renew_lease: Renew | None = None,
     ) -> None:
         """record: with task records when an earlier agent process ran it. Raises LookupError for a job without the group."""
         self.alloc = record.alloc
@@ -93,6 +95,7 @@ class AllocRunner:
         self._completed = ""
         self.still_running: list[str] = []
         self.updates = ChangeNotifier()
+        self._lease = AllocLease(context, self, renew_lease)
 
         async def put(hook: str, state: bytes) -> None:
             await context.state.put_hook(record.alloc.id, "", hook, state)
@@ -110,6 +113,7 @@ class AllocRunner:
                 self._changes.beat,
                 shared=self._hooks,
                 hook_states=record.hooks.get(task.name, {}),
+                lease=self._lease,
             )
             for task in self._group.tasks or []
         }
@@ -324,6 +328,7 @@ class AllocRunner:
                 "begin": self._begin(),
                 "kill": self._kill_all(),
                 "health": self._health.watch(),
+                "lease": self._lease.run(),
             }
             children += [
                 group.create_task(duty, name=f"{name} {self.alloc.id}")
@@ -343,6 +348,7 @@ class AllocRunner:
         self.restored.set()
         if not self.resumed:
             self.still_running = await self._predecessors(self.alloc)
+            await self._lease.wait()
         prepared = await self._prepare_hooks()
         self._may_begin = True
         self._changes.beat()
@@ -391,6 +397,14 @@ class AllocRunner:
         if self._stop is None:
             self._stop = messages.Kill(reason=reason, no_delay=True, failed=True)
             self._changes.beat()
+
+    def fence(self, reason: str) -> None:
+        """Stop all tasks without delays or poststop tasks. Unfinished batch work fails, so that it is rescheduled."""
+        is_batch = self.alloc.job is not None and self.alloc.job.type == "batch"
+        failed = self._stop.failed if self._stop else is_batch
+        self._completed = reason
+        self._stop = messages.Kill(reason=reason, no_delay=True, failed=failed)
+        self._changes.beat()
 
     async def _coordinate(self) -> None:
         """React to every change of a task until all are dead."""

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from nomadpy.agent._fencing.base import Watchdogs
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.hooks.order import HookOrder
@@ -47,6 +48,7 @@ class RunnerContext:
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
     exhausted_check: Callable[[Allocation], str] = lambda _: ""
     guard_volumes: Callable[[str, list[str], Callable[[str], None]], Awaitable[None]] | None = None
+    watchdogs: Watchdogs | None = None
 
     def kill_timeout_ns(self, task: Task) -> int:
         """How long the task may take to end after its signal."""

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
 from nomadpy.agent import task_env
+from nomadpy.agent._fencing.base import StartGate
 from nomadpy.agent.drivers._cleanup import MountsVolumes, PurgesTasks
 from nomadpy.agent.drivers.base import (
     ChecksHealth,
@@ -82,6 +83,7 @@ class TaskRunner:
         *,
         shared: HookWalk[HookedAlloc],
         hook_states: Mapping[str, bytes],
+        lease: StartGate | None = None,
     ) -> None:
         """record: None for a task new to this node. changed: called after every change of `state`.
 
@@ -92,6 +94,7 @@ class TaskRunner:
         self._context = context
         self._setup = TaskSetup(context, alloc, task, shared, hook_states, self.post)
         self._changed = changed
+        self._lease = lease
         self._inbox: asyncio.Queue[messages.Event] = asyncio.Queue()
         self._children: dict[str, asyncio.Task[None]] = {}
         self._config: TaskConfig | None = None
@@ -389,6 +392,8 @@ class TaskRunner:
             if self._ask_first:
                 await self._context.contacted.wait()
                 self._ask_first = False
+            if self._lease is not None:
+                await self._lease.wait()
             await self._remove_previous_attempts()
             config = await self._setup.prepare(self.machine.record.attempt + 1)
             self._config = await self._made_ready(config)
@@ -445,6 +450,8 @@ class TaskRunner:
     async def _launch(self) -> None:
         assert self._config is not None
         try:
+            if self._lease is not None and not self._lease.allows_start:
+                raise DriverError("the allocation has no valid lease", recoverable=True)
             started = await self._setup.driver().start(self._config)
         except Exception as cause:  # noqa: BLE001 - whatever went wrong, the task may be running
             await self._fail_launch(self._config, cause)

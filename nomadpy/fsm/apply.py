@@ -54,7 +54,7 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.tables import _unchecked_plugins, node_subnets, trust
+from nomadpy.state.tables import _leases, _unchecked_plugins, node_subnets, trust
 from nomadpy.state.tables.csi import restored_tables as restored_attachments
 
 log = logs.get(__name__)
@@ -253,6 +253,7 @@ def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     }
     kept |= node_subnets.restored_tables(before, found)
     kept |= _unchecked_plugins.restored_tables(before, found)
+    kept |= _leases.restored_tables(before, found)
     kept |= restored_attachments(before, found)
     return {**_not_below(before, found), **kept, **trust.restored_tables(before, found)}
 

@@ -89,6 +89,7 @@ from nomadpy.server.endpoints.usage import Usage
 from nomadpy.server.endpoints.variables import Variables
 from nomadpy.server.endpoints.what_if import WhatIf
 from nomadpy.server.events.stream import EventStream
+from nomadpy.server.fencing.keeper import LeaseKeeper
 from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
 from nomadpy.server.health.reads import HealthReads
 from nomadpy.server.health.webhook import HealthWebhook
@@ -289,6 +290,7 @@ class Server:
         self.duties.add(VolumeOperations(self.core, self.router))
         self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
+        self.duties.add(LeaseKeeper(services))
         self.duties.add(ImageKeeper(self.core, self.router))
         self.duties.add(
             CertificateManager(

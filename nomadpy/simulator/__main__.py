@@ -15,6 +15,7 @@ from typing import Any
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.simulator.csi._fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed
@@ -47,6 +48,11 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--csi", action="store_true", help="run only databases on CSI volumes, with real agents"
+    )
+    parser.add_argument(
+        "--fencing",
+        action="store_true",
+        help="run only fenced databases on shared storage, with real agents, pauses and clock drift",
     )
     parser.add_argument("--kv", action="store_true", help="add KV transactions, sessions and locks")
     parser.add_argument(
@@ -89,6 +95,8 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
     others = ("claims", "crowded", "frameworks", "graphs", "kv", "planners", "subnets", "updates")
     if options.csi and any(getattr(options, name) for name in others):
         parser.error("--csi cannot be combined with other workloads")
+    if options.fencing and any(getattr(options, name) for name in (*others, "csi")):
+        parser.error("--fencing cannot be combined with other workloads")
     if options.graphs and real:
         parser.error("--graphs needs --agents simulated, because only those run its scripted tasks")
 
@@ -98,7 +106,7 @@ def main() -> int:
     parser = _parser()
     options = parser.parse_args()
     _check(parser, options)
-    real = options.agents == "real" or options.csi
+    real = options.agents == "real" or options.csi or options.fencing
     logs.configure(options.log or "error")
     if real and options.log is None:
         # Tasks that hang and drivers that fail are part of these worlds.
@@ -136,8 +144,9 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
     settled_s: list[float] = []
     bad = entries = acknowledged = evicted = restores = 0
     virtual_s = 0.0
+    run = _one_fencing if options.fencing else _one_csi if options.csi else _one
     with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
-        for verdict in pool.map(_one_csi if options.csi else _one, arguments):
+        for verdict in pool.map(run, arguments):
             entries += verdict.entries
             acknowledged += verdict.acknowledged
             evicted += verdict.evicted
@@ -177,6 +186,7 @@ def _world(options: argparse.Namespace) -> str:
         "claims",
         "crowded",
         "csi",
+        "fencing",
         "frameworks",
         "graphs",
         "kv",
@@ -210,6 +220,11 @@ def _seeds(text: str) -> range:
 def _one_csi(arguments: tuple[Any, ...]) -> Verdict:
     seed, servers, clients, seconds, *_ = arguments
     return run_csi_seed(seed, servers=servers, clients=clients, trouble_s=seconds)
+
+
+def _one_fencing(arguments: tuple[Any, ...]) -> Verdict:
+    seed, servers, clients, seconds, *_ = arguments
+    return run_fencing_seed(seed, servers=servers, clients=clients, trouble_s=seconds)
 
 
 def _one(

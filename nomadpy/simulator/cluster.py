@@ -40,7 +40,7 @@ from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator.agents import SimAgent
 from nomadpy.simulator.disk import MemoryFiles
-from nomadpy.simulator.loop import SimClock
+from nomadpy.simulator.loop import SimClock, process_of
 from nomadpy.simulator.network import SimNetwork
 from nomadpy.simulator.node_volumes import NodeVolumes
 
@@ -92,7 +92,7 @@ class SimServer:
         cluster = self._cluster
         self.boots += 1
         entropy = SeededEntropy(f"{cluster.seed}-{self.name}-{self.boots}")
-        clock = SimClock(asyncio.get_running_loop())
+        clock = cluster.clock_of(self.name)
         settings = ServerSettings(
             id=self.id,
             name=self.name,
@@ -153,7 +153,8 @@ class SimServer:
             return
         cluster.wire(self)
         await self.process.open()
-        self._task = cluster.tasks.start(self.process.run(), name=f"{self.name}-{self.boots}")
+        with process_of(self.name):
+            self._task = cluster.tasks.start(self.process.run(), name=f"{self.name}-{self.boots}")
 
     def _build(
         self,
@@ -310,6 +311,7 @@ class SimCluster:
         ] = {}  # fields of ServerSettings, for servers that start from now on
         self.web: Web = no_web  # the HTTP client of servers that start from now on
         self.seed = seed
+        self.clocks: dict[str, SimClock] = {}  # by host, for those that are skewed or drift
         self.entropy = SeededEntropy(f"{seed}-world")
         self.server_count = servers
         self.snapshot_entries = snapshot_entries
@@ -335,6 +337,10 @@ class SimCluster:
     async def close(self) -> None:
         """End every process."""
         await self.tasks.close()
+
+    def clock_of(self, host: str) -> SimClock:
+        """Return the clock for a new process on the host."""
+        return self.clocks.get(host) or SimClock(asyncio.get_running_loop())
 
     def live(self) -> list[SimServer]:
         """Servers whose process runs."""

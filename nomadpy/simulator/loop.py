@@ -7,9 +7,11 @@ hash is its sequence number.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import contextvars
 import itertools
 import selectors
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
@@ -19,6 +21,18 @@ T = TypeVar("T")
 START_NS = 1_700_000_000_000_000_000
 """The wall clock at virtual second 0."""
 _START_MONOTONIC_S = 1000.0
+PROCESS: contextvars.ContextVar[str] = contextvars.ContextVar("process")
+"""The host whose agent the current task belongs to."""
+
+
+@contextlib.contextmanager
+def process_of(host: str) -> Iterator[None]:
+    """Attribute the tasks that the block starts, and their descendants, to the host's agent."""
+    token = PROCESS.set(host)
+    try:
+        yield
+    finally:
+        PROCESS.reset(token)
 
 
 class DeadlockError(Exception):
@@ -94,8 +108,8 @@ class SimClock:
         return _START_MONOTONIC_S + self._loop.time() * self._rate
 
 
-def run(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def run(main: Callable[[], Coroutine[Any, Any, T]], loop: type[VirtualLoop] = VirtualLoop) -> T:
     """Run `main()` to its end on a fresh virtual loop; what it leaves running is cancelled."""
     repair_timeouts()
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+    with asyncio.Runner(loop_factory=loop) as runner:
         return runner.run(main())

@@ -17,6 +17,7 @@ from nomadpy.rpc.tls_network import HANDSHAKE_TIMEOUT_S
 from nomadpy.rpc.tls_stream import UNHEARD_MS
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import PermissionDeniedError, UnreachableError
+from nomadpy.simulator.loop import process_of
 
 _LOW_WATER = 64 << 10
 _FIRST_PORT = 20000
@@ -222,9 +223,10 @@ class SimListening:
     def accept(self, stream: SimStream) -> None:
         """Serve a stream in a task that `close` ends."""
         # A listener outlives the call that made it, so its tasks belong to no block; `close` ends every one of them.
-        task = asyncio.get_running_loop().create_task(
-            self._serve(stream), name=f"accept-{self._address}"
-        )
+        with process_of(self._address.rpartition(":")[0]):
+            task = asyncio.get_running_loop().create_task(
+                self._serve(stream), name=f"accept-{self._address}"
+            )
         self._tasks[task] = None
 
         def ended(done: asyncio.Task[None]) -> None:

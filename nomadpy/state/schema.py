@@ -361,7 +361,7 @@ LEASES: TableSpec[str, Lease] = TableSpec(
     "alloc_leases",
     key_type=str,
     row_type=Lease,
-    multi_indexes={"guard": lambda row: [(row.namespace, guard) for guard in row.guards]},
+    multi_indexes={"guard": lambda row: frozenset((row.namespace, guard) for guard in row.guards)},
 )
 """By allocation ID."""
 EVALS: TableSpec[str, Evaluation] = TableSpec(

@@ -141,6 +141,7 @@ Command = (
     | ImagePush
     | ImageUpdate
     | ImageDelete
+    | LeaseSet
 )
 
 

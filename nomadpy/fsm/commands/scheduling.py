@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.fsm.packing import PackedPlan
+from nomadpy.models.allocations._lease import Lease
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import Plan
@@ -47,3 +48,11 @@ class PackedPlans(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     """The compact encoding of PlanResults, used since format 3. `EntryCodec` writes it; it is never proposed directly."""
 
     plans: list[PackedPlan]
+
+
+class LeaseSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=111):
+    """Store an allocation's lease, or delete it with None. cas: its modify index, or 0 if there is none."""
+
+    alloc_id: str
+    lease: Lease | None
+    cas: int = 0

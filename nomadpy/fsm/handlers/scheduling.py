@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.fsm import commands
 from nomadpy.fsm.packing import unpack
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import allocs, deployments, evals, plan_results
+from nomadpy.state.tables import _leases, allocs, deployments, evals, plan_results
 
 
 def apply_eval_upsert(tx: Transaction, c: commands.EvalUpsert) -> None:
@@ -57,3 +57,7 @@ def apply_deployment_promote(tx: Transaction, c: commands.DeploymentPromote) -> 
 
 def apply_deployment_delete(tx: Transaction, c: commands.DeploymentDelete) -> None:
     deployments.delete(tx, c.ids)
+
+
+def apply_lease_set(tx: Transaction, c: commands.LeaseSet) -> None:
+    _leases.write(tx, c.alloc_id, c.lease, c.cas)

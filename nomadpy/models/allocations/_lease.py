@@ -17,6 +17,7 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
 
     stops_within_s: how long after requesting a renewal the node has killed the tasks, by its own clock.
     guards: what no successor may take over until the lease has expired.
+    enforced: whether a watchdog kills the tasks even if the agent is dead.
     """
 
     alloc_id: str
@@ -24,6 +25,7 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str
     stops_within_s: float
     guards: tuple[str, ...]
+    enforced: bool = True
     expired: bool = False
     modify_index: int = 0
 

@@ -121,3 +121,20 @@ class UpdateAllocsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     node_id: str
     secret_id: str
     allocs: list[Allocation]
+
+
+class LeaseRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Acquire or renew an allocation's lease. See Lease for the fields."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+    stops_within_s: float
+    enforced: bool
+
+
+class LeaseReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Without `granted`, either `waiting_for` describes what must happen first, or the allocation must stop."""
+
+    granted: bool = False
+    waiting_for: str = ""

@@ -42,3 +42,10 @@ SIGN_IDENTITIES = Method(
     where="leader",
     roles=AGENTS,
 )
+RENEW_LEASE = Method(
+    name="Alloc.RenewLease",
+    request=calls.LeaseRequest,
+    reply=calls.LeaseReply,
+    where="leader",
+    roles=AGENTS,
+)

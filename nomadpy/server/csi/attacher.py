@@ -27,7 +27,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import CSI_ATTACHMENTS, CSI_VOLUMES
+from nomadpy.state.schema import CSI_ATTACHMENTS, CSI_VOLUMES, LEASES
 
 log = logs.get(__name__)
 
@@ -46,7 +46,7 @@ class Attacher(Duty):
     """Runs one task for each attachment that has work to do, so that a slow plugin delays no other volume."""
 
     name = "csi-attacher"
-    tables = (CSI_ATTACHMENTS.name, CSI_VOLUMES.name, "allocs", "jobs", "nodes")
+    tables = (CSI_ATTACHMENTS.name, CSI_VOLUMES.name, LEASES.name, "allocs", "jobs", "nodes")
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -80,6 +80,8 @@ class Attacher(Duty):
             elif change.table == "allocs":
                 if after is None or after.client_status in CLIENT_TERMINAL:
                     nodes.add((after or before).node_id)
+            elif change.table == LEASES.name:
+                nodes.add((after or before).node_id)
             elif change.table == "jobs" and any(plugin_blocks(before)):
                 self._dirty |= self._waiting
             elif change.table == "nodes":

@@ -1,7 +1,7 @@
 """Decide the next step of a CSI attachment, or what it is waiting for. Pure.
 
-A volume is released from a node in only three ways: the node reports that it has unmounted it, the controller detaches it
-from a node that is down, or an operator confirms that the node is off. Time alone never releases it.
+A volume is released from a node in only four ways: the node reports that it has unmounted it, the controller detaches it
+from a node that is down, the users of a multi-node volume are fenced, or an operator confirms that the node is off.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.models.allocations._lease import lease_s
 from nomadpy.models.csi.attachment import Attachment, Claim, conflict
 from nomadpy.models.csi.plugin import (
     PluginRef,
@@ -19,6 +20,7 @@ from nomadpy.models.csi.plugin import (
     node_instance,
 )
 from nomadpy.models.csi.volume import StoredVolume
+from nomadpy.server.fencing.rules import fence_of, held_lease
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.csi import blocker, is_finished
 
@@ -186,13 +188,7 @@ def _while_attached(snapshot: Snapshot, volume: StoredVolume, row: Attachment) -
     node = snapshot.node(row.node_id)
     finished = [claim for claim in row.granted if is_finished(snapshot, claim)]
     if row.granted and (node is None or node.status != "ready"):
-        is_down = node is None or node.status == "down"
-        if is_down and row.uses_controller and finished == row.granted:
-            return _write(detaching(snapshot, row))
-        why = "it may still be writing"
-        if is_down and not row.uses_controller:
-            why += ", and the plugin cannot detach volumes"
-        return _wait(f"node {node_name(snapshot, row.node_id)} to reconnect: {why}", _confirm(row))
+        return _while_unreachable(snapshot, row, is_down=node is None or node.status == "down")
     obstacle = None
     for claim in row.claims:
         if claim.granted:
@@ -220,6 +216,32 @@ def _while_attached(snapshot: Snapshot, volume: StoredVolume, row: Attachment) -
             "Use the same access mode in every job.",
         )
     return Step(action="none")
+
+
+def _while_unreachable(snapshot: Snapshot, row: Attachment, *, is_down: bool) -> Step:
+    name = node_name(snapshot, row.node_id)
+    if all(_is_fenced(snapshot, claim) for claim in row.granted):
+        return _write(detaching(snapshot, row))
+    if all(is_finished(snapshot, claim) for claim in row.granted):
+        for claim in row.granted:
+            if held_lease(snapshot, claim.alloc_id):
+                return _wait(
+                    f"the lease of allocation {claim.alloc_id[:8]} on node {name} to expire"
+                )
+        if is_down and row.uses_controller:
+            return _write(detaching(snapshot, row))
+    why = "it may still be writing"
+    if is_down and not row.uses_controller:
+        why += ", and the plugin cannot detach volumes"
+    return _wait(f"node {name} to reconnect: {why}", _confirm(row))
+
+
+def _is_fenced(snapshot: Snapshot, claim: Claim) -> bool:
+    """A fence kills the tasks but leaves the mount, and a second mount corrupts a single-node file system."""
+    alloc = snapshot.alloc(claim.alloc_id)
+    if alloc is None or lease_s(alloc) is None or not claim.access_mode.startswith("multi-node"):
+        return False
+    return fence_of(snapshot, alloc).state == "stopped"
 
 
 def _fits_attachment(row: Attachment, claim: Claim) -> bool:

@@ -20,6 +20,7 @@ from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node, node_event
+from nomadpy.server.fencing.rules import is_withheld
 from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
 from nomadpy.server.moved_ports import stranded_allocs
@@ -286,9 +287,9 @@ class NodeAgents:
         snapshot = core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
         found = (snapshot.alloc(identity) for identity in request.ids)
-        return calls.AllocsGetReply(
-            allocs=[a for a in found if a is not None and a.node_id == request.node_id]
-        )
+        owned = [a for a in found if a is not None and a.node_id == request.node_id]
+        # Clients keep requesting the allocations that a reply lacks.
+        return calls.AllocsGetReply(allocs=[a for a in owned if not is_withheld(snapshot, a)])
 
     async def update_allocs(
         self, _: CallContext, request: calls.UpdateAllocsRequest

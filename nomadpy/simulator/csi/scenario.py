@@ -81,6 +81,9 @@ def run_csi_seed(
 
 
 class _Scenario:
+    _databases = DATABASES
+    _capability = WRITER
+
     def __init__(self, seed: int, servers: int, clients: int) -> None:
         self._chance = SeededEntropy(f"{seed}-csi")
         self._storage = Storage(SeededEntropy(f"{seed}-storage"))
@@ -124,8 +127,8 @@ class _Scenario:
         await self._cluster.start()
         for plugin in (BLOCK, SHARED):
             await self._insist(jobs.REGISTER, calls.JobWrite(job=plugin_job(plugin)))
-        for name, plugin in DATABASES.items():
-            volume = CSIVolume(id=name, plugin_id=plugin, requested_capabilities=[WRITER])
+        for name, plugin in self._databases.items():
+            volume = CSIVolume(id=name, plugin_id=plugin, requested_capabilities=[self._capability])
             await self._insist(csi.CREATE, calls.CSIVolumeWrite(payload=[volume]))
             await self._insist(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
         await until(self._on_leader(self._not_running), SETTLE_S, "the databases to start")

@@ -22,7 +22,8 @@ from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.cluster import SimClient, SimCluster
-from nomadpy.simulator.loop import SimClock
+from nomadpy.simulator.loop import process_of
+from nomadpy.simulator.real_agents._watchdogs import SimWatchdogs
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver
 from nomadpy.simulator.real_agents.side_effects import AllocEffects, SideEffects, TaskEffects
 from nomadpy.simulator.real_agents.storage import (
@@ -66,6 +67,7 @@ class RealClient(SimClient):
         # Allocations of which a record was lost, or a task by a power cut.
         self.lost: set[str] = set()
         self._process: Agent | None = None
+        self._watchdogs: SimWatchdogs | None = None
         self._node_id = ""
         self._chance = SeededEntropy(f"{cluster.seed}-{self.name}-tasks")
 
@@ -95,6 +97,8 @@ class RealClient(SimClient):
         dispatcher = Dispatcher()
         pool = Pool(cluster.network.host(self.name, role="client"), dispatcher, entropy)
         storage = self.storage = ProcessStorage(entropy, self.state, self.directories)
+        clock = cluster.clock_of(self.name)
+        self._watchdogs = self._watchdogs or SimWatchdogs(self.driver, clock)
 
         def is_calm() -> bool:
             return self.calm
@@ -111,7 +115,8 @@ class RealClient(SimClient):
             fingerprint=self._fingerprint,
             host_stats=_host_stats,
             task_logs=NoLogs(),
-            clock=SimClock(asyncio.get_running_loop()),
+            clock=clock,
+            watchdogs=self._watchdogs,
             entropy=entropy,
             servers=servers,
             state=storage.state,
@@ -125,9 +130,10 @@ class RealClient(SimClient):
         )
         agent.register_endpoints(dispatcher)
         self._process = agent
-        self._task = cluster.tasks.start(
-            self._live(agent, pool, servers), name=f"{self.name}-{self.boots}"
-        )
+        with process_of(self.name):
+            self._task = cluster.tasks.start(
+                self._live(agent, pool, servers), name=f"{self.name}-{self.boots}"
+            )
 
     async def _live(self, agent: Agent, pool: Pool, servers: ServerList) -> None:
         try:
@@ -151,6 +157,8 @@ class RealClient(SimClient):
         if power:
             self.lost.update(self.running)
             self.driver.power_cut()
+            assert self._watchdogs is not None
+            self._watchdogs.retire(keep=())
 
     async def upgrade(self) -> None:
         """Stop the agent gracefully, and start a new one immediately."""

@@ -279,6 +279,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.ImagePush), ""),
     (of(c.ImageUpdate), ""),
     (of(c.ImageDelete), ""),
+    (of(c.LeaseSet), ""),
     (of(c.CSIVolumeSet), "CSIVolumeRegistered: CSIVolume/db"),
     (of(c.CSIVolumeDelete), "CSIVolumeDeregistered: CSIVolume/db"),
     (of(c.CSIAttachmentSet), ""),

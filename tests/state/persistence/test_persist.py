@@ -33,6 +33,7 @@ from nomadpy.fsm.commands import (
     JobScale,
     JoinTokenUpsert,
     KVApply,
+    LeaseSet,
     LogFormatSet,
     NamespaceUpsert,
     NodeAuthoritySet,
@@ -153,6 +154,7 @@ def full() -> Snapshot:
     m.run(WebCertificatesWrite(rows=[certificate]))
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))
+    m.run(next(command for command in COMMANDS if isinstance(command, LeaseSet)))
     m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
     m.run(
         CSIAttachmentSet(

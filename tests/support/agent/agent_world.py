@@ -163,6 +163,8 @@ class FakeServers:
                 return calls.NodeReply(index=self.index, ttl_ns=self.ttl_ns, services=self._mark())
             case service_registrations.REPORT:
                 return self._report_services(request)
+            case allocs.RENEW_LEASE:
+                return calls.LeaseReply(granted=True)
             case nodes.EMIT_EVENT:
                 self.node_events.append(request.message)
                 return calls.IndexReply(index=self.index)

@@ -23,6 +23,7 @@ from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace, NamespaceCapabilities, Places
 from nomadpy.models.access.root_key import RootKey, WrappedSecrets
 from nomadpy.models.access.variable import Sealed
+from nomadpy.models.allocations._lease import Lease
 from nomadpy.models.allocations.allocation import AllocationMetric, DesiredTransition, NodeScoreMeta
 from nomadpy.models.autoscaling.pool_scaling import NodeAddition, PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
@@ -664,6 +665,16 @@ COMMANDS: list[c.Command] = [
         unused_since=0,
     ),
     c.ImageDelete(key=("default", "web", "sha256:c"), modify_index=2),
+    c.LeaseSet(
+        alloc_id="a1",
+        lease=Lease(
+            alloc_id="a1",
+            namespace="default",
+            node_id="n1",
+            stops_within_s=15.0,
+            guards=("host:data",),
+        ),
+    ),
 ]
 
 
