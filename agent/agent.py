@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -53,12 +54,15 @@ from nomadpy.agent.template.watches import Watches
 from nomadpy.agent.template.worker_client import ProcessRenderer, Renderer
 from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
+from nomadpy.agent.volumes.backups._cluster_settings import BackupSettings
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
+from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
+from nomadpy.models.cluster._settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
@@ -180,15 +184,17 @@ class Agent:
             users=self._users_of_volume,
             enforce_sizes=enforce_sizes,
         )
-        self._backups: BackupTasks | None = None
-        if config.volume_backups is not None:
-            self._backups = BackupTasks(
-                config.volume_backups,
-                self.volumes,
-                cache_dir=Path(config.data_dir) / "restic-cache",
-                users=lambda name: [self.sync.runners[one] for one in self._users_of_volume(name)],
-                publish=lambda attributes: self.say("volume backups", attributes),
-            )
+        publish = functools.partial(self.say, "volume backups")
+        self._backup_settings = BackupSettings(caller, self.credentials, publish)
+        self._backups = BackupTasks(
+            config.volume_backups or VolumeBackupsBlock(),
+            self.volumes,
+            cache_dir=Path(config.data_dir) / "restic-cache",
+            users=lambda name: [self.sync.runners[one] for one in self._users_of_volume(name)],
+            publish=publish if config.volume_backups else self._backup_settings.on_attributes,
+        )
+        if config.volume_backups:
+            self._attributes_by_source["cluster settings"] = {APPLIED_ATTRIBUTE: LOCAL}
         self.csi = NodeCSI(
             caller,
             csi_host or PluginHost(),
@@ -383,8 +389,7 @@ class Agent:
         self._endpoints.register(registry)
         self.volumes.serve(registry)
         self.images.serve(registry)
-        if self._backups is not None:
-            self._backups.serve(registry)
+        self._backups.serve(registry)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
         registry.register(csi.UNMOUNT, self.csi.mounts.release)
         registry.register(csi.EXPAND, self.csi.mounts.expand)
@@ -433,8 +438,10 @@ class Agent:
                 group.create_task(self._garbage.run(), name="garbage")
                 group.create_task(self._events.run(self.registration.registered), name="events")
                 group.create_task(self.images.run(), name="images")
-                if self._backups is not None:
+                if self.config.volume_backups:
                     group.create_task(self._backups.run(), name="volume-backups")
+                else:
+                    group.create_task(self._backup_settings.run(self._backups), name="settings")
                 group.create_task(self.services.run(), name="services")
                 if self._consul is not None:
                     group.create_task(self._consul.run(), name="consul")
@@ -520,6 +527,7 @@ class Agent:
     async def _on_server_reply(self, reply: NodeReply) -> None:
         self._reports.hear(reply.services)
         self._on_reply(reply)
+        self._backup_settings.on_heartbeat(reply.settings_index)
         try:
             await self.tokens.hear(reply.access_control)
             await self.home.hear(reply.cluster_id)

@@ -80,6 +80,9 @@ COMMANDS: dict[str, Entry] = {
     "cluster revocations": Entry("trust", "revocations", "List revoked agents and certificates"),
     "cluster revoke": Entry("trust", "revoke_certificate", "Revoke a user certificate"),
     "cluster rotate-ca": Entry("trust", "rotate_ca", "Replace the cluster's CA"),
+    "cluster set": Entry("_cluster_settings", "set_", "Change cluster-wide settings"),
+    "cluster settings": Entry("_cluster_settings", "show", "Show cluster-wide settings"),
+    "cluster unset": Entry("_cluster_settings", "unset", "Remove cluster-wide settings"),
     "cluster status": Entry(
         "cluster.status", "status", "Show versions, certificate expiry, and backups"
     ),

@@ -38,12 +38,13 @@ class ClusterDefault(NamedTuple):
 
     def configured(self, config: Config) -> Any:
         """Return the configured value, or None if no file sets it."""
-        is_free_form = self.path[0] in ("consul", "plugin") or self.path[:2] == _OPTIONS
+        is_free_form = self.path[0] in ("consul", "vault", "plugin") or self.path[:2] == _OPTIONS
         if not is_free_form and self.name not in config.origins:
             return None
         value: Any = config
-        # The reader files a `consul` block under its implicit label.
-        keys = ("consul", "default", *self.path[1:]) if self.path[0] == "consul" else self.path
+        # The reader files these blocks under their implicit label.
+        block, *rest = self.path
+        keys = (block, "default", *rest) if block in ("consul", "vault") else self.path
         for key in keys:
             if isinstance(value, list) and value:  # JSON files may wrap a block in a list.
                 value = value[-1]
@@ -200,6 +201,8 @@ DEFAULTS = (
     ),
     ClusterDefault(("server", "raft_reserve_mb"), 64, "server"),
     ClusterDefault(("consul", "resolve_dns"), True, "client"),
+    ClusterDefault(("consul", "builtin_by_default"), True, "client"),
+    ClusterDefault(("vault", "builtin_by_default"), True, "client"),
     ClusterDefault(("server", "cluster_network", "enabled"), True, "server"),
     ClusterDefault(("server", "cluster_network", "isolate_namespaces"), True, "server"),
 )

@@ -156,7 +156,7 @@ def backup_problem(node: Node) -> str:
     """Return why a node cannot back up or restore volumes, or ""."""
     if RESTIC_ATTRIBUTE in (node.attributes or {}):
         return ""
-    return "it needs restic and a volume_backups block in its client configuration"
+    return "it needs restic and a volume_backups block in its client configuration, or a repository from `nomadpy cluster set`"
 
 
 def place(

@@ -28,6 +28,8 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
+from nomadpy.server._cluster_settings.endpoints import SettingsEndpoints
+from nomadpy.server._cluster_settings.store import SettingsRekey
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.catalog.dns_names import ConsulDnsNames
 from nomadpy.server.catalog.probes import CatalogProbes
@@ -185,6 +187,7 @@ _ENDPOINTS = (
     KVSessions,
     RootKeys,
     WebCertificates,
+    SettingsEndpoints,
     Images,
     Joining,
     Revocations,
@@ -262,6 +265,7 @@ class Server:
             else SnapshotAgent(self.core, settings.snapshots, run_blocking)
         )
         self.duties.add(self.autopilot)
+        self.duties.add(SettingsRekey(self.core, keyring))
         if self.snapshots is not None:
             self.duties.add(self.snapshots)
             self.members.backups = self.snapshots.reports

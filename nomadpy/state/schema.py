@@ -24,6 +24,7 @@ from nomadpy.models.allocations.terminal_status import server_terminal, terminal
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Target, Usage, sizing_policies
 from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey
@@ -588,6 +589,12 @@ ACL_BINDING_RULES: TableSpec[str, BindingRule] = TableSpec(
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
 )
+CLUSTER_SETTINGS: TableSpec[str, StoredSetting] = TableSpec(
+    "cluster_settings",
+    key_type=str,
+    row_type=StoredSetting,
+    indexes={"root_key": lambda row: row.sealed and row.sealed.key_id},
+)
 WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
     "web_certificates",
     key_type=CertificateKey,
@@ -699,6 +706,7 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         SHARES,
         NODE_AUTHORITY,
         WEB_CERTIFICATES,
+        CLUSTER_SETTINGS,
         JOIN_TOKENS,
         FRAMEWORKS,
         FRAMEWORK_ROLES,

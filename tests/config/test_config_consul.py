@@ -3,7 +3,8 @@ import pytest
 from nomadpy.config.cluster_defaults import inherited_settings, new_cluster_settings, render
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.integrations.identities import identity_settings
-from nomadpy.config.load import load_text, unused_settings
+from nomadpy.config.integrations.vault import vault_clusters
+from nomadpy.config.load import load, load_text, unused_settings
 from nomadpy.runtime.errors import ConfigError
 
 BASE = 'data_dir = "/srv/nomad"\nclient { enabled = true }\n'
@@ -99,3 +100,22 @@ def test_consul_and_vault_warnings_cite_the_line_of_their_setting():
 def test_a_consul_error_cites_the_line_of_its_setting():
     with pytest.raises(ConfigError, match=r"config\.hcl:4: consul\.dns_port must be between"):
         load_text(BASE + "consul {\ndns_port = 70000\n}\nconsul { builtin = true }")
+
+
+@pytest.mark.parametrize(
+    ("own", "is_builtin"),
+    [
+        ("", True),
+        ("consul { external = true }\nvault { enabled = true }", False),
+        ("consul { builtin = false }\nvault { builtin = false }", False),
+    ],
+)
+def test_new_clusters_have_builtin_consul_and_vault_unless_a_file_opts_out(
+    tmp_path, own, is_builtin
+):
+    (tmp_path / "a.hcl").write_text(BASE + render(new_cluster_settings()))
+    (tmp_path / "b.hcl").write_text(own + "\nclient { enabled = true }")
+    config = load([str(tmp_path)], {})
+    assert consul_of(config).builtin is is_builtin
+    assert any(vault.builtin for vault in vault_clusters(config).values()) is is_builtin
+    assert unused_settings(config) == []

@@ -69,6 +69,8 @@ class Repository:
     def __init__(
         self, block: VolumeBackupsBlock, cache_dir: Path, namespace: str, name: str
     ) -> None:
+        if not block.repository:
+            raise BackupError("the node has no backup repository; check `nomadpy cluster settings`")
         self._block = block
         self._host = ("--host", hashlib.sha256(name.encode()).hexdigest()[:32])
         self._environment = {

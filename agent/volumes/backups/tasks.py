@@ -65,6 +65,10 @@ class BackupTasks:
         self._ready = asyncio.Event()
         volumes.before_delete = self._cancel
 
+    def configure(self, block: VolumeBackupsBlock) -> None:
+        """Use other settings for the tasks that start from now on."""
+        self._block = block
+
     def serve(self, registry: Registry) -> None:
         """Register the RPC handlers."""
         registry.register(client.RUN_VOLUME_TASK, self.run_task)

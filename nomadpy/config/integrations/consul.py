@@ -25,12 +25,14 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
 
     Built in: `builtin` serves Consul's HTTP API on `http_port` and its DNS on `dns_port`, on the node's own addresses and on
     `bind_addresses`. `resolve_dns` makes the node's DNS server answer `.consul` names instead of forwarding them. `anonymous_access`
-    lists what API callers without a token may do. The two limits apply to each caller; 0 is unlimited.
+    lists what API callers without a token may do. The two limits apply to each caller; 0 is unlimited. `builtin_by_default` turns
+    `builtin` on for a client, unless `external` is set or the port is in use.
 
     External: `external` registers services in the Consul agent at `address` and reads templates from it.
     """
 
     builtin: bool | None = None
+    builtin_by_default: bool = False
     resolve_dns: bool | None = None
     bind_addresses: list[str] = []
     http_port: int = 8500
@@ -61,7 +63,7 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
 ACCESS_KINDS = ("catalog:read", "catalog:write", "kv:read", "kv:write")
 _API_LIMITS = ("http_max_conns_per_client", "writes_per_second")
 _BUILT_IN = frozenset(
-    "builtin resolve_dns bind_addresses http_port dns_port anonymous_access".split()
+    "builtin builtin_by_default resolve_dns bind_addresses http_port dns_port anonymous_access".split()
 ).union(_API_LIMITS)
 _IDENTITIES = frozenset(("service_identity", "task_identity"))
 """Servers read these; see identities.py."""
@@ -96,7 +98,8 @@ def consul_of(config: Config) -> Consul:
     block, _ = _decoded(config)
     builtin = block.builtin
     if builtin is None:
-        builtin = config.dev_mode and not block.external
+        by_default = config.dev_mode or (block.builtin_by_default and config.client.enabled)
+        builtin = by_default and not block.external
     resolves = (builtin or bool(block.resolve_dns)) and not block.external
     return msgspec.structs.replace(block, builtin=builtin, resolve_dns=resolves)
 
@@ -149,9 +152,13 @@ def anonymous_access(config: Config) -> frozenset[str]:
 def consul_errors(config: Config) -> list[str]:
     """Return the errors in a block that enables a Consul feature."""
     block, problems = _decoded(config)
+    conflicts = list(_conflicts(block))
     if not (block.builtin or block.external):
-        return []
-    return problems + [_origin(config, name) + problem for name, problem in _conflicts(block)]
+        problems = []
+        conflicts = [
+            pair for pair in conflicts if block.builtin_by_default and pair[0] in _BUILT_IN
+        ]
+    return problems + [_origin(config, name) + problem for name, problem in conflicts]
 
 
 def consul_warnings(config: Config) -> list[str]:

@@ -23,7 +23,8 @@ class VaultCluster(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of one `vault` block.
 
     `create_from_role` is the role for jobs that do not name one. `builtin` is None only before `vault_clusters` applies
-    its default. `kv_versions` comes from the `mount` blocks, by mount path.
+    its default. `kv_versions` comes from the `mount` blocks, by mount path. `builtin_by_default` turns `builtin` on unless
+    `enabled` is set.
     """
 
     name: str = DEFAULT_CLUSTER
@@ -40,6 +41,7 @@ class VaultCluster(msgspec.Struct, frozen=True, kw_only=True):
     tls_skip_verify: bool = False
 
     builtin: bool | None = None
+    builtin_by_default: bool = False
     kv_versions: dict[str, int] = {}
 
 
@@ -120,7 +122,8 @@ def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCl
             problems.append(f"{origin('mount')}{place}.version must be 1 or 2")
     builtin = cluster.builtin
     if builtin is None:
-        builtin = config.dev_mode and name == DEFAULT_CLUSTER and cluster.enabled is None
+        by_default = config.dev_mode or cluster.builtin_by_default
+        builtin = by_default and name == DEFAULT_CLUSTER and cluster.enabled is None
     effective = msgspec.structs.replace(cluster, name=name, builtin=builtin, kv_versions=versions)
     return effective, problems
 

@@ -252,7 +252,8 @@ class ClientParts:
             publish=lambda attributes: agent.say("cluster-network", attributes),
         )
         agent.say("ports", agent_ports_attribute(own_ports(config, node_settings, dns)))
-        agent.say("builtin-consul", consul_attributes(config, serves_dns=dns is not None))
+        self._consul_attributes = consul_attributes(config, serves_dns=dns is not None)
+        agent.say("builtin-consul", self._consul_attributes)
         agent.register_endpoints(self._calls)
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
@@ -308,6 +309,12 @@ class ClientParts:
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(self.pool, self.servers, agent.credentials)
         return agent
+
+    def withdraw_consul_api(self) -> None:
+        """Stop advertising the built-in Consul API, so that jobs that need it get a warning."""
+        attributes = dict(self._consul_attributes)
+        del attributes["consul.builtin"], attributes["consul.dns.port"]
+        self.agent.say("builtin-consul", attributes)
 
     def _node_address(self) -> str:
         return self.agent.host_ip()

@@ -36,8 +36,10 @@ class BuiltinConsul:
         """`api` is the main API's context, and `advertised` its `host:port`."""
         block = consul_of(config)
         self._is_required = is_builtin_required(config)
+        self._is_dev = config.dev_mode
         self._is_serving = False
         self._agent = None if client is None else client.agent
+        self._client = client
         self._dns: ConsulDnsPort | None = None
         if client is not None and client.consul_names is not None:
             self._dns = ConsulDnsPort(
@@ -74,13 +76,16 @@ class BuiltinConsul:
         )
 
     async def start(self) -> None:
-        """Open the node's ports. Raises ConfigError, except on a dev agent that did not ask for them."""
+        """Open the node's ports. Raises ConfigError, unless the API is only on by default."""
         try:
             await self._node.start()
         except ConfigError as error:
             if self._is_required:
                 raise
-            log.info("not serving the consul api", reason=error.message)
+            report = log.info if self._is_dev else log.warning
+            report("not serving the consul api", reason=error.message)
+            if self._client is not None and not self._is_dev:
+                self._client.withdraw_consul_api()
             return
         self._is_serving = True
         if self._dns is not None:

@@ -142,6 +142,7 @@ Command = (
     | ImageUpdate
     | ImageDelete
     | LeaseSet
+    | ClusterSettingsWrite
 )
 
 

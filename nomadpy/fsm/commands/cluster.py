@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
 
@@ -79,3 +80,11 @@ class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
     source: str
     rows: SharedRows = SharedRows()
     dropped: list[RowKey] = []
+
+
+class ClusterSettingsWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=112):
+    """Delete and store cluster-wide settings, unless they have changed since the index `cas`."""
+
+    rows: list[StoredSetting] = []
+    deleted: list[str] = []
+    cas: int = 0

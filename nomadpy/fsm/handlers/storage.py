@@ -7,7 +7,15 @@ from msgspec.structs import replace
 from nomadpy.fsm import commands
 from nomadpy.models.access.variable import HeldLock
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import evals, host_volumes, images, operator, variables, web_certificates
+from nomadpy.state.tables import (
+    _cluster_settings,
+    evals,
+    host_volumes,
+    images,
+    operator,
+    variables,
+    web_certificates,
+)
 
 
 def apply_variable_set(tx: Transaction, c: commands.VariableSet) -> object:
@@ -72,6 +80,10 @@ def apply_volume_claim_delete(tx: Transaction, c: commands.VolumeClaimDelete) ->
 
 def apply_web_certificates_write(tx: Transaction, c: commands.WebCertificatesWrite) -> None:
     web_certificates.write(tx, c.rows, c.deleted)
+
+
+def apply_cluster_settings_write(tx: Transaction, c: commands.ClusterSettingsWrite) -> None:
+    _cluster_settings.write(tx, c.rows, c.deleted, c.cas)
 
 
 def apply_image_push(tx: Transaction, c: commands.ImagePush) -> None:

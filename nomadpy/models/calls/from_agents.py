@@ -64,6 +64,7 @@ class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     - cluster_id: "" from older servers.
     - services: a checksum of the node's service registrations (state/tables/services.py), or "" if there is nothing to compare.
     - cluster_network: whether the cluster network was ever configured.
+    - settings_index: the index of the cluster-wide settings, or 0 if there are none.
     """
 
     index: int = 0
@@ -74,6 +75,7 @@ class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     cluster_id: str = ""
     services: str = ""
     cluster_network: bool = False
+    settings_index: int = 0
 
 
 class ClientAllocsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -32,6 +32,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     - access_control: whether ACLs are enabled.
     - upgraded_since_ns: see server/peers/upgrade_timer.py.
     - expiry, backups: for `cluster status`.
+    - has_acme_block: whether its files override the cluster-wide ACME settings.
     """
 
     id: str
@@ -56,6 +57,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     upgraded_since_ns: int = 0
     expiry: CertificateExpiry | None = None
     backups: list[BackupStatus] = []
+    has_acme_block: bool = False
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):

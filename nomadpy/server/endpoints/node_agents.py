@@ -29,6 +29,7 @@ from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import RESTORED
+from nomadpy.state.tables._cluster_settings import settings_index
 from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.services import mark_of
 
@@ -234,6 +235,7 @@ class NodeAgents:
             access_control=self._core.settings.acl_enabled,
             cluster_id=cluster.cluster_id if cluster is not None else "",
             services=mark_of(self._core.snapshot(), node_id),
+            settings_index=settings_index(self._core.snapshot()),
             cluster_network=bool(cluster_network(self._core.snapshot()).modify_index),
         )
 

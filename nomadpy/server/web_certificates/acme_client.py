@@ -89,7 +89,9 @@ def order_certificate(
         reason = f"the CA rejected the request: {problem.detail or problem.typ}"
         raise OrderError(reason, wait_s=_retry_after_s(network.last)) from None
     except requests.exceptions.SSLError:
-        raise OrderError("the ACME server is not trusted; check server.acme.ca_file") from None
+        raise OrderError(
+            "the ACME server is not trusted; check server.acme.ca_file or the cluster setting acme.ca_pem"
+        ) from None
     except InvalidRequestError as cause:
         raise OrderError(f"the CA returned an unusable certificate: {cause.message}") from None
     except (errors.Error, JoseError, OSError, ValueError, KeyError) as cause:

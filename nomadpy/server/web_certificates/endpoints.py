@@ -32,6 +32,7 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NotFoundError,
 )
+from nomadpy.server._cluster_settings.store import SettingsStore
 from nomadpy.server.endpoints.base import Services, commit
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.reads.query import Found
@@ -39,12 +40,13 @@ from nomadpy.server.reads.visibility import visible_to
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import WEB_CERTIFICATES
+from nomadpy.state.schema import CLUSTER_SETTINGS, WEB_CERTIFICATES
 
 log = logs.get(__name__)
 
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,127}")
 _WATCH = ("table", WEB_CERTIFICATES.name)
+_SETTINGS = ("table", CLUSTER_SETTINGS.name)
 
 
 class WebCertificates:
@@ -54,7 +56,8 @@ class WebCertificates:
         self._core = services.core
         self._queries = services.queries
         self._keys = PrivateKeys(services.core, services.keyring)
-        self._bundles: tuple[object, Bundles] = (None, Bundles())
+        self._settings = SettingsStore(services.core, services.keyring)
+        self._bundles: tuple[object, Bundles, str] = (None, Bundles(), "")
         register = services.router.register
         register(web_certificates.LIST, self.list)
         register(web_certificates.UPLOAD, self.upload)
@@ -128,18 +131,21 @@ class WebCertificates:
 
         def read(snapshot: Snapshot) -> Found:
             table = snapshot.rows(WEB_CERTIFICATES)
-            if self._bundles[0] is not table:
-                self._bundles = (table, self._build(snapshot))
+            directory = self._settings.acme_directory(snapshot)
+            if self._bundles[0] is not table or self._bundles[2] != directory:
+                self._bundles = (table, self._build(snapshot), directory)
             current = self._bundles[1]
             if current.mark == request.mark:
                 return Found(index=request.options.min_index, value=Bundles(mark=current.mark))
             return Found(index=request.options.min_index + 1, value=current)
 
-        found: Bundles = (await self._queries.find(request.options, [_WATCH], read)).value
+        found: Bundles = (
+            await self._queries.find(request.options, [_WATCH, _SETTINGS], read)
+        ).value
         return found
 
     def _build(self, snapshot: Snapshot) -> Bundles:
-        table, acme = snapshot.rows(WEB_CERTIFICATES), self._core.settings.acme
+        table = snapshot.rows(WEB_CERTIFICATES)
         in_use = sorted((row for row in values(table) if row.jobs), key=lambda row: row.key)
         hosts: dict[CertificateKey, list[str]] = {}
         sources: dict[CertificateKey, StoredCertificate] = {}
@@ -160,7 +166,7 @@ class WebCertificates:
                 continue
             bundles.append(Bundle(host_names=names, pem=pem))
             public.append((names, chain))
-        account = table.get(("", "account", acme.directory)) if acme else None
+        account = table.get(("", "account", self._settings.acme_directory(snapshot)))
         challenged = [row.name for row in in_use if row.kind == "acme" and "*" not in row.name]
         thumbprint = account.issuer if account else ""
         mark = hashlib.sha256(msgspec.msgpack.encode((public, challenged, thumbprint))).hexdigest()

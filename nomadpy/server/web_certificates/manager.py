@@ -10,6 +10,7 @@ from itertools import chain, zip_longest
 
 import msgspec
 
+from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.fsm.commands import WebCertificatesWrite
 from nomadpy.models.network.certificates import (
     CERTIFICATES_FORMAT,
@@ -21,6 +22,7 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.web import KeyPair, issue_from_ca, new_key
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, InvalidRequestError, NomadError
+from nomadpy.server._cluster_settings.store import SettingsStore
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -52,6 +54,7 @@ _INPUTS = frozenset(
         schema.ROOT_KEYS,
         schema.NODE_AUTHORITY,
         schema.CLUSTER,
+        schema.CLUSTER_SETTINGS,
         schema.NAMESPACES,
     )
 )
@@ -72,6 +75,7 @@ class CertificateManager(Duty):
         self._core = core
         self._keyring = keyring
         self._keys = PrivateKeys(core, keyring)
+        self._settings = SettingsStore(core, keyring)
         self._wanted = wanted
         self._queue = orders.OrderQueue()
         self._ordering: set[CertificateKey] = set()
@@ -144,9 +148,10 @@ class CertificateManager(Duty):
         if paced_s := self._queue.wait_s(now_ns / SECOND):
             return min(wait_s, paced_s)
         row, account_key = self._queue.take(due, now_ns / SECOND), self._keys.read(account)
+        settings = self._settings.acme(snapshot)
         await self._write([attempting(row, now_ns)])
         self._ordering.add(row.key)
-        tasks.create_task(self._order(row, account_key), name=f"order {row.name}")
+        tasks.create_task(self._order(row, account_key, settings), name=f"order {row.name}")
         return None
 
     def _announcement_delays_s(
@@ -165,7 +170,7 @@ class CertificateManager(Duty):
     def _issuers(self, snapshot: Snapshot) -> Issuers:
         acme, authority = self._core.settings.acme, snapshot.node_authority()
         return Issuers(
-            acme=acme.directory if acme else "",
+            acme=self._settings.acme_directory(snapshot),
             cluster=hashlib.sha256(authority.ca_certificate_pem).hexdigest() if authority else "",
             has_dns_hook=bool(acme and acme.dns_hook),
         )
@@ -215,9 +220,7 @@ class CertificateManager(Duty):
                 break
         return changed
 
-    async def _order(self, row: StoredCertificate, account_key: bytes) -> None:
-        settings = self._core.settings.acme
-        assert settings is not None
+    async def _order(self, row: StoredCertificate, account_key: bytes, settings: AcmeBlock) -> None:
         result: KeyPair | OrderError
         try:
             result = await orders.order(settings, account_key, row.name)

@@ -109,7 +109,7 @@ def _obstacle(row: StoredCertificate, issuers: Issuers) -> str:
     if row.kind == "cluster" and not issuers.cluster:
         return "the servers do not hold the cluster's CA key; configure server.acme, or upload a certificate"
     if row.kind == "acme" and not issuers.acme:
-        return "ACME is not configured; add an acme block to the servers"
+        return "ACME is not configured; run `nomadpy cluster set acme.accept_terms=true acme.email=ADDRESS`"
     if row.kind == "acme" and row.name.startswith("*.") and not issuers.has_dns_hook:
         return "a wildcard needs DNS-01; set server.acme.dns_hook, or upload a certificate"
     return ""

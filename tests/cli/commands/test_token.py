@@ -13,6 +13,7 @@ from tests.support.cli.faking import answering, run
 
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
 MORE = {
+    "cluster set": ("a=b",),
     "cluster revoke": ("-serial=ab",),
     "acl auth-method create": ("-name=a", *METHOD),
     "acl auth-method update": METHOD,
@@ -42,6 +43,7 @@ MORE = {
 }
 NO_OPERAND = {
     "acl token create",
+    "cluster set",
     "export",
     "import",
     "node config",

@@ -275,6 +275,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.HealthNotificationsDelivered), ""),
     (of(c.KVApply), ""),
     (of(c.KVReseal), ""),
+    (of(c.ClusterSettingsWrite), ""),
     (of(c.WebCertificatesWrite), ""),
     (of(c.ImagePush), ""),
     (of(c.ImageUpdate), ""),

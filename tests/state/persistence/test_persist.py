@@ -21,6 +21,7 @@ from nomadpy.fsm.commands import (
     CertificatesRevoke,
     ClusterMetadataSet,
     ClusterNetworkSet,
+    ClusterSettingsWrite,
     CSIAttachmentSet,
     CSIVolumeSet,
     FrameworkRoleUpsert,
@@ -65,6 +66,7 @@ from nomadpy.models.allocations.allocation import AllocationMetric, NodeScoreMet
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
@@ -151,6 +153,7 @@ def full() -> Snapshot:
     _add_catalog(m)
     _add_cluster_network(m)
     certificate = StoredCertificate(namespace="default", kind="acme", name="a.test", jobs=("web",))
+    m.run(ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]))
     m.run(WebCertificatesWrite(rows=[certificate]))
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))

@@ -384,6 +384,8 @@ ROWS = [
     Row("PUT POST", "/v1/network/release", "operator:write", body={}),
     Row("GET", "/v1/cluster/status", "operator:read"),
     Row("PUT POST", "/v1/cluster/finalize", "operator:write"),
+    Row("GET", "/v1/cluster/settings", "operator:read"),
+    Row("PUT POST", "/v1/cluster/settings", "management", 400, body={}),
     Row("GET", "/v1/cluster/authority", OPEN, 404),
     Row("PUT POST", "/v1/cluster/authority", "management", 400, body={}),
     Row("GET", "/v1/cluster/revocations", "management"),

@@ -28,6 +28,7 @@ from nomadpy.models.allocations.allocation import AllocationMetric, DesiredTrans
 from nomadpy.models.autoscaling.pool_scaling import NodeAddition, PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
@@ -675,6 +676,7 @@ COMMANDS: list[c.Command] = [
             guards=("host:data",),
         ),
     ),
+    c.ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]),
 ]
 
 

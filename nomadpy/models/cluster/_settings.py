@@ -1,0 +1,69 @@
+"""Settings that `cluster set` stores for all agents."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.base import Wire
+from nomadpy.models.calls.base import Call
+from nomadpy.models.envelope import QueryOptions, WriteOptions
+
+SETTINGS_FORMAT = 11
+APPLIED_ATTRIBUTE = "unique.cluster_settings.applied"
+"""The index of the settings that a client uses, or LOCAL if its files override them."""
+LOCAL = "local"
+
+
+class StoredSetting(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One setting. A secret is in `sealed`, and its `value` is only for display."""
+
+    name: str
+    value: str
+    sealed: Sealed | None = None
+
+
+class ClusterSettings(Wire, frozen=True, kw_only=True):
+    """The settings with secrets redacted, the reasons why agents do not use them, and the clients that have yet to fetch them."""
+
+    settings: dict[str, str] = msgspec.field(default_factory=dict)
+    warnings: list[str] = msgspec.field(default_factory=list)
+    pending_nodes: list[str] = msgspec.field(default_factory=list)
+
+
+class ClusterSettingsChange(Wire, frozen=True, kw_only=True):
+    """`unset` has setting names or prefixes such as "acme". `force` allows a change that makes existing backups unreadable."""
+
+    set: dict[str, str] = msgspec.field(default_factory=dict)
+    unset: list[str] = msgspec.field(default_factory=list)
+    force: bool = False
+
+    def __repr__(self) -> str:
+        """Omit the values."""
+        return "ClusterSettingsChange(...)"
+
+
+class SettingsWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Cluster.UpdateSettings."""
+
+    change: ClusterSettingsChange
+    options: WriteOptions = WriteOptions()
+
+
+class ClientSettingsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Cluster.ClientSettings."""
+
+    node_id: str
+    secret_id: str
+    options: QueryOptions = QueryOptions()
+
+
+class ClientSettings(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The settings that apply to clients, decrypted."""
+
+    index: int = 0
+    values: dict[str, str] = msgspec.field(default_factory=dict)
+
+    def __repr__(self) -> str:
+        """Omit the values."""
+        return f"ClientSettings({self.index})"

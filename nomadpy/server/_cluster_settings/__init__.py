@@ -1,0 +1,1 @@
+"""Cluster-wide settings: their API, encryption and re-encryption."""
