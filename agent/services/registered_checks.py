@@ -93,7 +93,7 @@ class RegisteredChecks:
             async with self._slots.slot(namespace):
                 status, output = await self._check(namespace, probe)
             recorded = self._recorded[key]
-            if status != recorded.status or not recorded.output:
+            if (status, output) != (recorded.status, recorded.output):
                 await self._report(msgspec.structs.replace(recorded, status=status, output=output))
             await asyncio.sleep(probe.interval_s * self._entropy.uniform(0.95, 1.05))
 

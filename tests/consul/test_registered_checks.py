@@ -12,7 +12,7 @@ from tests.support.real_cluster import group, job, shell
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
-def test_a_node_checks_only_what_the_namespaces_own_tasks_could_reach():
+def test_a_node_checks_only_what_the_namespaces_own_tasks_could_reach(tmp_path):
     with dev_agent() as (consul, nomad, _), socket.create_server(("127.0.0.1", 0)) as private:
         private.setblocking(False)
 
@@ -29,6 +29,7 @@ def test_a_node_checks_only_what_the_namespaces_own_tasks_could_reach():
 
         nomad.put("/v1/namespace", {"Name": "other"})
         task = shell(
+            f"until [ -e {tmp_path}/listen ]; do sleep 0.1; done; "
             f"{sys.executable} -m http.server -b 127.0.0.1 $NOMAD_PORT_http",
             Resources={"MemoryMB": 128},
         )
@@ -41,6 +42,9 @@ def test_a_node_checks_only_what_the_namespaces_own_tasks_could_reach():
         register("missing", HTTP=f"http://127.0.0.1:{port}/missing")
         register("tcp", TCP=f"127.0.0.1:{port}")
         register("scan", "other", TCP=f"127.0.0.1:{private.getsockname()[1]}")
+        # The output must follow the cause, even though the status stays critical.
+        wait_for("missing", "critical", "no valid response")
+        (tmp_path / "listen").touch()
         wait_for("web", "passing", "HTTP status 200")
         wait_for("missing", "critical", "HTTP status 404")
         wait_for("tcp", "passing", "connected")
