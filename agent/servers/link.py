@@ -40,6 +40,7 @@ log = logs.get(__name__)
 
 ATTACH_INTERVAL_S = 1.0
 ATTACH_TIMEOUT_S = 5.0
+_SILENT_PROBES = 4
 RETRY_S = 0.2
 WRITE_WAIT_S = 10.0
 
@@ -69,22 +70,45 @@ class Attachments:
     """Keeps one attached connection to every known server."""
 
     def __init__(
-        self, pool: Pool, servers: ServerList, credentials: Callable[[], tuple[str, str]]
+        self,
+        pool: Pool,
+        servers: ServerList,
+        credentials: Callable[[], tuple[str, str]],
+        heartbeat_ttl_s: Callable[[], float] = float,
     ) -> None:
         """credentials: the node's id and secret; ("", "") while they are not known yet."""
         self._pool = pool
         self._servers = servers
         self._credentials = credentials
+        self._heartbeat_ttl_s = heartbeat_ttl_s
         self._attached: dict[str, Connection] = {}
 
     async def run(self) -> None:
         """Attach again whatever was lost, until cancelled."""
         async with asyncio.TaskGroup() as group:
             attaching = OneForEach(group, self._attach, name="attach")
+            group.create_task(self._probe(), name="server-probes")
             while True:
                 attaching.start(self._servers.ordered())
                 everywhere = len(self._attached) == len(self._servers.ordered())
                 await asyncio.sleep(ATTACH_INTERVAL_S if everywhere else ATTACH_INTERVAL_S / 4)
+
+    async def _probe(self) -> None:
+        """Move calls away from a server that lost power, where a blocking query would miss changes for minutes."""
+        while True:
+            # The TTL grows with the cluster, which keeps the servers' load constant.
+            await asyncio.sleep(max(1.0, self._heartbeat_ttl_s() / 20))
+            connections = {key: held for key, held in self._attached.items() if not held.closed}
+            if len(connections) < 2:
+                continue
+            for connection in connections.values():
+                connection.probe()
+            if all(connection.missed_probes > 1 for connection in connections.values()):
+                continue
+            for address, connection in connections.items():
+                if connection.missed_probes >= _SILENT_PROBES:
+                    self._servers.failed(address)
+                    connection.abandon_calls()
 
     async def _attach(self, address: str) -> None:
         node_id, secret_id = self._credentials()

@@ -191,6 +191,7 @@ COMMANDS: dict[str, Entry] = {
     "node intro create": Entry(
         "node.identity", "introduce", "Create an introduction token for a new node"
     ),
+    "node lost": Entry("node.lost", "lost", "Replace the work of a failed node now"),
     "node meta apply": Entry("node.config", "apply", "Update a node's metadata"),
     "node meta read": Entry("node.config", "read", "Show a node's metadata"),
     "node pool apply": Entry("node.pool", "apply", "Create or update a node pool"),

@@ -192,6 +192,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     min_heartbeat_ttl: Duration = 10 * _S
     max_heartbeats_per_second: float = 50.0
     failover_heartbeat_ttl: Duration = 5 * _M
+    suspect_after_probes: int = 4
     start_join: list[str] = []
     retry_join: list[str] = []
     retry_max: int = 0

@@ -79,6 +79,8 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         heartbeat_grace_s=server.heartbeat_grace / 1e9,
         heartbeat_min_ttl_s=server.min_heartbeat_ttl / 1e9,
         heartbeat_failover_ttl_s=server.failover_heartbeat_ttl / 1e9,
+        always_wait_for_failover_ttl="server.failover_heartbeat_ttl" in config.origins,
+        suspect_after_probes=server.suspect_after_probes,
         heartbeats_per_second=server.max_heartbeats_per_second,
         eviction_pace=EvictionPace(
             silent_share=server.eviction_pace.silent_share,

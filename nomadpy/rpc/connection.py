@@ -102,6 +102,7 @@ class Connection:
         self._send_turn = asyncio.Lock()
         self._large_reply_turn = asyncio.Lock()
         self._received_recently = False
+        self._probes = 0
         self.received_data = False
         """Whether the peer has said anything at all yet."""
         self._context = CallContext(peer=stream.peer, address=stream.peer_address, connection=self)
@@ -150,6 +151,25 @@ class Connection:
         self._leaving = True
         self._stream.close()
 
+    @property
+    def missed_probes(self) -> int:
+        """How many whole intervals between calls to `probe` have passed without data from the peer."""
+        return max(0, self._probes - 1)
+
+    def probe(self) -> None:
+        """Ping the peer if it has sent nothing since the last call."""
+        self._probes += 1
+        if self.missed_probes == 1:
+            self._post(ping(0))
+
+    def abandon_calls(self) -> None:
+        """Fail the calls in progress with ConnectionLostError. Streams continue if the peer recovers."""
+        for future in self._calls.values():
+            if not future.done():
+                future.set_exception(
+                    ConnectionLostError(f"{self.address}: the peer is not responding")
+                )
+
     async def _cancel_in_turns(self) -> None:
         """Cancel calls in batches, because a connection can carry a thousand and many connections can close together."""
         if self._dispatcher is not None:
@@ -165,6 +185,7 @@ class Connection:
                     self._lost(self._ended_text("the peer closed the connection"))
                     return
                 self._received_recently = self.received_data = True
+                self._probes = 0
                 for frame in self._frames.receive(data):
                     self._handle(frame)
             except ProtocolError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Protocol
 
@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.models.calls import IndexRequest
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import METHODS, servers
@@ -79,6 +80,20 @@ class ConnectedNodes:
     def get(self, node_id: str) -> NodeLink | None:
         """The link of a node, or None when it is not connected here."""
         return self._links.get(node_id)
+
+    def connections(self) -> list[Connection]:
+        """Return the links to other processes."""
+        return [
+            link for link in dict.fromkeys(self._links.values()) if isinstance(link, Connection)
+        ]
+
+    def missed_probes(self, node_ids: Iterable[str]) -> dict[str, int]:
+        """Return how many probes in a row each node has missed, omitting those that are not connected."""
+        return {
+            node_id: link.missed_probes if isinstance(link, Connection) else 0
+            for node_id in node_ids
+            if (link := self._links.get(node_id)) is not None
+        }
 
 
 class Router:

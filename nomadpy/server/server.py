@@ -110,6 +110,7 @@ from nomadpy.server.leader.autoscaling.node_pool_loop import NodeScaler
 from nomadpy.server.leader.autoscaling.recommender import Recommender
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.leader.snapshot_agent import SnapshotAgent
+from nomadpy.server.liveness.detector import FailureDetector
 from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
@@ -290,6 +291,8 @@ class Server:
         for endpoints in _ENDPOINTS:
             endpoints(services)
         self._trust = TrustDistribution(services, gate or PeerGate())
+        self._detector = FailureDetector(services, pool)
+        self.duties.add(self._detector)
         self.duties.add(CaRotation(services))
         self.duties.add(VolumeOperations(self.core, self.router))
         self.duties.add(VolumeReconciler(self.core, self.router))
@@ -339,6 +342,7 @@ class Server:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.raft.run(), name="raft")
             tasks.create_task(self.members.run(), name="members")
+            tasks.create_task(self._detector.probe(), name="node-probes")
             tasks.create_task(self.formats.run(), name="upgrade-timer")
             tasks.create_task(self.federation.run(), name="federation")
             tasks.create_task(self._lead_when_elected(), name="leadership")

@@ -88,7 +88,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     the number of buffered events (0 for none). `*_gc_*` set the retention of dead objects and
     the collection intervals.
 
-    Nodes: see heartbeats.py for `heartbeat_*`, leader/eviction_pace.py for `eviction_pace`, and
+    Nodes: see heartbeats.py for `heartbeat_*`, eviction_throttle.py for `eviction_pace`, and
     leader/rejections.py for `plan_rejection_*` (threshold 0 disables it). `introduction_*` set
     whether new nodes need a token (none, warn or strict) and its lifetime.
 
@@ -133,6 +133,10 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_grace_s: float = 10.0
     heartbeat_min_ttl_s: float = 10.0
     heartbeat_failover_ttl_s: float = 300.0
+    always_wait_for_failover_ttl: bool = False
+    """Whether that TTL also applies to a node that a quorum of servers has lost."""
+    suspect_after_probes: int = 4
+    """0 disables suspicion."""
     heartbeats_per_second: float = 50.0
     eviction_pace: EvictionPace = EvictionPace()
     gc_interval_s: float = 300.0

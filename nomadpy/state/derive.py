@@ -24,7 +24,7 @@ from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import sessions
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables import alloc_endpoints, child_queue, framework_tasks, services
+from nomadpy.state.tables import _suspicion, alloc_endpoints, child_queue, framework_tasks, services
 
 _BINS = {
     "pending": "starting",
@@ -46,7 +46,8 @@ def settle(tx: Transaction) -> None:
     if _PLAIN_DATA.issuperset([change.table for change in changes]):
         return
     allocs = [c for c in changes if c.table == "allocs"]
-    catalog_upkeep.follow(tx, changes, services.follow(tx, changes))
+    ended = services.follow(tx, changes)
+    catalog_upkeep.follow(tx, changes + _suspicion.follow(tx, changes, ended), ended)
     alloc_endpoints.follow(tx)
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)

@@ -57,7 +57,7 @@ from nomadpy.models.network.certificates import CertificateKey, StoredCertificat
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
 from nomadpy.models.network.policy import AllocEndpoint, VirtualAddress
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
-from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, NOT_RESPONDING, Node, NodePool
 from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
@@ -300,6 +300,7 @@ NODES: TableSpec[str, Node] = TableSpec(
         "pool": lambda node: node.node_pool,
         "secret": lambda node: node.secret_id or None,
         "name": lambda node: node.name.lower(),
+        "suspect": lambda node: node.status_description == NOT_RESPONDING or None,
         "csi_controller": lambda node: bool(node.csi_controller_plugins) or None,
         "csi_node": lambda node: bool(node.csi_node_plugins) or None,
     },

@@ -80,5 +80,6 @@ ROUTES = [
     Route("PUT POST", "/v1/node/{id}/drain", drain),
     Route("PUT POST", "/v1/node/{id}/eligibility", eligibility),
     Route("PUT POST", "/v1/node/{id}/evaluate", writer(nodes.EVALUATE)),
+    Route("PUT POST", "/v1/node/{id}/lost", writer(nodes.DECLARE_LOST)),
     Route("PUT POST", "/v1/node/{id}/purge", writer(nodes.PURGE)),
 ]

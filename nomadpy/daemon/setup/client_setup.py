@@ -307,7 +307,12 @@ class ClientParts:
             ),
         )
         if self.pool is not None and self.servers is not None:
-            self.attachments = Attachments(self.pool, self.servers, agent.credentials)
+            self.attachments = Attachments(
+                self.pool,
+                self.servers,
+                agent.credentials,
+                lambda: agent.registration.heartbeat_ttl_s,
+            )
         return agent
 
     def withdraw_consul_api(self) -> None:

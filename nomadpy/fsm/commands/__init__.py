@@ -143,6 +143,7 @@ Command = (
     | ImageDelete
     | LeaseSet
     | ClusterSettingsWrite
+    | NodeSuspicion
 )
 
 

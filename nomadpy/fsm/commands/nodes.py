@@ -112,3 +112,9 @@ class PoolScalingSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     node_indexes: dict[str, int] = {}
     drain: NodeDrain | None = None
     purge: str = ""
+
+
+class NodeSuspicion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=113):
+    """Mark nodes as suspect, or as responding again, by node ID."""
+
+    suspect: dict[str, bool]

@@ -16,6 +16,11 @@ def apply_node_status(tx: Transaction, c: commands.NodeStatus) -> None:
     evals.upsert(tx, c.evaluations)
 
 
+def apply_node_suspicion(tx: Transaction, c: commands.NodeSuspicion) -> None:
+    for node_id, suspect in c.suspect.items():
+        nodes.set_suspect(tx, node_id, suspect=suspect)
+
+
 def apply_node_drain(tx: Transaction, c: commands.NodeDrain) -> None:
     nodes.set_drain(
         tx,

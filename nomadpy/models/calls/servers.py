@@ -86,3 +86,15 @@ class ServerHelloReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     members: list[ServerHello] = []
     removed: bool = False
     too_old: str = ""
+
+
+class NodeSilenceRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Server.NodeSilence: the nodes that the leader has not heard from."""
+
+    node_ids: list[str] = []
+
+
+class NodeSilence(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The consecutive missed probes of the nodes that are connected to a server."""
+
+    missed: dict[str, int] = {}

@@ -315,8 +315,12 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
         return self.sidecar is not None or (self.proxy is not None and self.proxy.allow is not None)
 
 
+WITHHELD = "suspect"
+"""The status of an instance that gets no traffic because its node is not responding."""
+
+
 class ServiceRegistration(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """A registered service instance. `status` is failure, pending, or "" if all checks pass.
+    """A registered service instance. `status` is failure, pending, WITHHELD, or "" if all checks pass.
 
     `status` is an extension, so it is omitted when empty.
     """

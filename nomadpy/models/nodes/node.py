@@ -289,6 +289,15 @@ class Node(Wire, frozen=True, kw_only=True):
     secret_id: str = ""
 
 
+NOT_RESPONDING = "not responding"
+"""The status description of a suspect node."""
+
+
+def is_suspect(node: Node | None) -> bool:
+    """Whether no server can reach a node that is not down yet."""
+    return node is not None and node.status_description == NOT_RESPONDING
+
+
 class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
     address: str = always(lambda: "")
     id: str = always(lambda: "")

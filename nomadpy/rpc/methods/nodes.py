@@ -13,6 +13,7 @@ DRAIN_PROGRESS = read("Node.DrainProgress", "node:read")
 DRAIN = write("Node.Drain", calls.NodeDrainWrite, "node:write")
 ELIGIBILITY = write("Node.Eligibility", calls.NodeEligibilityWrite, "node:write")
 EVALUATE = write("Node.Evaluate", calls.Write, "node:write")
+DECLARE_LOST = write("Node.DeclareLost", calls.Write, "node:write")
 PURGE = write("Node.Purge", calls.Write, "node:write")
 
 # From agents.

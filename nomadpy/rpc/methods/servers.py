@@ -14,6 +14,13 @@ HELLO = Method(
     where="any",
     roles=SERVERS,
 )
+NODE_SILENCE = Method(
+    name="Server.NodeSilence",
+    request=calls.NodeSilenceRequest,
+    reply=calls.NodeSilence,
+    where="any",
+    roles=SERVERS,
+)
 RESTORE_STEP = Method(
     name="Server.RestoreStep",
     request=calls.RestoreStep,

@@ -18,7 +18,7 @@ from nomadpy.models.consul.catalog import (
     NodeEntry,
     ServiceDetails,
 )
-from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.service import WITHHELD, ServiceRegistration
 from nomadpy.models.nodes.node import Node
 from nomadpy.server.catalog import wire
 from nomadpy.state import schema
@@ -173,7 +173,9 @@ class View:
         yield from self._resolving(row for row in rows if row.namespace in self._namespaces)
 
     def instance(self, row: ServiceRegistration) -> wire.ServiceHealth | None:
-        """Return one registration, or None if its node is gone."""
+        """Return one registration, or None if its node is gone or it is withheld."""
+        if row.status == WITHHELD:
+            return None
         stored = self._reads.rows(schema.SERVICE_DETAILS).get((row.namespace, row.id))
         details = nodes.shown_details(self._reads, row)
         meta: dict[str, str] | None

@@ -19,6 +19,7 @@ from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.jobs.service import (
+    WITHHELD,
     ServiceRegistration,
     ServiceRegistrationListStub,
     ServiceRegistrationStub,
@@ -93,7 +94,7 @@ class ServiceRegistrations:
 
         def read(snapshot: Snapshot) -> Listing[ServiceRegistration]:
             return Listing(
-                instances(snapshot),
+                instances(snapshot).where(lambda row: row.status != WITHHELD),
                 request.options,
                 token=lambda row: (row.namespace, row.id),
                 row=shown,

@@ -35,6 +35,7 @@ TYPES = {
     "JobScale": "JobRegistered",
     "NodeRegister": "NodeRegistration",
     "NodeStatus": "NodeStreamEvent",
+    "NodeSuspicion": "NodeStreamEvent",
     "NodeDrain": "NodeDrain",
     # Nomad has a type NodeEligibility, and does not use it.
     "NodeEligibility": "NodeDrain",

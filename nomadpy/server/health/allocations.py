@@ -10,9 +10,11 @@ from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskSta
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import NODES
 
 STABLE_NS = 60_000_000_000
 """How long a task must run after a failure to count as recovered. Otherwise, a crash loop looks healthy between crashes."""
@@ -34,10 +36,10 @@ class Condition(NamedTuple):
     """One allocation's condition.
 
     kind: `waiting` needs an input that does not exist, `broken` is still allocated but does not work, and `dead` has ended
-    without success. `running` is whether its tasks are up right now.
+    without success. `suspect` is on a node that is not responding. `running` is whether its tasks are up right now.
     """
 
-    kind: Literal["working", "starting", "waiting", "broken", "dead", "finished"]
+    kind: Literal["working", "starting", "waiting", "suspect", "broken", "dead", "finished"]
     running: bool = False
     cause: Cause | None = None
 
@@ -52,6 +54,7 @@ class Inspector:
         self._snapshot = snapshot
         self._now_ns = now_ns
         self.recheck_ns = 0
+        self._has_suspects = bool(snapshot.rows(NODES).count("suspect", True))
         self._services: dict[str, list[ServiceRegistration]] = {}
         for row in snapshot.services_by_job(job.namespace, job.id):
             self._services.setdefault(row.alloc_id, []).append(row)
@@ -66,6 +69,10 @@ class Inspector:
         if status == "unknown":
             text = f'node "{alloc.node_name}" is disconnected'
             return Condition("broken", cause=Cause(text, alloc.modify_time, alloc.id))
+        if self._has_suspects and (node := self._snapshot.node(alloc.node_id)) and is_suspect(node):
+            since_ns = gotime.to_ns(node.events[-1].timestamp) if node.events else 0
+            text = f'node "{alloc.node_name}" is not responding'
+            return Condition("suspect", cause=Cause(text, since_ns, alloc.id))
         found = self._of_tasks(alloc, group) or self._of_predecessor(alloc)
         if found is not None:
             return found

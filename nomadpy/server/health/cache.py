@@ -13,6 +13,7 @@ from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey
+from nomadpy.state.tables._suspicion import has_flipped
 
 log = logs.get(__name__)
 
@@ -24,7 +25,7 @@ _JOB_PARTS = frozenset(
     spec.name for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES)
 )
 _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH))
-HEALTH_INPUTS = _JOB_PARTS | _KEYED_BY_JOB | {schema.WEB_CERTIFICATES.name}
+HEALTH_INPUTS = _JOB_PARTS | _KEYED_BY_JOB | {schema.WEB_CERTIFICATES.name, schema.NODES.name}
 """The tables that `affected_jobs` looks at."""
 
 
@@ -40,6 +41,9 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
         elif change.table == schema.WEB_CERTIFICATES.name:
             for job_id in (*row.jobs, *(change.before.jobs if change.before else ())):
                 parents.setdefault((row.namespace, job_id), "")
+        elif change.table == schema.NODES.name and has_flipped(change):
+            for alloc in snapshot.allocs_by_node(change.key):
+                parents.setdefault((alloc.namespace, alloc.job_id), "")
     for key, parent_id in parents.items():
         yield key
         job = snapshot.job(*key)

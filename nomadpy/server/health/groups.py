@@ -51,16 +51,16 @@ def assess_group(
     kinds: dict[str, list[Condition]] = {}
     for _, condition in found:
         kinds.setdefault(condition.kind, []).append(condition)
-    working, starting, waiting, broken, dead, finished = (
+    working, starting, waiting, suspect, broken, dead, finished = (
         kinds.get(kind, [])
-        for kind in ("working", "starting", "waiting", "broken", "dead", "finished")
+        for kind in ("working", "starting", "waiting", "suspect", "broken", "dead", "finished")
     )
     desired = group.count
     if job.type in _EVERY_NODE and desired:
         desired = len(found) + placement.queued
     if job.type in BATCH_TYPES:
         desired = max(0, desired - len(finished))
-    placed = len(working) + len(starting) + len(waiting) + len(broken)
+    placed = len(working) + len(starting) + len(waiting) + len(suspect) + len(broken)
     up = len(working) + sum(one.running for one in starting)
     running = min(desired, up + sum(one.running for one in broken))
     latest = sum(one.kind == "working" and same_version(alloc.job, job) for alloc, one in found)
@@ -75,6 +75,9 @@ def assess_group(
     unplaced = None if complete else _unplaced(job, group, allocs, placement)
     if cause := _newest(broken + (dead if placed < desired else [])):
         return result(states.DEGRADED if up else states.FAILING, cause)
+    if suspect:
+        # Not failing, because only the agent may have stopped.
+        return result(states.DEGRADED, _newest(suspect))
     if cause := _newest(waiting):
         return result(states.DEGRADED if up else states.BLOCKED, cause)
     if unplaced is not None:

@@ -63,10 +63,17 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
     route = claimed.route
     if route.problem:
         return route
+    # Suspicion must not take a route's last instances, even if the service has others.
+    instances = _instances(reads, claimed) or _instances(reads, claimed, withheld=True)
+    return replace(route, instances=tuple(instances))
+
+
+def _instances(reads: Reads, claimed: Claimed, *, withheld: bool = False) -> list[ProxiedInstance]:
+    route = claimed.route
     groups = frozenset(claimed.groups)
     blocks: dict[tuple[str, int, str], set[BlockKey]] = {}
     found: list[ProxiedInstance] = []
-    for one in direct_instances(reads, route.namespace, route.service):
+    for one in direct_instances(reads, route.namespace, route.service, withheld=withheld):
         alloc = reads.alloc(one.alloc_id) if one.alloc_id else None
         if alloc is None or alloc.job is None or (alloc.job_id, alloc.task_group) not in groups:
             continue
@@ -81,7 +88,7 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
             blocks[version] = declaring_blocks(route, current, alloc.job, alloc.task_group)
         if is_declared_by(alloc, one.id, route.service, blocks[version]):
             found.append(replace(one, canary=canary))
-    return replace(route, instances=tuple(found))
+    return found
 
 
 def _may_lead_elsewhere(reads: Reads, alloc: Allocation, name: str, address: str) -> bool:

@@ -204,7 +204,9 @@ class RealClient(SimClient):
             self.storage.full = False
 
     async def _fingerprint(self) -> Node:
-        return msgspec.structs.replace(self.node, id="", secret_id="")
+        # With a kernel version, the servers probe this node like a real one.
+        attributes = {**(self.node.attributes or {}), "kernel.version": "simulated"}
+        return msgspec.structs.replace(self.node, id="", secret_id="", attributes=attributes)
 
     def _script(self, task: TaskConfig) -> Script:
         """What this start of a task does: what its config says, and mishaps."""

@@ -16,11 +16,13 @@ from nomadpy.models import gotime
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.nodes.node import (
     DEFAULT_POOL,
+    NOT_RESPONDING,
     DrainMetadata,
     DrainStrategy,
     Node,
     NodeEvent,
     NodePool,
+    is_suspect,
 )
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -111,6 +113,8 @@ def set_status(tx: Transaction, node_id: str, status: str, event: NodeEvent | No
         missed = tx.index
     elif status == "ready":
         missed = 0
+    if status != "ready" and is_suspect(node):
+        node = msgspec.structs.replace(node, status_description="")
     tx.put(
         schema.NODES,
         node_id,
@@ -124,6 +128,21 @@ def set_status(tx: Transaction, node_id: str, status: str, event: NodeEvent | No
         ),
     )
     host_volumes.follow(tx, node_id)
+
+
+def set_suspect(tx: Transaction, node_id: str, *, suspect: bool) -> None:
+    """Record whether the servers can reach a node. Ignores nodes that are not ready."""
+    node = tx.node(node_id)
+    if node is None or node.status != "ready" or is_suspect(node) == suspect:
+        return
+    event = _cluster_event(tx, "Node is not responding" if suspect else "Node is responding again")
+    updated = msgspec.structs.replace(
+        node,
+        status_description=NOT_RESPONDING if suspect else "",
+        events=_with_event(tx, node, event),
+        modify_index=tx.index,
+    )
+    tx.put(schema.NODES, node_id, updated)
 
 
 def set_drain(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
-from nomadpy.models.jobs.service import Service, ServiceProxy, ServiceRegistration
+from nomadpy.models.jobs.service import WITHHELD, Service, ServiceProxy, ServiceRegistration
 from nomadpy.models.network.policy import FALLBACK_TAG
 from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG
 from nomadpy.models.nodes.host_ports import host_names
@@ -104,9 +104,11 @@ def table_of(reads: Reads) -> list[ProxiedService]:
     return [found[key] for key in sorted(found)]
 
 
-def direct_instances(reads: Reads, namespace: str, name: str) -> list[ProxiedInstance]:
-    """The healthy instances of a service that is reached without the mesh."""
-    return _instances(reads, namespace, name, meshed=False)
+def direct_instances(
+    reads: Reads, namespace: str, name: str, *, withheld: bool = False
+) -> list[ProxiedInstance]:
+    """The healthy instances of a service that is reached without the mesh. withheld: include those of suspect nodes."""
+    return _instances(reads, namespace, name, meshed=False, withheld=withheld)
 
 
 def upstreams_of(jobs: Iterable[Job]) -> list[tuple[str, str]]:
@@ -163,7 +165,13 @@ def _is_exposed_like(other: Service, block: Service) -> bool:
 
 
 def _instances(
-    reads: Reads, namespace: str, name: str, *, meshed: bool, block: Service | None = None
+    reads: Reads,
+    namespace: str,
+    name: str,
+    *,
+    meshed: bool,
+    block: Service | None = None,
+    withheld: bool = False,
 ) -> list[ProxiedInstance]:
     found = []
     rows = [
@@ -176,6 +184,8 @@ def _instances(
     for row in rows:
         # A status is of checks that fail or have not run yet.
         failing = row.status and not (none_healthy and FALLBACK_TAG in (row.tags or ()))
+        if row.status == WITHHELD:
+            failing = not (none_healthy or withheld)
         # An external service has no proxy in front of it, so it cannot be part of the mesh.
         if failing or not row.port or (meshed and not row.alloc_id) or is_borrowed(reads, row):
             continue

@@ -112,6 +112,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
         "NodeStreamEvent: ServiceDeregistration: Node/n1 HostVolume/v1 Evaluation/e9 Service/svc1",
     ),
     (of(c.NodeDrain, evaluations=[]), "NodeDrain: Node/n1"),
+    (c.NodeSuspicion(suspect={"n1": True}), "NodeStreamEvent: Node/n1"),
     (c.NodeEligibility(node_id="n1", eligibility="ineligible"), "NodeDrain: Node/n1"),
     (
         c.NodeDeregister(node_ids=["n1"]),

@@ -172,6 +172,7 @@ ROWS = [
         writes=True,
     ),
     Row("PUT POST", "/v1/node/{node}/evaluate", "node:write", missing=404, writes=True),
+    Row("PUT POST", "/v1/node/{node}/lost", "node:write", missing=404, writes=True),
     Row("PUT POST", "/v1/node/{node}/purge", "node:write", missing=404, writes=True),
     Row("GET", "/v1/node/pools", ANY),
     Row("PUT POST", "/v1/node/pools", "node_pool:write", 400, body={"Name": "default"}),

@@ -677,6 +677,7 @@ COMMANDS: list[c.Command] = [
         ),
     ),
     c.ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]),
+    c.NodeSuspicion(suspect={"n1": True}),
 ]
 
 

@@ -100,7 +100,7 @@ def nodes_table(call: Call, rows: list[Row]) -> str:
                 *([(row.get("Attributes") or {}).get("os.name", "")] if systems else []),
                 row["Drain"],
                 row["SchedulingEligibility"],
-                row["Status"],
+                _status(row),
                 *([allocs[row["ID"]]] if allocs else []),
             ]
             for row in rows
@@ -124,7 +124,7 @@ def _show(call: Call, identity: str) -> int:
                 ("DC", node["Datacenter"]),
                 ("Drain", _drain(node)),
                 ("Eligibility", node["SchedulingEligibility"]),
-                ("Status", node["Status"]),
+                ("Status", _status(node)),
                 *_pressure(node),
                 ("Host Volumes", ",".join(sorted(node.get("HostVolumes") or {}))),
                 ("Driver Status", ",".join(n for n, d in sorted(drivers.items()) if d["Healthy"])),
@@ -269,3 +269,8 @@ def _host(found: Row) -> str:
             ]
         ],
     )
+
+
+def _status(node: dict[str, Any]) -> str:
+    description = node.get("StatusDescription")
+    return f"{node['Status']} ({description})" if description else str(node["Status"])

@@ -14,8 +14,8 @@ class EvictionPace(msgspec.Struct, frozen=True, kw_only=True):
     """Throttling settings.
 
     Throttling starts when more than `silent_share` of the ready nodes go silent within
-    `window_s`, unless the cluster has fewer than `min_nodes`. One node is then marked down
-    every `interval_s`.
+    `window_s`. One node is then marked down every `interval_s`. With fewer than `min_nodes`,
+    it takes a majority of at least three nodes.
     """
 
     silent_share: float = 0.3
@@ -26,4 +26,10 @@ class EvictionPace(msgspec.Struct, frozen=True, kw_only=True):
 
 def is_slow(pace: EvictionPace, *, silent: int, nodes: int) -> bool:
     """Whether enough of `nodes`, which includes the silent ones, are silent to trigger throttling."""
-    return nodes >= pace.min_nodes and silent > pace.silent_share * nodes
+    is_majority = nodes >= 3 and 2 * silent > nodes
+    return (nodes >= pace.min_nodes or is_majority) and silent > pace.silent_share * nodes
+
+
+def interval_for(pace: EvictionPace, nodes: int) -> float:
+    """Return the seconds between nodes. Each node of a small cluster has more of the work, so it waits longer."""
+    return pace.interval_s * min(3.0, max(1.0, pace.min_nodes / nodes))

@@ -2,7 +2,7 @@
 
 TTL = max(min_ttl, nodes / heartbeats_per_second), plus random jitter of up to the same length
 to spread out heartbeats. A new leader does not know the last heartbeats, so it gives each node
-the failover TTL.
+the failover TTL, which the failure detector can cut short.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ class Heartbeats:
         self._clock = clock
         self._entropy = entropy
         self._deadline: dict[str, float] = {}
+        self._inherited: set[str] = set()
         self._heap: list[tuple[float, str]] = []
         self._changed = asyncio.Event()
 
@@ -39,17 +40,28 @@ class Heartbeats:
         """Start with these nodes alive for the failover TTL."""
         self._deadline.clear()
         self._heap.clear()
+        self._inherited = set(node_ids)
         for node_id in node_ids:
             self._set(node_id, self._settings.heartbeat_failover_ttl_s)
 
     def reset(self, node_id: str) -> float:
         """Record a heartbeat, and return the node's TTL in seconds."""
-        rate = self._settings.heartbeats_per_second
-        nodes = len(self._deadline) + (node_id not in self._deadline)
-        base = max(self._settings.heartbeat_min_ttl_s, nodes / rate)
+        self._inherited.discard(node_id)
+        base = self._shortest_ttl_s(node_id)
         ttl = base + self._entropy.uniform(0.0, base)
         self._set(node_id, ttl + self._settings.heartbeat_grace_s)
         return ttl
+
+    def end_failover_ttl(self, node_id: str, silent_s: float) -> None:
+        """Expire a node that has sent no heartbeat since the election, once a normal TTL would have."""
+        overdue = silent_s >= self._shortest_ttl_s(node_id) + self._settings.heartbeat_grace_s
+        if overdue and node_id in self._inherited and self.is_alive(node_id):
+            self._inherited.discard(node_id)
+            self._set(node_id, 0.0)
+
+    def _shortest_ttl_s(self, node_id: str) -> float:
+        nodes = len(self._deadline) + (node_id not in self._deadline)
+        return max(self._settings.heartbeat_min_ttl_s, nodes / self._settings.heartbeats_per_second)
 
     def forget(self, node_id: str) -> None:
         """The node is down or gone; it has no timer until it heartbeats again."""

@@ -1,13 +1,12 @@
 """Mark nodes that miss heartbeats as down or disconnected, and reschedule their jobs.
 
-When many go silent at once (eviction_pace.py), they are queued and marked one per interval. A
+When many go silent at once (eviction_throttle.py), they are queued and marked one per interval. A
 queued node that sends a heartbeat leaves the queue and keeps its allocations.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 
 import msgspec
 
@@ -22,11 +21,12 @@ from nomadpy.scheduler.reconcile.alloc_sets import disconnect_rules
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.leader.nodes.eviction_throttle import is_slow
+from nomadpy.server.leader.nodes.eviction_throttle import interval_for, is_slow
 from nomadpy.server.leader.nodes.heartbeats import Heartbeats
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import NODES
 
 log = logs.get(__name__)
 
@@ -44,7 +44,7 @@ class SilentNodes(Duty):
         self.heartbeats = Heartbeats(
             core.settings, self._expired, clock=core.clock, entropy=core.entropy
         )
-        self._marked: deque[float] = deque()
+        self._marked: dict[str, float] = {}
         """When the latest nodes fell silent."""
         self._line: dict[str, float] = {}
         """Since when nodes wait to be marked, the longest first."""
@@ -78,33 +78,43 @@ class SilentNodes(Duty):
     async def _expired(self, node_ids: list[str]) -> None:
         """Handle missed heartbeats: mark the nodes now, or queue them if there are many."""
         pace, now = self._core.settings.eviction_pace, self._core.clock.monotonic()
-        while self._marked and self._marked[0] <= now - pace.window_s:
-            self._marked.popleft()
+        # A node that has returned, or that fails repeatedly, is no sign of a wider outage.
+        self._marked = {
+            node_id: since
+            for node_id, since in self._marked.items()
+            if since > now - pace.window_s
+            and node_id not in node_ids
+            and not self.heartbeats.is_alive(node_id)
+        }
         if not self._line:
             gone = len(node_ids) + len(self._marked)
             nodes = len(self.heartbeats) + gone
-            # Nodes that are already overdue will probably expire too.
-            silent = gone + (self.heartbeats.late() if nodes >= pace.min_nodes else 0)
+            # Nodes that are overdue or suspect will probably expire too.
+            suspects = self._core.snapshot().rows(NODES).members("suspect", True)
+            silent = gone + max(
+                self.heartbeats.late(), sum(map(self.heartbeats.is_alive, suspects))
+            )
             if not is_slow(pace, silent=silent, nodes=nodes):
-                self._marked.extend([now] * len(node_ids))
+                self._marked.update(dict.fromkeys(node_ids, now))
                 await self._mark(node_ids)
                 return
+            interval_s = interval_for(pace, nodes)
             log.warning(
                 "many nodes missed heartbeats at once; marking them down gradually",
                 silent=silent,
                 nodes=nodes,
-                interval_s=pace.interval_s,
+                interval_s=interval_s,
             )
             assert self._tasks is not None, "nodes are reported while the duty runs"
-            self._tasks.create_task(self._mark_slowly(), name="silent-nodes")
+            self._tasks.create_task(self._mark_slowly(interval_s), name="silent-nodes")
         self._line.update(dict.fromkeys(node_ids, now))
         self._show_line()
 
-    async def _mark_slowly(self) -> None:
+    async def _mark_slowly(self, interval_s: float) -> None:
         """Mark one queued node per interval until the queue is empty."""
         returned = marked = 0
         while self._line:
-            await asyncio.sleep(self._core.settings.eviction_pace.interval_s)
+            await asyncio.sleep(interval_s)
             for node_id in [one for one in self._line if self.heartbeats.is_alive(one)]:
                 del self._line[node_id]
                 returned += 1

@@ -161,9 +161,19 @@ async def test_a_silent_node_goes_down_and_its_work_moves() -> None:
 
 @pytest.mark.parametrize(
     ("silent", "nodes", "slow"),
-    [(19, 19, False), (6, 20, False), (7, 20, True), (1, 1000, False), (301, 1000, True)],
+    [
+        (2, 2, False),
+        (1, 3, False),
+        (2, 3, True),
+        (2, 4, False),
+        (10, 19, True),
+        (6, 20, False),
+        (7, 20, True),
+        (1, 1000, False),
+        (301, 1000, True),
+    ],
 )
-def test_only_many_silent_nodes_of_a_large_cluster_are_marked_slowly(
+def test_throttling_needs_a_share_of_a_large_cluster_or_most_of_a_small_one(
     silent: int, nodes: int, slow: bool
 ) -> None:
     assert is_slow(EvictionPace(), silent=silent, nodes=nodes) is slow

@@ -1,0 +1,1 @@
+"""Notice within seconds that a node has stopped responding."""
