@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import psutil
 
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
-from nomadpy.config.interfaces import default_interface, default_interface_ipv6
+from nomadpy.config.interfaces import FLOATING_LABEL, default_interface, default_interface_ipv6
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import NodeNetworkAddress, NodeNetworkResource
 from nomadpy.runtime import logs
@@ -27,7 +27,7 @@ _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 def fingerprint(config: FingerprintConfig) -> Part:
     """The chosen interface, or loopback on a host without another."""
-    addresses = psutil.net_if_addrs()
+    addresses = {name: own for name, own in psutil.net_if_addrs().items() if name != FLOATING_LABEL}
     device = config.network_interface or default_interface() or default_interface_ipv6() or "lo"
     if device not in addresses:
         raise OSError(f"network interface {device!r} does not exist")

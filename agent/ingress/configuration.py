@@ -34,6 +34,7 @@ from nomadpy.models.nodes.proxy import ProxiedService
 STATS_SOCKET = "stats.sock"
 FILES = "files"
 
+_READINESS_PATH = "/.well-known/nomadpy/ready"
 _HOST = "req.fhdr(host),field(1,:),lower,rtrim(.)"
 _SSL = "ssl strict-sni alpn h2,http/1.1 crt-list"
 _LOG_FORMAT = (
@@ -71,6 +72,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
     reject_plain_http: bool = False
     http: list[Place] = []
     https: list[Place] = []
+    is_drained: bool = False
 
 
 class Configuration(NamedTuple):
@@ -178,6 +180,7 @@ class _Writer:
         yield f"timeout client {int(quiet_s * 1000)}"
         # After an upgrade to HTTP/2, requests would reach the instance without being routed.
         yield "http-request del-header Upgrade if { req.hdr(upgrade) -i -m beg h2 }"
+        yield from self._readiness()
         yield from self._find_site()
         yield from self._challenges()
         yield from self._forwarded_headers()
@@ -252,6 +255,14 @@ class _Writer:
             yield f"http-request set-var(txn.site) '{_HOST},regsub(\"^[^.]+\",*),map_str({known})' {unmatched}"
         if ANY_HOST in hosts:
             yield f"http-request set-var(txn.site) str({ANY_HOST}) {unmatched}"
+
+    def _readiness(self) -> Iterator[str]:
+        """HAProxy answers by itself, so that an outage of the servers or the agent does not fail the check."""
+        status, text = (503, "draining") if self._site.is_drained else (200, "ready")
+        yield (
+            f'http-request return status {status} content-type text/plain string "{text}\\n" '
+            f"hdr Cache-Control no-store if {{ path -m str {_READINESS_PATH} }}"
+        )
 
     def _challenges(self) -> Iterator[str]:
         bundles = self._site.bundles

@@ -8,7 +8,7 @@ import errno
 import socket
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, NoReturn
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import msgspec
 
@@ -16,13 +16,22 @@ from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.configuration import Configuration, Place, Site, configuration
 from nomadpy.agent.ingress.haproxy import SOCKETS, STOP_S, Haproxy, Program, find_program
 from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
-from nomadpy.agent.ingress.settings import OFF, IngressSettings
+from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG, OFF, IngressSettings
 from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
 from nomadpy.models.network.certificates import Bundle
-from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
+from nomadpy.models.network.ingress import (
+    FLOATING_ATTRIBUTE,
+    HAPROXY_ATTRIBUTE,
+    PROBLEMS_ATTRIBUTE,
+    FloatingPeer,
+    Route,
+)
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
+
+if TYPE_CHECKING:
+    from nomadpy.agent.ingress._floating_ip import FloatingIp
 
 log = logs.get(__name__)
 
@@ -53,6 +62,7 @@ class IngressController:
         *,
         publish: Callable[[dict[str, str]], None],
         end_with_agent: bool = False,
+        node_address: Callable[[], str] = str,
     ) -> None:
         """publish: called with the node's attributes. end_with_agent: stop HAProxy when `run` exits."""
         self.haproxy = haproxy
@@ -70,6 +80,22 @@ class IngressController:
         self._synced: tuple[Worker, str] | None = None
         self._rejected: tuple[str, float, str] = ("", 0.0, "")
         self._problems: list[str] = []
+        self._is_drained = False
+        self._floating: FloatingIp | None = None
+        if settings.floating_ip or (haproxy.directory / KEEPALIVED_CONFIG).exists():
+            from nomadpy.agent.ingress import _floating_ip
+
+            self._floating = _floating_ip.FloatingIp(
+                haproxy, settings, node_address, self._changed.set
+            )
+
+    def set_role(self, peers: list[FloatingPeer], *, is_drained: bool) -> None:
+        """Record whether this node should get traffic, and which nodes share floating IPs."""
+        if is_drained != self._is_drained:
+            self._is_drained = is_drained
+            self._changed.set()
+        if self._floating is not None:
+            self._floating.peers, self._floating.is_drained = peers, is_drained
 
     async def take(self, routes: list[Route], table: Table) -> Table:
         """Serve these routes and the table's host names. Returns the table that the built-in proxy needs for that."""
@@ -113,6 +139,9 @@ class IngressController:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._search(), name="ingress-search")
+                if self._floating is not None:
+                    election = self._floating.run(end_with_agent=self._end_with_agent)
+                    group.create_task(election, name="floating-ip")
                 await self._supervise(group)
         finally:
             if self._end_with_agent and self.haproxy.is_configured:
@@ -268,14 +297,19 @@ class IngressController:
             reject_plain_http=proxy.reject_plain_http,
             http=_available(http, held, (*proxy.kept, proxy.web_port), problems),
             https=_available(https, held, proxy.kept, problems),
+            is_drained=self._is_drained,
         )
 
     def _report(self, problems: list[str]) -> None:
+        if self._floating is not None and self._floating.problem:
+            problems.append(self._floating.problem)
         for problem in problems:
             if problem not in self._problems:
                 log.warning("ingress problem on this node", problem=problem)
         self._problems = problems
         attributes = {HAPROXY_ATTRIBUTE: self._program.version} if self._program else {}
+        if self._floating is not None and self._floating.attribute:
+            attributes[FLOATING_ATTRIBUTE] = self._floating.attribute
         if problems:
             attributes[PROBLEMS_ATTRIBUTE] = "; ".join(problems[:5])
         self._publish(attributes)

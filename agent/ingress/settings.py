@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import os
+import re
 from collections.abc import Mapping
 
 import msgspec
@@ -13,6 +15,9 @@ from nomadpy.agent.proxy.listen_addresses import HTTP_PORT, port_of
 PROGRAM = "ingress.haproxy"
 ACCESS_LOG = "ingress.access_log"
 TRUSTED_PROXIES = "ingress.trusted_proxies"
+FLOATING_IP = "ingress.floating_ip"
+FLOATING_IP_HOOK = "ingress.floating_ip_hook"
+KEEPALIVED_CONFIG = "keepalived.conf"
 OFF = "off"
 
 
@@ -23,6 +28,8 @@ class IngressSettings(msgspec.Struct, frozen=True, kw_only=True):
     http_port: int = 80
     access_log: bool = True
     trusted_proxies: tuple[str, ...] = ()
+    floating_ip: str = ""
+    floating_ip_hook: str = ""
 
 
 def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
@@ -38,9 +45,33 @@ def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
         trusted = tuple(str(ipaddress.ip_network(entry)) for entry in entries)
     except ValueError as error:
         raise ValueError(f'"{TRUSTED_PROXIES}" must list CIDRs: {error}') from error
+    hook = options.get(FLOATING_IP_HOOK, "")
+    if hook and not re.fullmatch(r"/[\w./+-]+", hook, re.ASCII):
+        raise ValueError(
+            f'"{FLOATING_IP_HOOK}" must be an absolute path without spaces or arguments, not {hook!r}'
+        )
     return IngressSettings(
         program=program,
         http_port=port_of(options, HTTP_PORT),
         access_log=access_log == "true",
         trusted_proxies=trusted,
+        floating_ip=_floating_ip(options.get(FLOATING_IP, "").strip()),
+        floating_ip_hook=hook,
     )
+
+
+def _floating_ip(text: str) -> str:
+    with contextlib.suppress(ValueError):
+        address = ipaddress.IPv4Address(text)
+        if not (
+            address.is_loopback
+            or address.is_multicast
+            or address.is_unspecified
+            or address.is_reserved
+        ):
+            return text
+    if text:
+        raise ValueError(
+            f'"{FLOATING_IP}" must be one unicast IPv4 address without a prefix length, not {text!r}'
+        )
+    return ""

@@ -32,6 +32,8 @@ from nomadpy.runtime.errors import ConfigError
 
 RECORD_FILE = "advertised-interface"
 MAX_CERTIFICATE_ADDRESSES = 32
+FLOATING_LABEL = "nomadpy-vip"
+"""The label of the ingress's floating IP, which is never the host's own address."""
 SERVICES: tuple[Service, ...] = ("http", "rpc")
 
 _ROUTE_UP = 0x1
@@ -124,6 +126,7 @@ def network_interfaces() -> Interfaces:
     return {
         name: [one.address for family in families for one in addresses if one.family == family]
         for name, addresses in psutil.net_if_addrs().items()
+        if name != FLOATING_LABEL
     }
 
 

@@ -24,6 +24,7 @@ from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
 from nomadpy.agent.host_firewall.ruleset import remove_exceptions
+from nomadpy.agent.ingress._keepalived import Keepalived
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
@@ -110,6 +111,9 @@ async def _remove_workloads(config: Config, report: Report) -> list[str]:
         exiting.append((await proxy.ask(Request(op="stop"))).pid)
         report("Stopped the service proxy")
     haproxy = Haproxy(Path(client.state_dir) / "ingress")
+    if (keepalived := Keepalived(haproxy.directory)).installed():
+        await keepalived.stop()
+        report("Released the floating IP")
     if haproxy.is_configured:
         await haproxy.stop(gracefully=False)
         report("Stopped the ingress")

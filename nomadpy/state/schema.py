@@ -54,10 +54,18 @@ from nomadpy.models.jobs.job import (
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
+from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
 from nomadpy.models.network.policy import AllocEndpoint, VirtualAddress
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
-from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, NOT_RESPONDING, Node, NodePool
+from nomadpy.models.nodes.node import (
+    ALL_POOL,
+    DEFAULT_POOL,
+    NOT_RESPONDING,
+    Node,
+    NodePool,
+    is_drained,
+)
 from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
@@ -301,6 +309,8 @@ NODES: TableSpec[str, Node] = TableSpec(
         "secret": lambda node: node.secret_id or None,
         "name": lambda node: node.name.lower(),
         "suspect": lambda node: node.status_description == NOT_RESPONDING or None,
+        "drained": lambda node: is_drained(node) or None,
+        "floating_ip": lambda node: FLOATING_ATTRIBUTE in (node.attributes or ()) or None,
         "csi_controller": lambda node: bool(node.csi_controller_plugins) or None,
         "csi_node": lambda node: bool(node.csi_node_plugins) or None,
     },

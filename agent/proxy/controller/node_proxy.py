@@ -207,6 +207,7 @@ class NodeProxy:
         table = await self._with_published_ports(reachable_from(table, *here), residents)
         if self.ingress is not None:
             routes = [reachable_route(one, *here) for one in known.routes]
+            self.ingress.set_role(known.floating_peers, is_drained=here[0] in known.drained_nodes)
             table = await self.ingress.take(routes, table)
             if routes and table.haproxy_sockets:
                 self._has_routes.set()

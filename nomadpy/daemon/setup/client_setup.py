@@ -288,6 +288,7 @@ class ClientParts:
                 Certificates(haproxy.directory, caller, lambda: _proof(agent), self._entropy),
                 ingress,
                 publish=lambda attributes: agent.say("ingress", attributes),
+                node_address=agent.host_ip,
                 end_with_agent=settings.destroy_on_exit,
             ),
             end_with_agent=settings.destroy_on_exit,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.service import ReportedService
-from nomadpy.models.network.ingress import Route
+from nomadpy.models.network.ingress import FloatingPeer, Route
 from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
 
 
@@ -79,6 +79,8 @@ class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
     services: list[ProxiedService] = []
     lookups: list[LookupGrant] | None = None
     routes: list[Route] = []
+    drained_nodes: list[str] = []
+    floating_peers: list[FloatingPeer] = []
 
 
 class NameTable(Call, frozen=True, kw_only=True, omit_defaults=True):

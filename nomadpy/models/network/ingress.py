@@ -12,6 +12,8 @@ from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 INGRESS_FORMAT = 10
 HAPROXY_ATTRIBUTE = "ingress.haproxy.version"
 """The node attribute that is set if the node can serve routes."""
+FLOATING_ATTRIBUTE = "unique.ingress.floating_ip"
+"""`FLOATING_IP STATE via OWN_ADDRESS`, where the state is active, standby or stopped."""
 PROBLEMS_ATTRIBUTE = "unique.ingress.problems"
 ANY_HOST = "*"
 """The host of a tag that names none. It matches only host names that no other route has."""
@@ -137,3 +139,11 @@ def is_valid_path(path: str) -> bool:
 def has_routing_tags(tags: list[str] | None) -> bool:
     """Whether a service has tags for Traefik or Fabio."""
     return any(tag.startswith((TRAEFIK_PREFIX, FABIO_PREFIX)) for tag in tags or ())
+
+
+class FloatingPeer(msgspec.Struct, frozen=True, kw_only=True):
+    """A node that shares a floating IP. address: its own. available: whether it can take over from a draining node."""
+
+    floating_ip: str
+    address: str
+    available: bool

@@ -298,6 +298,16 @@ def is_suspect(node: Node | None) -> bool:
     return node is not None and node.status_description == NOT_RESPONDING
 
 
+def is_drained(node: Node) -> bool:
+    """Whether a node is draining, or was drained and is still ineligible."""
+    drain = node.last_drain
+    return (
+        drain is not None
+        and drain.status != "canceled"
+        and node.scheduling_eligibility != "eligible"
+    )
+
+
 class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
     address: str = always(lambda: "")
     id: str = always(lambda: "")

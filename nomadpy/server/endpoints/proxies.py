@@ -18,6 +18,7 @@ from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.identity.lookup_grants import lookup_grants
+from nomadpy.server.ingress import _node_roles
 from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
 from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS
 from nomadpy.server.network._proxy_policy import ProxyPolicy
@@ -66,7 +67,9 @@ class Proxies:
             return Found(index=request.options.min_index + changed, value=table)
 
         keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
-        self._table(snapshot)
+        current = self._table(snapshot)
+        if current.routes or current.services:
+            keys += _node_roles.WATCHED
         keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
         if self._strict:
             keys.append(ISOLATED_ENDPOINTS)
@@ -97,13 +100,24 @@ class Proxies:
                 if not one.route.problem
             ]
             contents += msgspec.msgpack.encode(routes) if routes else b""
+            has_ingress = routes or any(row.host_names for row in rows)
+            drained = _node_roles.drained_nodes(snapshot) if has_ingress else []
+            peers = _node_roles.floating_peers(snapshot) if has_ingress else []
+            contents += msgspec.msgpack.encode((drained, peers)) if drained or peers else b""
             names = {(row.namespace, row.name) for row in rows if not row.meshed}
             names |= {(route.namespace, route.service) for route in routes}
             self._contested, self._allocs_index = _contested_nodes(snapshot, names), allocs_index
             mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
             self._made = (
                 indexes,
-                calls.ProxyTable(mark=mark, services=rows, lookups=lookups, routes=routes),
+                calls.ProxyTable(
+                    mark=mark,
+                    services=rows,
+                    lookups=lookups,
+                    routes=routes,
+                    drained_nodes=drained,
+                    floating_peers=peers,
+                ),
             )
         return self._made[1]
 

@@ -8,6 +8,7 @@ from nomadpy.models.network.ingress import IngressRoute, Route, RouteInstance
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
+from nomadpy.server.ingress._node_roles import floating_problems
 from nomadpy.server.ingress.admission import missing_haproxy, node_problems
 from nomadpy.server.ingress.route_table import claimed_routes, with_instances
 from nomadpy.server.reads.query import Found
@@ -33,7 +34,7 @@ class IngressRoutes:
         def read(snapshot: Snapshot) -> Found:
             shared = missing_haproxy(snapshot)
             if context.principal.rights.allows("node:read"):
-                shared += node_problems(snapshot)
+                shared += node_problems(snapshot) + floating_problems(snapshot)
             shown = [
                 _shown(with_instances(snapshot, one), shared)
                 for one in claimed_routes(snapshot, self._dialects)

@@ -102,6 +102,10 @@ def test_weights_give_canaries_their_percentage():
         ("ingress.haproxy", "haproxy"),
         ("ingress.access_log", "yes"),
         ("ingress.http_port", "70000"),
+        ("ingress.floating_ip", "10.0.0.100/24"),
+        ("ingress.floating_ip", "2001:db8::1"),
+        ("ingress.floating_ip", "127.0.0.2"),
+        ("ingress.floating_ip_hook", '/bin/claim"\n}'),
         ("ingress.trusted_proxies", "10.0.0.0/8, lb.example.org"),
     ],
 )

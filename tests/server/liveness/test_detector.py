@@ -167,7 +167,7 @@ async def test_a_brief_outage_ends_no_session_and_replaces_nothing():
         hosts[0].isolate()
         await world.until(lambda: is_suspect(hosts[0].stored))
         world.cluster.network.heal()
-        await asyncio.sleep(3)
+        await world.until(lambda: not is_suspect(hosts[0].stored), seconds=10)
         assert await discovered(world) == {1, 2, 3}
         assert (await world.get(jobs.HEALTH, "web"))["State"] == "healthy"
         assert len(world.state.rows(schema.SESSIONS)) == 1

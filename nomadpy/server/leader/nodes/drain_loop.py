@@ -14,6 +14,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
+from nomadpy.server.ingress._node_roles import handover_deadline_ns
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.leader.nodes.drain_order import decide
@@ -99,6 +100,9 @@ class Drainer(Duty):
         now_ns = core.clock.now_ns()
         step = decide(snapshot, node, now_ns=now_ns)
         if step.done:
+            # The operator may power the host off as soon as the drain is complete.
+            if (handover_ns := handover_deadline_ns(snapshot, node)) > now_ns:
+                return handover_ns
             overruled = self._overruled.get(node_id)
             await core.propose(
                 NodeDrain(
