@@ -12,6 +12,7 @@ from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
 from nomadpy.cli.core.output import each_line, parse_duration, say, table, warn
 
 if TYPE_CHECKING:
+    from nomadpy.faults.chaos._ledger import CommandLedger
     from nomadpy.faults.chaos.guardian import Fault
     from nomadpy.faults.chaos.run import Outcome, Settings
     from nomadpy.faults.chaos.verdict import Row
@@ -41,13 +42,28 @@ _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
     "If a node rejects any of them, no faults are started.\n\n"
     "Exit codes:\n\n"
     "  0  The service recovered from every fault.\n"
-    "  1  The service did not recover, the workload history is inconsistent, or\n"
-    "     -abort-if stopped the run.\n"
+    "  1  The service did not recover, the workload history is inconsistent, a\n"
+    "     write was lost or duplicated, or -abort-if stopped the run.\n"
     "  2  A fault failed to start or may still be active.\n"
     "  3  No verdict: invalid options, no response before the first fault, an\n"
     "     inconclusive workload, or an interrupted run.",
     flags=(
         many("probe", "A URL to probe with GET requests. Can be repeated.", "url"),
+        text(
+            "write",
+            "A shell command that stores the 64-bit integer $CHAOS_ID in your application, and exits with 0 "
+            "once that is acknowledged. It runs like a probe, with -rate and -timeout.",
+            "command",
+        ),
+        text(
+            "verify",
+            "A shell command that prints every stored ID, one per line. The run fails if an acknowledged "
+            "write is missing or a write is duplicated.",
+            "command",
+        ),
+        text(
+            "verify-timeout", "How long to retry -verify after the run. Defaults to 2m.", "duration"
+        ),
         text(
             "rate",
             "Requests per second for each probe. Requests are sent without waiting for earlier "
@@ -122,6 +138,7 @@ def chaos(call: Call) -> int:
     import asyncio
 
     from nomadpy.cli.commands import chaos_cluster
+    from nomadpy.faults.chaos._ledger import WRITE
     from nomadpy.faults.chaos.run import ChaosRun, not_answering
     from nomadpy.faults.chaos.verdict import rows
     from nomadpy.runtime.clock import SystemClock
@@ -142,12 +159,18 @@ def chaos(call: Call) -> int:
                 f"{found} before any fault was injected. Start the service, or list its expected status "
                 "codes with -expect"
             )
+        if settings.ledger and (found := await settings.ledger.obstacle()):
+            raise CliError(
+                f"{found} before any fault was injected. -write must store $CHAOS_ID, and -verify "
+                "must print only the stored IDs, one per line"
+            )
         return await ChaosRun(settings, SystemClock(), warn).run()
 
     _check_report(call)
     repair_timeouts()
     outcome = asyncio.run(run())
-    found = rows(outcome.calls, outcome.strikes, [target.name for target in settings.targets])
+    probes = [target.name for target in settings.targets] + ([WRITE] if settings.ledger else [])
+    found = rows(outcome.calls, outcome.strikes, probes)
     status, verdict = judged(outcome, found)
     _write_report(call, outcome, found, verdict)
     if not call.formatted(_as_json(outcome, found, status, verdict)):
@@ -182,9 +205,10 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     trouble = [f"{strike.fault}: {strike.trouble}." for strike in outcome.strikes if strike.trouble]
     if outcome.left_behind:
         summary += f" The workload's data was not removed: {outcome.left_behind}."
-    if refuted := [check.summary for check in outcome.checks if check.valid is False]:
+    if refuted := [check for check in outcome.checks if check.valid is False]:
+        subject = "application" if refuted[0].checker == "ledger" else "cluster"
         return UNWELL, " ".join(
-            [f"The cluster was not consistent: {refuted[0]}.", *trouble, summary]
+            [f"The {subject} was not consistent: {refuted[0].summary}.", *trouble, summary]
         )
     if outcome.interrupted:
         return NO_VERDICT, " ".join([f"Interrupted; {summary}", *trouble])
@@ -276,8 +300,10 @@ def _settings(call: Call) -> Settings:
 
     options = call.options
     urls = options.many("probe")
-    if not urls:
-        raise UsageError("Specify a URL to probe, such as -probe http://127.0.0.1:8080/health")
+    if not (urls or options.text("write") or options.text("verify")):
+        raise UsageError(
+            "Specify a URL to probe, such as -probe http://127.0.0.1:8080/health, or -write and -verify"
+        )
     if len(urls) > MAX_PROBES:
         raise UsageError(f"Too many probes: {len(urls)} (the limit is {MAX_PROBES})")
     rate = _rate(options.text("rate", "10"))
@@ -297,9 +323,11 @@ def _settings(call: Call) -> Settings:
         raise UsageError("A run with -workload is limited to 1h. Lower -time-limit.")
     if options.on("stale") and not options.text("workload"):
         raise UsageError("-stale requires -workload")
-    if rate * limit_s * len(urls) > MAX_REQUESTS:
+    ledger = _ledger(call, rate, timeout_s)
+    requests = rate * limit_s * (len(urls) + bool(ledger))
+    if requests > MAX_REQUESTS:
         raise UsageError(
-            f"This run would send {rate * limit_s * len(urls):.0f} requests, but the limit is "
+            f"This run would send {requests:.0f} requests, but the limit is "
             f"{MAX_REQUESTS}. Lower -rate or -time-limit."
         )
     try:
@@ -309,6 +337,7 @@ def _settings(call: Call) -> Settings:
                 for url in dict.fromkeys(urls)
             ),
             rate=rate,
+            ledger=ledger,
             time_limit_s=limit_s,
             faults=faults,
             steps=tuple(steps),
@@ -316,6 +345,31 @@ def _settings(call: Call) -> Settings:
         )
     except ValueError as error:
         raise UsageError(str(error)) from error
+
+
+def _ledger(call: Call, rate: float, timeout_s: float) -> CommandLedger | None:
+    from nomadpy.faults.chaos._ledger import MAX_RUNNING, CommandLedger
+    from nomadpy.runtime.clock import SystemClock
+
+    write, verify = call.options.text("write"), call.options.text("verify")
+    if not (write or verify or call.options.text("verify-timeout")):
+        return None
+    if not (write and verify):
+        raise UsageError("-write and -verify must be used together")
+    if max(len(write), len(verify)) > MAX_COMMAND:
+        raise UsageError(f"-write and -verify are limited to {MAX_COMMAND} characters")
+    if rate * timeout_s > MAX_RUNNING:
+        raise UsageError(
+            f"Up to {rate * timeout_s:.0f} -write commands could run at once, but the limit is "
+            f"{MAX_RUNNING}. Lower -rate or -timeout."
+        )
+    return CommandLedger(
+        write,
+        verify,
+        first_id=SystemClock().now_ns() // 1000,
+        timeout_s=timeout_s,
+        verify_timeout_s=_seconds(call, "verify-timeout", 120.0),
+    )
 
 
 def _faults(starts: list[str], stops: list[str]) -> dict[str, Fault]:

@@ -10,12 +10,14 @@ import asyncio
 import errno
 import resource
 import ssl
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from urllib.parse import urlsplit
 
 import aiohttp
 import msgspec
 
+from nomadpy.faults.chaos._ledger import WRITE, CommandLedger
 from nomadpy.faults.history import Call, Op
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.clock import Clock
@@ -24,6 +26,9 @@ MAX_OPEN = 5000
 """The maximum number of requests in flight, across all probes."""
 OWN_FILES = 100
 _CHUNK = 1 << 16
+
+_Send = Callable[[], Awaitable[tuple[int | None, str]]]
+"""Sends one request. Returns the ID that it wrote, if any, and why it failed if it did."""
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
@@ -119,6 +124,10 @@ def reason(error: Exception) -> str:
     return "not HTTP"
 
 
+async def _get(client: aiohttp.ClientSession, target: Target) -> tuple[None, str]:
+    return None, await ask(client, target)
+
+
 class Prober:
     """Sends and records the requests of all probes."""
 
@@ -135,15 +144,15 @@ class Prober:
             for place, target in enumerate(targets):
                 # Stagger the probes, so that they do not all send at the same moment.
                 first = place / len(targets) / rate
-                tasks.create_task(self._pace(client, target, rate, first, over), name=target.name)
+                pacing = self._pace(target.name, partial(_get, client, target), rate, first, over)
+                tasks.create_task(pacing, name=target.name)
+
+    async def write(self, ledger: CommandLedger, rate: float, over: asyncio.Event) -> None:
+        """Like `run`, for the user's write command."""
+        await self._pace(WRITE, ledger.write, rate, 0.0, over)
 
     async def _pace(
-        self,
-        client: aiohttp.ClientSession,
-        target: Target,
-        rate: float,
-        first: float,
-        over: asyncio.Event,
+        self, name: str, send: _Send, rate: float, first: float, over: asyncio.Event
     ) -> None:
         async with asyncio.TaskGroup() as tasks:
             number = 0
@@ -158,23 +167,24 @@ class Prober:
                         pass
                     else:
                         return
-                tasks.create_task(self._one(client, target, due), name="request")
+                tasks.create_task(self._one(name, send, due), name="request")
                 number += 1
                 if wait <= 0:
                     # Late: let the requests that are due begin, and the end be seen.
                     await asyncio.sleep(0)
 
-    async def _one(self, client: aiohttp.ClientSession, target: Target, due: float) -> None:
+    async def _one(self, name: str, send: _Send, due: float) -> None:
         self._count += 1
         process = self._count
-        why = await ask(client, target)
-        invoke = Op(time=self._ns(due), type="invoke", process=process, f="get", key=target.name)
+        value, why = await send()
+        f = "get" if value is None else WRITE
+        invoke = Op(time=self._ns(due), type="invoke", process=process, f=f, key=name, value=value)
         done = Op(
             time=self._ns(self._clock.monotonic()),
             type="fail" if why else "ok",
             process=process,
-            f="get",
-            key=target.name,
+            f=f,
+            key=name,
             error=why,
         )
         self._record(Call(invoke=invoke, done=done))

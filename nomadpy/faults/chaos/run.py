@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from nomadpy.faults.chaos._ledger import CommandLedger
 from nomadpy.faults.chaos.abort_conditions import Condition, Watch
 from nomadpy.faults.chaos.consistency import Consistency
 from nomadpy.faults.chaos.guardian import Fault, FaultEvent
@@ -36,6 +37,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     conditions: tuple[Condition, ...] = ()
     consistency: Consistency | None = None
     cleaning: str = ""
+    ledger: CommandLedger | None = None
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,6 +90,19 @@ class ChaosRun:
     async def run(self) -> Outcome:
         """Until the time limit, an interrupt, or a condition is met. Every fault is undone when this returns."""
         self._catch_signals()
+        outcome = await self._run_with_workload()
+        if self._settings.ledger is None or self._interrupted:
+            return outcome
+        self._say(f"{self._now()}  verifying the writes")
+        async with asyncio.TaskGroup() as tasks:
+            check = tasks.create_task(self._settings.ledger.check(outcome.calls), name="verify")
+            while not (check.done() or self._interrupted):
+                await asyncio.wait([check], timeout=JUDGED_EVERY_S)
+            if check.cancel():
+                return msgspec.structs.replace(outcome, interrupted=True)
+        return msgspec.structs.replace(outcome, checks=[*outcome.checks, check.result()])
+
+    async def _run_with_workload(self) -> Outcome:
         consistency = self._settings.consistency
         if consistency is None:
             return await self._probe_and_strike()
@@ -118,6 +133,9 @@ class ChaosRun:
                     prober = Prober(self._clock, self._began, self._record)
                     asking = prober.run(self._settings.targets, self._settings.rate, over)
                     tasks.create_task(asking, name="probes")
+                    if ledger := self._settings.ledger:
+                        writing = prober.write(ledger, self._settings.rate, over)
+                        tasks.create_task(writing, name="writes")
                     judging = tasks.create_task(self._judge(), name="conditions")
                     await self._strike(guardian)
                     judging.cancel()

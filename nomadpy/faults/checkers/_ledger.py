@@ -1,0 +1,31 @@
+"""Check an application's ledger: every acknowledged write is stored, and no write twice. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from nomadpy.faults.checkers.result import Result, refuted
+from nomadpy.faults.history import Call
+
+_CHECKER = "ledger"
+_MAX_EXAMPLES = 10
+
+
+def check_ledger(writes: Sequence[Call], stored: Iterable[int]) -> Result:
+    """Compare writes, whose value is a unique ID, with the IDs read afterward. A failed write may still be stored."""
+    counts = Counter(stored)
+    acknowledged = [call for call in writes if call.outcome == "ok"]
+    lost = [call for call in acknowledged if not counts[call.invoke.value]]
+    duplicated = [call for call in writes if counts[call.invoke.value] > 1]
+    facts = {"acknowledged": len(acknowledged), "lost": len(lost), "duplicated": len(duplicated)}
+    if lost:
+        reason = f"{len(lost)} of {len(acknowledged)} acknowledged writes were lost"
+        return refuted(_CHECKER, "", (reason, lost[:_MAX_EXAMPLES]), facts)
+    if duplicated:
+        reason = f"{len(duplicated)} of {len(writes)} writes were stored more than once"
+        return refuted(_CHECKER, "", (reason, duplicated[:_MAX_EXAMPLES]), facts)
+    if not acknowledged:
+        return Result(checker=_CHECKER, valid=None, summary="no write was acknowledged")
+    summary = f"all {len(acknowledged)} acknowledged writes are stored once"
+    return Result(checker=_CHECKER, valid=True, summary=summary, facts=facts)
