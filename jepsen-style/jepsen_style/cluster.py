@@ -144,6 +144,8 @@ class OwnCluster(LocalCluster):
         super().__init__(folder, servers=servers, clients=agents)
         self._extra.update(extra or {})
         self.spared = spared
+        self.preferred_targets: list[str] = []
+        """The client nodes that faults should strike, such as a database's primary. Empty for any."""
         self._mutation = mutation
         self._node_ids: dict[str, str] = {}
         self.hosts: dict[str, HostDaemon] = {}

@@ -17,6 +17,7 @@ import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from nomadpy.agent._fencing import host as watchdog_host
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.base import Driver, Started, TaskConfig, TaskHandle, TaskNotFoundError
 from nomadpy.agent.drivers.isolation import cgroups
@@ -73,6 +74,7 @@ AGENT_MUTATIONS = {
     "leak-rule": "leak a firewall rule for every allocation",
     "leak-mount": "leak a mount for every allocation",
     "reuse-address": "forget which addresses the node's other allocations have",
+    "no-watchdog": "enforce leases only while the agent is running",
     "print-secret": "log the environment of every task",
 }
 MUTATIONS = SERVER_MUTATIONS | AGENT_MUTATIONS
@@ -141,6 +143,9 @@ def break_agent(drivers: Iterable[Driver], name: str) -> None:
     log.error("THIS AGENT IS BROKEN ON PURPOSE", mutation=name, effect=MUTATIONS[name])
     if name == "leak-dir":
         _replace(HostDirectories, "remove", _keep)
+        return
+    if name == "no-watchdog":
+        _replace(watchdog_host, "_start", lambda _fd, _root: None)
         return
     if name == "reuse-address":
         _replace(AllocNetworks, "add", _with_own_leases(AllocNetworks.add))

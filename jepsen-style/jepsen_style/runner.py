@@ -108,24 +108,30 @@ class _Time:
 
 def steps_of(options: Options) -> list[Step]:
     """The schedule of a run's faults."""
-    seed, limit_s = options.seed, options.time_limit_s
+    scale = WORKLOADS[options.workload].fault_scale
+    seed, limit_s = options.seed, options.time_limit_s / scale
     requests = [{n for n in options.nemeses if meets(r, n)} for r in options.requested or []]
     if options.combined:
         families = {name: family_of(name) for name in options.nemeses}
-        return generator.overlapping(seed, families, limit_s, requests)
-    return schedule(seed, options.nemeses, limit_s, requests)
+        steps = generator.overlapping(seed, families, limit_s, requests)
+    else:
+        steps = schedule(seed, options.nemeses, limit_s, requests)
+    return [Step(s.nemesis, s.start_s * scale, s.end_s * scale, s.seed) for s in steps]
 
 
 def enough_s(options: Options) -> int:
     """The shortest time limit in which every requested fault strikes that can strike here; 0 when there is none."""
     # A fault and the calm after it take at most 17 s, and one of each request comes first.
-    longest = msgspec.structs.replace(options, time_limit_s=GRACE_S + 20.0 * len(options.nemeses))
+    scale = WORKLOADS[options.workload].fault_scale
+    longest = msgspec.structs.replace(
+        options, time_limit_s=(GRACE_S + 20.0 * len(options.nemeses)) * scale
+    )
     steps = steps_of(longest)
     firsts = [
         min((step.start_s for step in steps if meets(request, step.nemesis)), default=None)
         for request in options.requested or []
     ]
-    return math.ceil(max((first + 1.0 for first in firsts if first is not None), default=0.0))
+    return math.ceil(max((first + scale for first in firsts if first is not None), default=0.0))
 
 
 @contextlib.contextmanager

@@ -9,7 +9,14 @@ from typing import Literal
 import msgspec
 
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.nemesis.agents import KillAgent, PartitionAgents, PauseAgent, StopAgent
+from jepsen_style.nemesis.agents import (
+    DrainAgent,
+    KillAgent,
+    PartitionAgents,
+    PauseAgent,
+    PowerOffAgent,
+    StopAgent,
+)
 from jepsen_style.nemesis.base import TARGETS, Nemesis, Note, Target
 from jepsen_style.nemesis.clock import Bump, Drift, Strobe
 from jepsen_style.nemesis.corrupt import CorruptAgent, CorruptServer
@@ -251,6 +258,14 @@ NEMESES: dict[str, Kind] = {
     "pause-agent": Kind(
         PauseAgent, "SIGSTOP a client node, then SIGCONT later", AGENTS, family="agents"
     ),
+    "host-loss": Kind(
+        PowerOffAgent,
+        "kill a client node with its tasks, then restart it later",
+        AGENTS | {"hosts"},
+        alone=True,
+        excludes=frozenset({"docker"}),
+    ),
+    "drain-agent": Kind(DrainAgent, "drain a client node", AGENTS, alone=True),
     "partition-agents": Kind(
         PartitionAgents,
         "isolate one or all client nodes from the servers",

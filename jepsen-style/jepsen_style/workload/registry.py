@@ -7,6 +7,7 @@ from jepsen_style.workload.capacity import Capacity
 from jepsen_style.workload.csi import CSI
 from jepsen_style.workload.deployments import Deploy
 from jepsen_style.workload.leaks import Leaks
+from jepsen_style.workload.ledger import FencedLedger
 from jepsen_style.workload.placement import Placement
 from jepsen_style.workload.soak import Soak
 from jepsen_style.workload.subnets import Subnets
@@ -18,6 +19,17 @@ WORKLOADS: dict[str, type[Workload]] = {
     **API_WORKLOADS,
     **{
         w.name: w
-        for w in (Placement, Capacity, Survive, Deploy, Leaks, Subnets, Addresses, CSI, Soak)
+        for w in (
+            Placement,
+            Capacity,
+            Survive,
+            Deploy,
+            Leaks,
+            Subnets,
+            Addresses,
+            CSI,
+            FencedLedger,
+            Soak,
+        )
     },
 }

@@ -55,6 +55,8 @@ class Workload(ABC):
     """The nodes that the kit's kills, restarts and power cuts leave out."""
     observe_s: ClassVar[float] = 0.2
     """How often the kit asks each server who leads."""
+    fault_scale: ClassVar[float] = 1.0
+    """How many times longer than usual the kit's faults last, so that they outlast a failover."""
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         """prefix: of everything this run writes, so that runs do not meet."""
