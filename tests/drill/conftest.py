@@ -50,6 +50,11 @@ class Site:
         self.cluster = self._hosts.enter_context(site.deployed())
         return self.cluster
 
+    def build_empty(self):
+        site = ProductionSite(self._new_lan(), self.current, _step_results.append)
+        site.create_cluster()
+        return site
+
     def build(self, release):
         self.cluster = Cluster(self._new_lan(), release, _results.append)
         return self.cluster
@@ -84,6 +89,12 @@ def cluster(site):
 @pytest.fixture
 def production(site):
     return site.cluster or site.build_production()
+
+
+@pytest.fixture
+def empty_site(site):
+    """The production drill's hosts, without its application."""
+    return site.build_empty()
 
 
 def pytest_terminal_summary(terminalreporter):

@@ -69,7 +69,7 @@ class ProductionSite:
     def deployed(self):
         """Create the cluster, deploy the application, and keep the client writing."""
         started = time.time()
-        self._create_cluster()
+        self.create_cluster()
         with contextlib.ExitStack() as streams:
             self._observer = Stream(self._observe, self.running_hosts, 1)
             streams.callback(self._observer.stop)
@@ -80,7 +80,7 @@ class ProductionSite:
             self.is_reusable = True
             yield self
 
-    def _create_cluster(self):
+    def create_cluster(self):
         with ThreadPoolExecutor() as pool:
             list(pool.map(DockerHost.start_services, self.hosts))
             image = pool.submit(import_base_image, self.console)
