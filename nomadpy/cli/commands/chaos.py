@@ -360,7 +360,7 @@ def _ledger(call: Call, rate: float, timeout_s: float) -> CommandLedger | None:
         raise UsageError(f"-write and -verify are limited to {MAX_COMMAND} characters")
     if rate * timeout_s > MAX_RUNNING:
         raise UsageError(
-            f"Up to {rate * timeout_s:.0f} -write commands could run at once, but the limit is "
+            f"Up to {rate * timeout_s:.0f} -write commands could run concurrently, but the limit is "
             f"{MAX_RUNNING}. Lower -rate or -timeout."
         )
     return CommandLedger(
