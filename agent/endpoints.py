@@ -21,6 +21,7 @@ from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 from nomadpy.agent.garbage_collector import GarbageCollector
 from nomadpy.agent.runner.task_runner import TaskRunner
+from nomadpy.agent.services.alloc_services import place_of
 from nomadpy.agent.services.node_identity import NodeIdentityToken
 from nomadpy.agent.usage.stats import total
 from nomadpy.models.allocations.allocation import Allocation
@@ -35,6 +36,7 @@ from nomadpy.models.calls import (
     MonitorRead,
     NodeRead,
 )
+from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.models.nodes.node import NodeMetaResponse
@@ -166,6 +168,7 @@ class Endpoints:
         register(client.ALLOC_SIGNAL, known(self.alloc_signal))
         register(client.ALLOC_RESTART, known(self.alloc_restart))
         register_stream(client.ALLOC_EXEC, known(self.alloc_exec))
+        register_stream(client.ALLOC_PORT_FORWARD, known(self._port_forward))
         register(client.LIST_FILES, known(self.files_list))
         register(client.STAT_FILE, known(self.files_stat))
         register_stream(client.CAT_FILE, known(self.files_cat))
@@ -344,6 +347,21 @@ class Endpoints:
             return task.exec(command, tty=request.tty, inputs=inputs)
 
         await exec_session.serve(stream, run)
+
+    async def _port_forward(
+        self, _context: object, request: PortForwardStart, stream: Stream
+    ) -> None:
+        from nomadpy.agent import _port_forward
+
+        if not self._remote_exec:
+            raise PermissionDeniedError("the node's configuration sets disable_remote_exec")
+
+        def resolve() -> _port_forward.Target:
+            tasks = self._sync.runner(request.alloc_id).tasks.values()
+            places = [place_of(task.hooked, "") for task in tasks if task.is_running]
+            return _port_forward.target_of(places, request.port)
+
+        await _port_forward.serve(stream, resolve)
 
     # -- files ------------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
     UsesCgroups,
 )
-from nomadpy.agent.hooks.base import HookedAlloc, SetupError
+from nomadpy.agent.hooks.base import HookedAlloc, HookedTask, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
@@ -126,6 +126,11 @@ class TaskRunner:
     def is_running(self) -> bool:
         """Whether the workload is running, even if it is being stopped."""
         return self.machine.phase in LIVE
+
+    @property
+    def hooked(self) -> HookedTask:
+        """The task as its hooks see it."""
+        return self._setup
 
     @property
     def may_have_workload(self) -> bool:

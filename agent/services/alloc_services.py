@@ -294,14 +294,7 @@ class AllocServices:
         return msgspec.structs.replace(record, status=outcome.status, outcome=outcome)
 
     def _place(self, task: HookedTask) -> Place:
-        own = task.alloc_network
-        return Place(
-            host_ip=self._host_ip(),
-            ports=task_env.ports_of(task.alloc, task.task.name),
-            driver=task.network,
-            network=own.status if own is not None else None,
-            inside=own.namespace if own is not None else "",
-        )
+        return place_of(task, self._host_ip())
 
     def _check(self, subject: HookedAlloc, wanted: dict[str, tuple[CheckSpec, Place, str]]) -> None:
         for identity, check in list(self._checks.items()):
@@ -368,3 +361,15 @@ class AllocServices:
         if (about or message) not in self._logged:
             self._logged.add(about or message)
             subject.say(message)
+
+
+def place_of(task: HookedTask, host_ip: str) -> Place:
+    """Return a task's networks and ports."""
+    own = task.alloc_network
+    return Place(
+        host_ip=host_ip,
+        ports=task_env.ports_of(task.alloc, task.task.name),
+        driver=task.network,
+        network=own.status if own is not None else None,
+        inside=own.namespace if own is not None else "",
+    )

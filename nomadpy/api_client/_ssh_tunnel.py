@@ -13,38 +13,37 @@ import socket
 import subprocess
 import threading
 
-from nomadpy.api_client.client import Settings
-from nomadpy.api_client.contexts import config_directory
+from nomadpy.api_client._config_directory import config_directory
 from nomadpy.api_client.errors import CliError
 
 _OPTIONS = ("-oConnectTimeout=10", "-oServerAliveInterval=10", "-oServerAliveCountMax=3")
 
 
-def connect(settings: Settings, host: str, port: int) -> socket.socket:
-    """Return a socket to `host`, as seen from `settings.ssh`. If `ssh` fails, the socket reaches EOF."""
+def connect(destination: str, user_options: tuple[str, ...], host: str, port: int) -> socket.socket:
+    """Return a socket to `host`, as seen from `destination`. If `ssh` fails, the socket reaches EOF."""
     target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     # ssh uses the first value of each option, so the user's come first.
-    options = [*settings.ssh_options, *_OPTIONS, *_multiplexing(settings)]
+    options = [*user_options, *_OPTIONS, *_multiplexing(destination, user_options)]
     local, remote = socket.socketpair()
     with remote:
         try:
             process = subprocess.Popen(
-                ["ssh", *options, "-W", target, "--", settings.ssh],
+                ["ssh", *options, "-W", target, "--", destination],
                 stdin=remote.fileno(),
                 stdout=remote.fileno(),
             )
         except OSError as error:
             local.close()
             raise CliError(
-                f"Cannot run ssh to reach {settings.ssh}: {error.strerror}. Install the OpenSSH client."
+                f"Cannot run ssh to reach {destination}: {error.strerror}. Install the OpenSSH client."
             ) from error
     threading.Thread(target=process.wait, daemon=True).start()
     return local
 
 
-def _multiplexing(settings: Settings) -> list[str]:
+def _multiplexing(destination: str, user_options: tuple[str, ...]) -> list[str]:
     """Share one login among connections, which avoids repeated prompts and firewall rate limits."""
-    digest = hashlib.sha256(repr((settings.ssh, settings.ssh_options)).encode()).hexdigest()
+    digest = hashlib.sha256(repr((destination, user_options)).encode()).hexdigest()
     directory = config_directory()
     path = os.path.join(directory, f"ssh-{digest[:12]}")
     # ssh expands special characters, and appends 17 bytes to a path that macOS limits to 103.

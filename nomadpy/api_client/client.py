@@ -247,7 +247,9 @@ class Client:
         if self.settings.ssh:
             from nomadpy.api_client import _ssh_tunnel
 
-            connection.open_tunnel = lambda: _ssh_tunnel.connect(self.settings, host, port)
+            connection.open_tunnel = lambda: _ssh_tunnel.connect(
+                self.settings.ssh, self.settings.ssh_options, host, port
+            )
         return connection
 
     def _tls_context(self) -> ssl.SSLContext:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from nomadpy.api_client._config_directory import config_directory
 from nomadpy.api_client.client import Settings
 from nomadpy.api_client.errors import CliError
 
@@ -55,16 +56,6 @@ class Context(NamedTuple):
         """Return the settings for an API client."""
         fields = self._asdict()
         return Settings(context=fields.pop("name"), **fields)
-
-
-def config_directory() -> str:
-    """Return the directory of the contexts file, or "" if the environment names no home directory."""
-    if directory := os.environ.get("NOMADPY_CONFIG_DIR"):
-        return directory
-    if base := os.environ.get("XDG_CONFIG_HOME"):
-        return os.path.join(base, "nomadpy")
-    home = os.environ.get("HOME")
-    return os.path.join(home, ".config", "nomadpy") if home else ""
 
 
 def current_name() -> str:

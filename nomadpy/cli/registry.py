@@ -69,8 +69,12 @@ COMMANDS: dict[str, Entry] = {
         "config_validate", "validate", "Validate configuration and specification files"
     ),
     "context delete": Entry("_context", "delete", "Delete a context"),
+    "context import": Entry(
+        "_context_sharing", "import_", "Save a context that was shared with you"
+    ),
     "context list": Entry("_context", "list_", "List contexts"),
     "context save": Entry("_context", "save", "Save a cluster's address and credentials"),
+    "context share": Entry("_context_sharing", "share", "Give a teammate or CI pipeline access"),
     "context use": Entry("_context", "use", "Select the default context"),
     "demo": Entry("demo", "demo", "Run a demo cluster on this machine"),
     "cluster finalize": Entry("cluster.status", "finalize", "Finalize an upgrade"),
@@ -265,6 +269,7 @@ COMMANDS: dict[str, Entry] = {
         "operator.commands", "set_scheduler", "Update the scheduler configuration"
     ),
     "plugin status": Entry("plugin", "status", "List CSI plugins or show a plugin's status"),
+    "port-forward": Entry("_port_forward", "port_forward", "Forward a local port to a service"),
     "quota apply": Entry("quota", "apply", "Create or update a quota"),
     "quota delete": Entry("quota", "delete", "Delete a quota"),
     "quota init": Entry("quota", "init", "Create an example quota specification"),

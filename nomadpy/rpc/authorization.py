@@ -22,6 +22,7 @@ from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
 from nomadpy.models.frameworks.framework_calls import AcceptCall
 from nomadpy.models.nodes.host_volume import TaskGroupHostVolumeClaim
@@ -254,6 +255,15 @@ def exec_in_alloc(
     alloc = objects.alloc(seen.alloc_id)
     if alloc is not None and _shares_node(alloc, seen.task):
         require(("namespace:alloc-node-exec",), rights, alloc.namespace)
+    return seen
+
+
+def exec_in_every_task(
+    needs: Needs, rights: Rights, request: PortForwardStart, objects: Objects
+) -> PortForwardStart:
+    """Check as `exec_in_alloc` does for each task, because any of them may serve a port."""
+    seen = exec_in_alloc(needs, rights, msgspec.structs.replace(request, task=""), objects)
+    assert isinstance(seen, PortForwardStart)
     return seen
 
 

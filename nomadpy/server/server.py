@@ -30,6 +30,7 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server._cluster_settings.endpoints import SettingsEndpoints
 from nomadpy.server._cluster_settings.store import SettingsRekey
+from nomadpy.server._previews.expiry import PreviewExpiry
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.catalog.dns_names import ConsulDnsNames
 from nomadpy.server.catalog.probes import CatalogProbes
@@ -192,7 +193,6 @@ _ENDPOINTS = (
     Images,
     Joining,
     Revocations,
-    HostVolumes,
     VolumeOperationEndpoints,
     VolumeCopyEndpoints,
     Policies,
@@ -313,7 +313,8 @@ class Server:
         Operators(services, self.federation.peers)
         Quorum(services, self.autopilot, self.state_check)
         ClusterStatuses(services, self.formats)
-        JobWrites(services, run_blocking)
+        job_writes, host_volumes = JobWrites(services, run_blocking), HostVolumes(services)
+        self.duties.add(PreviewExpiry(services, job_writes, host_volumes))
         Search(services, run_blocking)
         Snapshots(services, run_blocking)
         Tokens(services, run_blocking)

@@ -76,4 +76,6 @@ def _node_address(client: Client) -> str:
             raise
         return own
     ready = sorted(one["Address"] for one in nodes if one["Status"] == "ready" and one["Address"])
+    if client.settings.ssh and ready and own not in ready:
+        return str(ready[0])
     return own if own in ready or len(nodes) == 1 or not ready else str(ready[0])

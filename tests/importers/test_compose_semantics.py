@@ -7,6 +7,7 @@ from nomadpy.importers.docker_needs import CAPS, VOLUMES, needs_of
 from nomadpy.importers.report import condensed
 from nomadpy.importers.stack_storage import Deployed, StackStorage
 from nomadpy.importers.target import Cluster
+from nomadpy.models.jobs._preview import preview_name
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.stacks.cluster import unmet
@@ -225,3 +226,54 @@ def test_an_allowed_directory_covers_only_the_paths_below_it(path, is_met):
 def test_the_first_of_two_includes_wins_as_in_compose():
     files = {name: f"services: {{db: {{image: i, environment: [A={name}]}}}}" for name in "ab"}
     assert project("include: [a, b]", files).env() == {"A": "a"}
+
+
+def test_a_service_is_exposed_on_a_host_name_without_labels():
+    for fields in (
+        "x-nomadpy-expose: 'A.example:81'",
+        "expose: [81], x-nomadpy-expose: [a.example]",
+    ):
+        found = service(fields)
+        ((port, ingress),) = routes(found)
+        assert (port.lstrip("p"), ingress.host_names) == ("81", ["a.example"])
+        assert found.job().type == "service"
+
+
+@pytest.mark.parametrize(
+    ("value", "error"),
+    [
+        ("a.example", "needs the port"),
+        ("a.example, expose: [1, 2]", "needs the port"),
+        ("'https://a.example'", "HOST:CONTAINER_PORT"),
+        ("'a.example:70000'", "HOST:CONTAINER_PORT"),
+        ("8080", "HOST:CONTAINER_PORT"),
+        ("a.example, ports: ['80:80']", "which the ingress needs"),
+    ],
+)
+def test_a_host_name_that_cannot_be_served_is_rejected(value, error):
+    with pytest.raises(InvalidRequestError, match=error):
+        service(f"x-nomadpy-expose: {value}")
+
+
+def preview(fields, volume="{}"):
+    name = preview_name("shop", "a-branch-with-a-long-name" * 4)
+    text = f"services: {{a: {{image: i, {fields}}}}}\nvolumes: {{v: {volume}}}"
+    return name, project(text, name=name)
+
+
+def test_a_preview_shares_no_host_name_port_or_volume_with_the_original():
+    fields = f"ports: ['81:81'], labels: [{ROUTE}], x-nomadpy-expose: b.example, volumes: ['v:/v']"
+    name, found = preview(fields, f"{{name: {'production' * 9}}}")
+    hosts = [host for _, ingress in routes(found) for host in ingress.host_names]
+    assert hosts == [f"{name}.a.example", f"{name}.b.example"]
+    assert not any(block.proxy and block.proxy.publish for block in found.group().services)
+    (volume,) = found.group().volumes.values()
+    assert volume.source.startswith(f"{name}-")
+
+
+@pytest.mark.parametrize(
+    "fields", ["volumes: ['v:/v']", "volumes: ['/srv:/v']", "network_mode: host"]
+)
+def test_a_preview_cannot_write_to_shared_storage_or_use_the_host_network(fields):
+    with pytest.raises(InvalidRequestError, match="override file"):
+        preview(fields, "{external: true}")

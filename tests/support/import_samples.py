@@ -109,9 +109,8 @@ def imported(
             raise FileNotFoundError(errno.ENOENT, "No such file or directory")
         return found if isinstance(found, bytes) else found.encode()
 
-    return Imported(
-        *convert(format_, Inputs(list(named), load, NOW_NS, "s", "", environment, **options or {}))
-    )
+    fields = {"name": "s", "environment": environment, **(options or {})}
+    return Imported(*convert(format_, Inputs(list(named), load, NOW_NS, **fields)))
 
 
 def text_of(name: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from typing import Any
 
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
@@ -19,7 +20,9 @@ from nomadpy.api.cross_site import is_own_origin
 from nomadpy.api.errors import refusal_reason
 from nomadpy.api.request import go_bool, query_options, token_of
 from nomadpy.models import calls
+from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.method import StreamMethod
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.errors import (
     InvalidRequestError,
@@ -69,7 +72,22 @@ async def action(api: Api, request: web.Request) -> web.StreamResponse:
     return await _run(api, request, start)
 
 
-async def _run(api: Api, request: web.Request, start: calls.ExecStart) -> web.StreamResponse:
+async def port_forward(api: Api, request: web.Request) -> web.StreamResponse:
+    """GET (websocket) /v1/client/allocation/:id/port-forward?port=. agent/_port_forward.py describes the messages."""
+    query_options(api, request)
+    port = request.query.get("port", "")
+    if not 0 < len(port) <= 128:
+        raise InvalidRequestError("query parameter port must be a port label or number")
+    start = PortForwardStart(alloc_id=request.match_info["id"], task="", port=port)
+    return await _run(api, request, start, client.ALLOC_PORT_FORWARD)
+
+
+async def _run(
+    api: Api,
+    request: web.Request,
+    start: calls.ExecStart,
+    method: StreamMethod[Any] = client.ALLOC_EXEC,
+) -> web.StreamResponse:
     query = request.query
     tty = go_bool(query.get("tty", ""), "tty")
     handshake = go_bool(query.get("ws_handshake", ""), "ws_handshake")
@@ -84,7 +102,7 @@ async def _run(api: Api, request: web.Request, start: calls.ExecStart) -> web.St
         start = msgspec.structs.replace(
             start, tty=tty, token=token, namespace=query.get("namespace", "")
         )
-        async with api.caller.open(client.ALLOC_EXEC, start) as stream:
+        async with api.caller.open(method, start) as stream:
             await _bridge(socket, stream)
         await socket.close(code=WSCloseCode.OK)
     except NomadError as error:

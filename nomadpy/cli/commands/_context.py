@@ -16,7 +16,10 @@ from nomadpy.cli.files.text_input import read_file
 
 USE = Flag("use", "Also make it the default context.")
 REPLACE = Flag("replace", "Replace a different context with the same name.")
-SSH = text("ssh", "Connect to the address from this host, using your `ssh`.", "user@host")
+SSH_FLAGS = (
+    text("ssh", "Connect to the address from this host, using your `ssh`.", "user@host"),
+    many("ssh-option", "An option for `ssh -o`. Can be repeated.", "key=value"),
+)
 _SAVED_FLAGS = tuple(flag for flag in GENERAL if flag.kind == "text" and flag.name != "ca-path")
 
 
@@ -27,8 +30,7 @@ _SAVED_FLAGS = tuple(flag for flag in GENERAL if flag.kind == "text" and flag.na
     flags=(
         USE,
         REPLACE,
-        SSH,
-        many("ssh-option", "An option for `ssh -o`. Can be repeated.", "key=value"),
+        *SSH_FLAGS,
         *_SAVED_FLAGS,
     ),
     operands=(1, 1),
@@ -41,12 +43,6 @@ _SAVED_FLAGS = tuple(flag for flag in GENERAL if flag.kind == "text" and flag.na
 def save(call: Call) -> int:
     """Save a context."""
     context = from_settings(call.operand(), Client(settings_from(call.options)).settings)
-    options = tuple(f"-o{option}" for option in call.options.many("ssh-option"))
-    context = context._replace(
-        ssh=call.options.text("ssh", context.ssh), ssh_options=options or context.ssh_options
-    )
-    if options and not context.ssh:
-        raise UsageError("-ssh-option requires -ssh")
     verify_and_save(call, context)
     return 0
 
@@ -144,7 +140,13 @@ def from_settings(name: str, settings: Settings) -> Context:
 
 
 def verify_and_save(call: Call, context: Context) -> None:
-    """Save a context if the cluster accepts it, following -use and -replace."""
+    """Save a context if the cluster accepts it, following -use, -replace and the SSH flags."""
+    options = tuple(f"-o{option}" for option in call.options.many("ssh-option"))
+    context = context._replace(
+        ssh=call.options.text("ssh", context.ssh), ssh_options=options or context.ssh_options
+    )
+    if options and not context.ssh:
+        raise UsageError("-ssh-option requires -ssh")
     contexts.validate(context)
     saved = {other.name: other for other in contexts.list_contexts()}
     if saved.get(context.name, context) != context and not call.options.on("replace"):

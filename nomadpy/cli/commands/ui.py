@@ -8,6 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.open_ui import tunnel_instructions
 from nomadpy.cli.core.output import say
 
 _PAGES = {"allocs": "allocations", "nodes": "clients"}
@@ -35,6 +36,9 @@ def ui(call: Call) -> int:
     if call.options.on("authenticate"):
         ticket = call.client.put("/v1/acl/token/onetime", doing="getting a one-time token")
         secret = "?" + urlencode({"ott": ticket["OneTimeToken"]["OneTimeSecretID"]})
+    if call.client.settings.ssh:
+        say(tunnel_instructions(call.client.settings, url + secret))
+        return 0
     if call.options.on("show-url"):
         say(f"URL for web UI: {url}{secret}")
         return 0

@@ -17,12 +17,13 @@ from nomadpy.cli.commands.importing import (
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import each_line, say, table, warn
+from nomadpy.cli.core.output import each_line, now_ns, say, table, warn
 from nomadpy.cli.files import job_file
 from nomadpy.cli.files.application import application_files, is_compose
 from nomadpy.cli.files.hcl_job import VARIABLES, variables
 from nomadpy.cli.local_images import LocalImages
 from nomadpy.cli.progress.stack_rollout import follow_stack, stop_jobs
+from nomadpy.cli.stacks import _preview
 from nomadpy.cli.stacks.conversion import Conversion
 from nomadpy.cli.stacks.plan import Plan
 from nomadpy.cli.stacks.release import StackRelease, rerun_exited
@@ -60,6 +61,11 @@ _WHICH = (
     many(
         "profile", "Enable a Compose profile, instead of COMPOSE_PROFILES. Can be repeated.", "name"
     ),
+    text(
+        "preview",
+        "Use a branch's temporary copy of the Compose project, which has its own host names and volumes.",
+        "branch",
+    ),
     *VARIABLES,
 )
 
@@ -74,6 +80,7 @@ _WHICH = (
     flags=(
         *_WHICH,
         *APPLYING,
+        text("ttl", "How long a preview lasts after this deployment. Defaults to 72h.", "duration"),
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -97,7 +104,16 @@ def up(call: Call) -> int:
             "-reseed and -copy-volumes take no service names, because services can share a volume."
         )
     paths = application_files(call.options.many("f"))
-    stack, defined = (_build_compose if is_compose(paths) else _build_jobs)(call, paths)
+    if preview := _preview.stack_of_preview(call):
+        _preview.require_compose(paths)
+        with _preview.expiring(call, preview):
+            return _deploy(call, *_build_compose(call, paths, preview))
+    if "ttl" in call.options.given:
+        raise UsageError("-ttl requires -preview")
+    return _deploy(call, *(_build_compose if is_compose(paths) else _build_jobs)(call, paths))
+
+
+def _deploy(call: Call, stack: Stack, defined: set[str]) -> int:
     namespace = stack.jobs[0].namespace
 
     def review(plan: Plan) -> None:
@@ -138,6 +154,8 @@ def up(call: Call) -> int:
 )
 def down(call: Call) -> int:
     """Remove the application in the current directory."""
+    if preview := _preview.stack_of_preview(call):
+        return _remove_preview(call, preview)
     with_volumes = call.options.on("v") or call.options.on("volumes")
     name, namespaces, active = _identify(call, with_volumes=with_volumes)
     listed = (job for one in sorted(namespaces) for job in listed_jobs(call.client, one))
@@ -168,6 +186,20 @@ def down(call: Call) -> int:
     return 0
 
 
+def _remove_preview(call: Call, name: str) -> int:
+    jobs = [
+        job for job in listed_jobs(call.client, single_namespace(call)) if stack_name(job) == name
+    ]
+    stop_jobs(call, jobs)
+    remove(call.client, jobs, say)
+    _preview.set_expiry(call, name, now_ns())
+    if jobs:
+        say(f'Preview "{name}" is down. The servers will now delete its volumes and variables.')
+    else:
+        say(f'Preview "{name}" is not running in this namespace.')
+    return 0
+
+
 def _identify(call: Call, *, with_volumes: bool) -> tuple[str, set[str], ActiveServices | None]:
     """Return the stack's name, its namespaces, and the services whose volumes -v deletes."""
     name = call.options.text("name")
@@ -186,11 +218,13 @@ def _identify(call: Call, *, with_volumes: bool) -> tuple[str, set[str], ActiveS
         raise CliError(f"{error.message}\nTo skip the files, use -name STACK.") from error
 
 
-def _build_compose(call: Call, paths: list[str]) -> tuple[Stack, set[str]]:
+def _build_compose(call: Call, paths: list[str], preview: str = "") -> tuple[Stack, set[str]]:
     """Return the jobs to deploy, and the IDs of all jobs that the files define."""
     if call.options.many("var") or call.options.many("var-file"):
         raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
-    inputs = import_inputs(call, paths, call.options.text("name"))
+    inputs = import_inputs(call, paths, preview or call.options.text("name"))
+    if preview:
+        inputs.environment = {**inputs.environment, "NOMADPY_PREVIEW": preview}
     inputs.compose_semantics, inputs.services = True, call.operands
     inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
     conversion, sources = Conversion(call, inputs), _ImageSources()

@@ -8,7 +8,7 @@ COMMON = ("run", "plan", "status", "stop", "logs", "exec", "agent", "ui")
 
 # A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
-    "Workloads": "up down job alloc deployment eval service var volume image stack scaling recommendation",
+    "Workloads": "up down job alloc deployment eval service port-forward var volume image stack scaling recommendation",
     "Cluster management": "cluster context node server namespace quota rebalance operator system",
     "Security": "acl login tls sentinel setup",
     "Monitoring and troubleshooting": "top waste doctor monitor event agent-info",

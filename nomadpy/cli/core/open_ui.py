@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
+from urllib.parse import urlsplit
 
-from nomadpy.api_client.client import escaped
+from nomadpy.api_client.client import Settings, escaped
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import warn
@@ -20,10 +22,25 @@ def open_page(call: Call, page: str) -> None:
     if not address.startswith(("http://", "https://")):
         warn(f"A browser cannot open {address}. Specify the agent's HTTP address with -address.")
         return
+    if call.client.settings.ssh:
+        warn(tunnel_instructions(call.client.settings, f"{address}/ui/{page}"))
+        return
     from nomadpy.cli.commands.acl.login_callback import open_browser
 
     url = f"{address}/ui/{page}"
     warn(f'Opening URL "{url}"' if open_browser(url) else f"View it in a browser: {url}")
+
+
+def tunnel_instructions(settings: Settings, url: str) -> str:
+    """Explain how to open a URL that only the context's SSH host can reach."""
+    parts, local = urlsplit(url), "127.0.0.1:14646"
+    default_port = "" if parts.port else ":443" if parts.scheme == "https" else ":80"
+    forward = f"{local}:{parts.netloc}{default_port}"
+    command = shlex.join(["ssh", *settings.ssh_options, "-N", "-L", forward, settings.ssh])
+    return (
+        f"This context connects over SSH. Keep this command running:\n\n    {command}\n\n"
+        f"Then open {parts._replace(netloc=local).geturl()}"
+    )
 
 
 def job_page(job: dict[str, Any]) -> str:

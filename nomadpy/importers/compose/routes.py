@@ -1,4 +1,4 @@
-"""Turn a Compose service's Traefik labels into ingress routes.
+"""Turn a Compose service's `x-nomadpy-expose` key and Traefik labels into ingress routes.
 
 Anything that cannot be honored blocks all of the service's routes, because it may be what protects the service.
 """
@@ -16,11 +16,19 @@ from nomadpy.server.ingress.traefik_rules import TagError
 
 _PORT = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
 _DOCKER_ONLY = ("traefik.docker.network", "traefik.swarm.network", "traefik.docker.lbswarm")
+_EXPOSE = "x-nomadpy-expose"
+_HOST_AND_PORT = re.compile(
+    r"((?:\*\.)?(?:[a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62})(?::([1-9][0-9]{0,4}))?"
+)
 _WEB_PORTS = (80, 443)
 
 
 def report_labels(service: Field) -> None:
-    """Report Traefik labels in an import that does not convert them."""
+    """Report routes in an import that does not convert them."""
+    if service[_EXPOSE]:
+        service.differs(
+            f"only `nomadpy up` and -semantics=compose serve the host names in {_EXPOSE}"
+        )
     if any(key.startswith(TRAEFIK_PREFIX) for key in service["labels"].entries()):
         service["labels"].differs(
             "Traefik cannot find this container's address through Docker; `nomadpy up` and "
@@ -51,11 +59,48 @@ def add_routes(workloads: dict[str, Workload]) -> None:
         del workloads[name]
         for group in (one.groups[0] for one in workloads.values()):
             group.waits = [wait for wait in group.waits if wait.job != proxy.id]
-    for workload in workloads.values() if routed else ():
+    if routed:
+        _check_web_ports(workloads, "the Traefik labels' routes", "the labels")
+
+
+def expose_services(services: dict[str, Field], workloads: dict[str, Workload]) -> None:
+    """Route each HOST[:PORT] in a service's `x-nomadpy-expose` to it. Raises InvalidRequestError."""
+    for name, service in services.items():
+        hosts: dict[int, list[str]] = {}
+        for entry in service[_EXPOSE].each():
+            if name not in workloads:
+                raise entry.error("belongs on the service whose network this one uses")
+            match = _HOST_AND_PORT.fullmatch(entry.text().lower())
+            if match is None or int(match[2] or 0) > 65535:
+                raise entry.invalid("HOST or HOST:CONTAINER_PORT, such as shop.example.org:8080")
+            known = {end.port for end in workloads[name].groups[0].endpoints if not end.udp}
+            if not match[2] and len(known) != 1:
+                raise entry.error(
+                    f"needs the port that the container listens on, as in {match[1]}:8080"
+                )
+            hosts.setdefault(int(match[2] or min(known)), []).append(match[1])
+        for port, names in hosts.items():
+            _endpoint(workloads[name], port).routes.append(Ingress(tuple(dict.fromkeys(names))))
+        if hosts:
+            _check_web_ports(workloads, _EXPOSE, "this one")
+
+
+def _endpoint(workload: Workload, port: int) -> Endpoint:
+    """Return the endpoint of a TCP port, adding it if needed."""
+    group = workload.groups[0]
+    endpoint = next((end for end in group.endpoints if end.port == port and not end.udp), None)
+    if endpoint is None:
+        endpoint = Endpoint(slug(workload.id, port), group.port(port), port)
+        group.endpoints.append(endpoint)
+    return endpoint
+
+
+def _check_web_ports(workloads: dict[str, Workload], routes: str, removable: str) -> None:
+    for workload in workloads.values():
         if any(one.published in _WEB_PORTS and not one.udp for one in workload.groups[0].endpoints):
             raise workload.origin["ports"].error(
-                "publishes port 80 or 443, which the ingress needs for the Traefik labels' routes; "
-                "publish another port, or remove the labels"
+                f"publishes port 80 or 443, which the ingress needs for {routes}; "
+                f"publish another port, or remove {removable}"
             )
 
 
@@ -97,12 +142,7 @@ def _add(workload: Workload, unknown: str) -> bool:
     text = next(iter(ports.values()), str(known[0]) if known else "")
     if not re.fullmatch(r"[1-9][0-9]{0,4}", text) or int(text) > 65535:
         raise TagError("set traefik.http.services.NAME.loadbalancer.server.port to a port number")
-    port = int(text)
-    endpoint = next((one for one in group.endpoints if one.port == port and not one.udp), None)
-    if endpoint is None:
-        endpoint = Endpoint(slug(workload.id, port), group.port(port), port)
-        group.endpoints.append(endpoint)
-    endpoint.routes = ingresses
+    _endpoint(workload, int(text)).routes = ingresses
     workload.origin["labels"].differs(
         "the cluster's ingress serves the route on every node, without any settings of your own Traefik"
     )

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from nomadpy.importers.compose import semantics
+from nomadpy.importers.compose import _preview, semantics
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network
 from nomadpy.importers.compose.ports import connect
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.compose.routes import add_routes, report_labels
+from nomadpy.importers.compose.routes import add_routes, expose_services, report_labels
 from nomadpy.importers.compose.storage import add_storage, size_bytes
 from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.docker import (
@@ -28,6 +28,7 @@ from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import Check, Container, Group, Wait, Workload, reference, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
+from nomadpy.models.jobs._preview import is_preview
 
 REASONS = {
     "build": "only `nomadpy up` builds images, so the image must be in a registry that the nodes can reach",
@@ -98,6 +99,9 @@ def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
     semantics.share_networks(project, workloads)
     connect(project, workloads)
     add_routes(workloads)
+    expose_services(project.services, workloads)
+    for workload in workloads.values() if is_preview(project.inputs.name) else ():
+        _preview.isolate(project.inputs.name, workload)
     semantics.set_lifecycle(workloads)
     semantics.limit_memory(project, workloads)
     for workload in workloads.values():

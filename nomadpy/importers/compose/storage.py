@@ -19,6 +19,7 @@ from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
 from nomadpy.importers.source import Field
 from nomadpy.importers.stack_storage import base_name
+from nomadpy.models.jobs._preview import is_preview
 from nomadpy.runtime.errors import InvalidRequestError
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "add_storage", "size_bytes"]
@@ -165,6 +166,8 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
 
 
 def _cluster_name(project: Project, key: str, volume: Field) -> str:
+    if is_preview(project.inputs.name):
+        return project.scoped(volume["name"].text() or key)
     return slug(volume["name"].text()) if volume["name"].text() else project.scoped(key)
 
 

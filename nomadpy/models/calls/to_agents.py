@@ -92,6 +92,12 @@ class ExecStart(Call, frozen=True, kw_only=True, omit_defaults=True):
     namespace: str = ""
 
 
+class PortForwardStart(ExecStart, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientAlloc.PortForward, which is authorized as an exec session in all of the allocation's tasks. port: a label or a number."""
+
+    port: str
+
+
 class ClientHostVolumeCreateRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """ClientHostVolume.Create: create a volume with one of the node's plugins. Idempotent for a given ID.
 

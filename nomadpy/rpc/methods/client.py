@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.calls import volume_backups as backups
-from nomadpy.rpc.authorization import exec_in_alloc, on_alloc
+from nomadpy.models.calls.to_agents import PortForwardStart
+from nomadpy.rpc.authorization import exec_in_alloc, exec_in_every_task, on_alloc
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, on_node, stream_on_node
 
 STATS = on_node("Client.Stats", calls.NodeRead, "node:read")
@@ -34,6 +35,12 @@ ALLOC_RESTART = on_node(
 )
 ALLOC_EXEC = stream_on_node(
     "ClientAlloc.Exec", calls.ExecStart, "namespace:alloc-exec", authorize=exec_in_alloc
+)
+ALLOC_PORT_FORWARD = stream_on_node(
+    "ClientAlloc.PortForward",
+    PortForwardStart,
+    "namespace:alloc-exec",
+    authorize=exec_in_every_task,
 )
 
 LIST_FILES = on_node("FS.List", calls.FileRead, "namespace:read-fs", authorize=on_alloc)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -97,3 +99,42 @@ def test_a_corrupt_file_is_reported_and_kept(content):
 def test_invalid_contexts_are_rejected(change):
     with pytest.raises(CliError, match=r"(?i)invalid"):
         save_context(PROD._replace(**change))
+
+
+def test_a_shared_context_has_its_own_token_and_survives_line_wrapping(
+    capsys, monkeypatch, tmp_path
+):
+    routes = ROUTES | {
+        "GET /v1/namespace/shop": {},
+        "PUT /v1/acl/policy/nomadpy-viewer-shop": {},
+        "PUT /v1/acl/token": {"AccessorID": "id", "SecretID": "for-ann"},
+    }
+    file = tmp_path / "shared"
+    with answering(routes, monkeypatch) as agent:
+        _, line, notes = run(capsys, "context", "share", "-token=root", "-namespace=shop", "ann")
+        assert "for-ann" not in notes
+        ((_, token),) = agent.of("PUT /v1/acl/token")
+        assert (token["Type"], token["Policies"]) == ("client", ["nomadpy-viewer-shop"])
+        for length in range(0, len(line) - 1, 7):
+            file.write_text(line[:length])
+            assert "not a complete context" in run(capsys, "context", "import", str(file))[2]
+        file.write_text(f"{line[:40]}\r\n{line[40:]}", "utf-8-sig")
+        assert run(capsys, "context", "import", "-name=a", str(file))[0] == 0
+    assert contexts.list_contexts() == [Context("a", agent.address, "for-ann", namespace="shop")]
+
+
+def test_an_import_brings_no_ssh_options_or_file_paths(capsys, monkeypatch, tmp_path):
+    with answering(ROUTES, monkeypatch) as agent:
+        expected = Context("a", agent.address, "secret")
+        fields = expected._asdict() | {"ssh_options": ["-v"], "client_key": "key.pem"}
+        file = tmp_path / "shared"
+        file.write_bytes(b"nomadpy-context-v1:" + base64.b64encode(json.dumps(fields).encode()))
+        run(capsys, "context", "import", str(file))
+    assert contexts.list_contexts() == [expected]
+
+
+@pytest.mark.parametrize("line", ["down -preview=", "down -preview -v", "system gc -context="])
+def test_an_unset_ci_variable_does_not_select_production(capsys, monkeypatch, line):
+    with answering(ROUTES, monkeypatch) as agent:
+        assert "requires a" in run(capsys, *line.split())[2]
+    assert not agent.asked

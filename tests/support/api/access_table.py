@@ -230,6 +230,7 @@ ROWS = [
     ),
     # A websocket answers before it knows its caller; test_access_matrix.py opens it.
     Row("GET", "/v1/client/allocation/{alloc}/exec", OPEN, 400, query="command=[]"),
+    Row("GET", "/v1/client/allocation/{alloc}/port-forward", OPEN, 400),
     Row("GET", "/v1/client/fs/ls/{alloc}", "namespace:read-fs", missing=404),
     Row("GET", "/v1/client/fs/stat/{alloc}", "namespace:read-fs", missing=404, query="path=alloc"),
     Row(

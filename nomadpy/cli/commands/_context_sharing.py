@@ -1,0 +1,172 @@
+"""The `context share` and `context import` commands, which give a teammate or a CI pipeline a token of their own."""
+
+from __future__ import annotations
+
+import base64
+import json
+from urllib.parse import urlsplit
+
+from nomadpy.api_client import contexts
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.contexts import Context
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands._context import REPLACE, SSH_FLAGS, USE, from_settings, verify_and_save
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import UsageError, text
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import parse_duration, say, stamp_text, warn
+from nomadpy.cli.files.text_input import read_file
+
+_PREFIX = "nomadpy-context-v1:"
+# SSH options can run commands, and file paths belong to one machine, so neither is exported or imported.
+_SHARED = ("name", "address", "token", "ca_pem", "namespace", "region", "server_name", "ssh")
+_POLICIES = {
+    "viewer": """\
+namespace NAME {
+  policy       = "read"
+  capabilities = ["read-logs"]
+}
+
+node { policy = "read" }
+""",
+    "deployer": """\
+namespace NAME {
+  policy = "write"
+
+  variables {
+    path "*" { capabilities = ["list", "read", "write", "destroy"] }
+  }
+}
+
+host_volume "*" { policy = "write" }
+node { policy = "read" }
+plugin { policy = "read" }
+""",
+}
+
+
+@command(
+    "context share [options] <recipient>",
+    "Create a token for a teammate or a CI pipeline, and print it with the cluster's address and CA as one line for "
+    "`context import`. The line is a secret. This requires a management token. The roles are:\n\n"
+    "  viewer    Read the namespace's jobs and logs, and list nodes.\n"
+    "  deployer  Also deploy, exec, mount host volumes and manage variables.\n"
+    "  admin     Do anything in the cluster.",
+    flags=(
+        text("role", "viewer, deployer or admin. Defaults to viewer.", "role"),
+        text(
+            "ttl",
+            "How long the token lasts, such as 8h. By default it does not expire.",
+            "duration",
+        ),
+        text(
+            "public-address", "An address at which the recipient reaches the API directly.", "url"
+        ),
+    ),
+    operands=(1, 1),
+    examples=("nomadpy context share -role deployer -namespace previews ci",),
+)
+def share(call: Call) -> int:
+    """Create a token, and print a context that has it."""
+    client, role = call.client, call.options.text("role", "viewer")
+    if role not in (*_POLICIES, "admin"):
+        raise UsageError(f'-role must be viewer, deployer or admin, not "{role}"')
+    request: dict[str, object] = {"Name": f"{call.operand()} ({role})", "Type": "management"}
+    if "ttl" in call.options.given:
+        if (parse_duration(call.options.text("ttl")) or 0) <= 0:
+            raise UsageError("-ttl must be a duration such as 8h")
+        request["ExpirationTTL"] = call.options.text("ttl")
+    context, scope = _recipient_context(call), "the whole cluster"
+    if role != "admin":
+        namespace = context.namespace or "default"
+        request |= {"Type": "client", "Policies": [_ensure_policy(client, role, namespace)]}
+        scope = f'namespace "{namespace}"'
+    token = client.put("/v1/acl/token", request, doing="creating the token")
+    expiry = f" until {stamp_text(token['ExpirationTime'])}" if token.get("ExpirationTime") else ""
+    revoke = proposed(client.settings, "acl token delete", [token["AccessorID"]], namespace="")
+    warn(
+        f"Gave {call.operand()} the {role} role in {scope}{expiry}. To revoke it, run: {revoke}\n"
+        "Send the output privately. The recipient runs: nomadpy context import -use FILE"
+    )
+    if context.ssh:
+        warn(
+            f"The context connects through {context.ssh}, so the recipient needs an SSH login on that host. "
+            "`context import -ssh` selects another user or port."
+        )
+    elif urlsplit(context.address).hostname in (None, "127.0.0.1", "localhost", "::1"):
+        warn(f"Warning: {context.address} works only on this machine. See -public-address.")
+    if context.client_cert:
+        warn("Warning: Your client certificate is not shared. The recipient needs their own.")
+    fields = {name: getattr(context, name) for name in _SHARED} | {"token": token["SecretID"]}
+    say(_PREFIX + base64.b64encode(json.dumps(fields).encode()).decode())
+    return 0
+
+
+@command(
+    "context import [options] <file>",
+    "Save the output of `context share`, from a file or from stdin for -, after checking that it works.",
+    flags=(
+        USE,
+        REPLACE,
+        text("name", "The context's name. Defaults to the sender's name for the cluster.", "name"),
+        *SSH_FLAGS,
+        text("client-cert", "Your client certificate, if the API requires one.", "path"),
+        text("client-key", "The certificate's private key.", "path"),
+    ),
+    operands=(1, 1),
+    general=False,
+    examples=("nomadpy context import -use ci.context",),
+)
+def import_(call: Call) -> int:
+    """Save a shared context."""
+    if _PREFIX in call.operand():
+        raise UsageError("Pass the context in a file or on stdin, because it is a secret")
+    shared, options = _decode(read_file(call.operand())), call.options
+    settings = shared.settings()._replace(
+        client_cert=options.text("client-cert"), client_key=options.text("client-key")
+    )
+    verify_and_save(call, from_settings(options.text("name", shared.name), settings))
+    return 0
+
+
+def _decode(content: str) -> Context:
+    # Email and chat programs wrap long lines.
+    encoded = "".join(content.split()).partition(_PREFIX)[2]
+    try:
+        fields = json.loads(base64.b64decode(encoded, validate=True))
+        shared = {name: fields[name] for name in _SHARED}
+    except (ValueError, KeyError, TypeError, RecursionError):
+        raise CliError(
+            f"The input is not a complete context. Use the output of `nomadpy context share`, which starts with {_PREFIX}"
+        ) from None
+    return contexts.from_fields(shared["name"], shared)
+
+
+def _recipient_context(call: Call) -> Context:
+    settings = call.client.settings
+    if settings.namespace == "*":
+        raise UsageError("Specify a single namespace instead of *")
+    host = urlsplit(settings.address).hostname or "local"
+    context = from_settings(settings.context or host.strip(":"), settings._replace(token=""))
+    if address := call.options.text("public-address"):
+        # The agent's certificate may not list its public address.
+        context = context._replace(address=address, ssh="", server_name=context.server_name or host)
+    contexts.validate(context)
+    return context
+
+
+def _ensure_policy(client: Client, role: str, namespace: str) -> str:
+    """Create the role's policy unless it exists, and return its name."""
+    client.get(f"/v1/namespace/{escaped(namespace)}", doing=f'reading namespace "{namespace}"')
+    name = f"nomadpy-{role}-{namespace}"
+    path = f"/v1/acl/policy/{escaped(name)}"
+    rules = _POLICIES[role].replace("NAME", json.dumps(namespace))
+    try:
+        if client.get(path, doing="reading the role's policy")["Rules"] != rules:
+            warn(f'Warning: Policy "{name}" has been customized. The token gets its current rules.')
+    except ApiError as error:
+        if error.code != 404:
+            raise
+        policy = {"Name": name, "Description": "Created by context share", "Rules": rules}
+        client.put(path, policy, doing="creating the role's policy")
+    return name

@@ -1,0 +1,25 @@
+"""How previews are named. A preview is a copy of a stack that the servers delete when it expires.
+
+The names of its jobs, volumes and variables all start with its own, which ends in a digest so that no other stack's can.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+
+MARKER_PREFIX = "nomad/jobs/~preview-"
+"""Followed by the preview's name: the variable whose EXPIRES item is its expiry time, in RFC 3339."""
+EXPIRES = "expires"
+
+
+def preview_name(project: str, branch: str) -> str:
+    """Return a DNS label that is short enough to survive when the names derived from it are truncated."""
+    readable = re.sub(r"[^a-z0-9]+", "-", f"{project[:10]}-{branch}".lower())[:20].strip("-")
+    digest = hashlib.sha256(f"{project}\0{branch}".encode(errors="replace")).hexdigest()
+    return f"{readable or 'stack'}-pv{digest[:8]}"
+
+
+def is_preview(stack: str) -> bool:
+    """Return whether `preview_name` could have produced this name."""
+    return re.fullmatch(r"[a-z0-9-]{1,20}-pv[0-9a-f]{8}", stack) is not None

@@ -1,0 +1,1 @@
+"""Preview copies of stacks."""
