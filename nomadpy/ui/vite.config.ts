@@ -6,6 +6,8 @@ export default defineConfig({
   esbuild: { jsx: "automatic", jsxImportSource: "preact" },
   build: {
     outDir: "dist",
+    // The bundled libraries require their notices in every copy.
+    license: { fileName: "THIRD-PARTY-LICENSES.md" },
     target: "es2022",
     modulePreload: { polyfill: false },
     assetsInlineLimit: 0,

@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
+from nomadpy.version import RELEASE
+
 ROOT = Path(__file__).parents[2]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
 
@@ -32,7 +34,7 @@ def commit(repository: Path) -> str:
     run("git", "add", "-A", cwd=repository)
     author = ("-c", "user.name=test", "-c", "user.email=test@localhost")
     run("git", *author, "commit", "-q", "--allow-empty", "-m", "Change", cwd=repository)
-    return "0.1.0+g" + run("git", "rev-parse", "HEAD", cwd=repository)[:8]
+    return f"{RELEASE}+g" + run("git", "rev-parse", "HEAD", cwd=repository)[:8]
 
 
 def version_in(directory: Path) -> str:
@@ -120,4 +122,4 @@ def test_a_wheel_with_uncommitted_changes_is_marked_dirty(repository: Path) -> N
 def test_a_copy_inside_another_repository_does_not_claim_its_commit(repository: Path) -> None:
     commit(repository)
     shutil.copytree(repository / "nomadpy", repository / "vendor/nomadpy")
-    assert version_in(repository / "vendor") == "0.1.0+unknown"
+    assert version_in(repository / "vendor") == f"{RELEASE}+unknown"
