@@ -16,6 +16,7 @@ from nomadpy.api_client.errors import CliError
 
 __all__ = [
     "Context",
+    "config_directory",
     "current_name",
     "delete_context",
     "get_context",
