@@ -55,7 +55,7 @@ MISSING = """<!DOCTYPE html>
 <body><h1>The web UI is not installed on this agent</h1>
 <p>The UI has to be built before the agent can serve it.</p>
 <ul><li>In a checkout, run <code>./run ui</code> and reload this page.</li>
-<li>Otherwise, reinstall nomadpy with <code>pip install -v</code>, which shows why the build failed. It needs the npm registry.</li></ul>
+<li>Otherwise, reinstall from the source directory with <code>pip install -v --no-deps .</code>, which shows why the build failed. It needs the npm registry.</li></ul>
 <p>The CLI and the HTTP API under <code>/v1/</code> work without it.</p>
 </body></html>
 """

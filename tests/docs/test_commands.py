@@ -30,10 +30,10 @@ NOT_RUN = {
     "config/README.md": 1,
     "docs/how-to/data-jobs.md": 2,
     "docs/how-to/troubleshooting.md": 1,
-    "docs/how-to/install.md": 5,
+    "docs/how-to/install.md": 6,
     "docs/how-to/recovery.md": 2,
     "docs/how-to/ui.md": 1,
-    "docs/how-to/upgrade.md": 1,
+    "docs/how-to/upgrade.md": 2,
 }
 
 AT_ONCE = 3

@@ -46,13 +46,13 @@ def install(cluster, load, host, release):
     shutil.rmtree(host.home / "wheels", ignore_errors=True)
     shutil.copytree(release.wheels, host.home / "wheels")
     with load.writes.avoiding(host):
-        type_in(host, *Section("upgrade", "Upgrade").steps[1:-2])
+        type_in(host, *Section("upgrade", "Upgrade by hand").steps[1:-2])
         cluster.wait_healthy()
     assert re.search(rf"{re.escape(release.version)}(?!\+)", host.run("nomadpy version"))
 
 
 def upgrade(cluster, load, release):
-    save, *_, health, status = Section("upgrade", "Upgrade").steps
+    save, *_, health, status = Section("upgrade", "Upgrade by hand").steps
     (cluster.console.home / "before-upgrade.snap").unlink(missing_ok=True)
     type_in(cluster.console, save)
     for server in (*cluster.followers(), cluster.leader()):

@@ -32,12 +32,16 @@ def free_port():
 class Guest:
     """Boots the disk that image.sh built in `cache`."""
 
-    def __init__(self, cache: Path):
-        self.cache = cache
+    def __init__(self, cache: Path, disk="disk"):
+        self.cache, self._disk = cache, cache / f"{disk}.img"
         self._ssh_port, self._api_port = free_port(), free_port()
         self._qemu = None
         self._tls = None
         self._token = ""
+
+    @property
+    def destination(self):
+        return f"root@127.0.0.1:{self._ssh_port}"
 
     def power_on(self):
         accel = os.environ.get("NOMADPY_HOST_ACCEL", "tcg")
@@ -56,7 +60,7 @@ class Guest:
                 *("-serial", "chardev:console", "-device", "virtio-rng-pci"),
                 *("-kernel", self.cache / "vmlinuz", "-initrd", self.cache / "initrd"),
                 *("-append", KERNEL_OPTIONS),
-                *("-drive", f"file={self.cache}/disk.img,format=raw,if=virtio"),
+                *("-drive", f"file={self._disk},format=raw,if=virtio"),
                 *("-netdev", f"user,id=lan,restrict=on,ipv6=off,{forwards}"),
                 *("-device", "virtio-net-pci,netdev=lan,romfile="),
             ],

@@ -1,11 +1,13 @@
 #!/bin/bash
 # Builds the Debian 13 guest of `./run test-host`. Run as root.
-# Usage: unshare -m image.sh CACHE CHECKOUT
+# Usage: unshare -m image.sh CACHE CHECKOUT [fresh|released]
 # CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/how-to/install.md describes.
+# A later run with a third argument builds CACHE/fresh.img or CACHE/released.img, for ssh_checks.py.
 set -euo pipefail
 cache=$(realpath -m "$1")
 checkout=$(realpath "$2")
 base=$cache/base
+RELEASED=d3f5f849
 PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
     docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
     python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs"
@@ -57,29 +59,91 @@ wheels() {
     mount --bind "$cache/downloads" "$root/root/.cache"
     git -C "$checkout" ls-files -z --cached --others --exclude-standard |
         tar -C "$checkout" --null --ignore-failed-read -T - -c | tar -C "$root/build" -x
-    (cd "$checkout" && "${UV:-.venv/bin/uv}" export -q --frozen --no-dev --no-emit-project --no-hashes) > "$root/build/constraints.txt"
+    [ -d "$cache/$RELEASED" ] || git -C "$checkout" archive --prefix=released/ $RELEASED | tar -C "$root" -x
     cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
     [ ! -f /etc/pip.conf ] || cp /etc/pip.conf "$root/etc/"
     cp /etc/ssl/certs/ca-certificates.crt "$root/tmp/ca.crt"
     inside "$root" env PIP_CERT=/tmp/ca.crt SSL_CERT_FILE=/tmp/ca.crt NODE_EXTRA_CA_CERTS=/tmp/ca.crt npm_config_cache=/root/.cache/npm sh -ec '
         cd /build
         python3 -m venv build-env
-        build-env/bin/pip wheel --use-pep517 -c constraints.txt -w wheels .'
+        build-env/bin/pip wheel --use-pep517 -w wheels -r nomadpy/requirements.txt
+        build-env/bin/pip wheel --no-deps -w wheels .
+        [ ! -d /released ] || build-env/bin/pip wheel --no-deps -w /released/wheels /released'
+    [ -d "$cache/$RELEASED" ] || cp -r "$root/released/wheels" "$cache/$RELEASED"
     rm -rf "$cache/wheels"
     cp -r "$root/build/wheels" "$cache/wheels"
     umount -R "$root"
 }
 
 # pip runs in a chroot, where it takes seconds; under software emulation it takes minutes.
-disk() {
-    overlay guest
-    cp -r "$cache/wheels" "$root/root/wheels"
+install_by_hand() {
+    cp -rT "$cache/wheels" "$root/root/wheels"
+    rm "$root"/root/wheels/nomadpy-*.whl
+    cp "$1"/nomadpy-*.whl "$root/root/wheels"
     inside "$root" sh -ec '
         cd /root
         /usr/bin/python3 -m venv /opt/nomadpy
-        /opt/nomadpy/bin/pip install --no-index --find-links wheels nomadpy
-        ln -s /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy
-        systemctl enable systemd-networkd systemd-resolved ssh docker
+        /opt/nomadpy/bin/pip install --no-index --no-deps wheels/*.whl
+        ln -s /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy'
+}
+
+# Compiling is the slowest part of an emulated installation. Python in the guest uses this cache instead, once a check has
+# linked its `seed` to the version's directory. Each entry is checked against the hash of the installed source file.
+bytecode() {
+    printf '[install]\ncompile = false\n' > "$root/etc/pip.conf"
+    printf 'import sys\nif "/versions/" in sys.prefix: sys.pycache_prefix = "/var/cache/bytecode"\n' \
+        > "$root/etc/python3.13/sitecustomize.py"
+    if [ ! -d "$cache/wheels/bytecode" ]; then
+        mkdir "$root/seed"
+        cp "$cache"/wheels/*.whl "$root/seed"
+        inside "$root" sh -ec '
+            for wheel in /seed/*.whl; do python3 -m zipfile -e "$wheel" /seed/lib/python3.13/site-packages; done
+            export PYTHONPYCACHEPREFIX=/bytecode
+            python3 -m compileall -q -f --invalidation-mode checked-hash /seed/lib /usr/lib/python3.13
+            rm -r /seed'
+        mv "$root/bytecode" "$cache/wheels/bytecode"
+    fi
+    cp -r "$cache/wheels/bytecode" "$root/var/cache/bytecode"
+}
+
+# A server without nomadpy or its packages. apt finds them in a local repository.
+fresh() {
+    overlay guest
+    bytecode
+    cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
+    inside "$root" sh -ec '
+        needed="docker.io docker-cli runc containernetworking-plugins nftables wireguard-tools python3-pip-whl"
+        apt-get purge -y --autoremove $needed
+        apt-get update
+        mkdir -p /srv/apt/partial
+        apt-get install -y --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt \
+            $needed conntrack haproxy keepalived restic
+        cd /srv/apt
+        for download in *.deb; do
+            # Decompressing is slow under emulation too.
+            file=${download%%_*}.deb
+            dpkg-deb -R "$download" tree && dpkg-deb -Znone -b tree "$file" >&2
+            rm -r tree "$download"
+            dpkg-deb -f "$file"
+            printf "Filename: ./%s\nSize: %s\nSHA256: %.64s\n\n" "$file" "$(stat -c %s "$file")" "$(sha256sum "$file")"
+        done > Packages
+        echo "deb [trusted=yes] file:/srv/apt ./" > /etc/apt/sources.list
+        rm -r /var/lib/apt/lists/*'
+    disk fresh
+}
+
+# The last release, installed as its manual describes.
+released() {
+    overlay guest
+    bytecode
+    install_by_hand "$cache/$RELEASED"
+    disk released
+}
+
+disk() {
+    inside "$root" sh -ec '
+        systemctl enable systemd-networkd systemd-resolved ssh
+        ! command -v dockerd || systemctl enable docker
         systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_reap.service sshd-keygen.service ldconfig.service
         systemd-machine-id-setup
         /usr/lib/systemd/systemd-update-done'
@@ -94,13 +158,21 @@ disk() {
     install -D -m 600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
     cp "$root"/boot/vmlinuz-* "$cache/vmlinuz"
     cp "$root"/boot/initrd.img-* "$cache/initrd"
-    rm -f "$cache/disk.img"
-    mke2fs -q -t ext4 -d "$root" "$cache/disk.img" 8G
+    rm -f "$cache/$1.img"
+    mke2fs -q -t ext4 -d "$root" "$cache/$1.img" 8G
     umount "$root"
     rm -rf --one-file-system "$cache/build" "$cache/guest"
 }
 
 mkdir -p "$cache"
-base
-wheels
-disk
+case ${3:-} in
+    fresh) fresh ;;
+    released) released ;;
+    *)
+        base
+        wheels
+        overlay guest
+        install_by_hand "$cache/wheels"
+        disk disk
+        ;;
+esac

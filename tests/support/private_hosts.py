@@ -47,8 +47,8 @@ _BUS = """<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen><poli
 <allow user="*"/><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>"""
 
 
-def unpacked_packages():
-    root = partners.HOME / "host-services"
+def unpacked_packages(name="host-services", packages=PACKAGES):
+    root = partners.HOME / name
     partners.HOME.mkdir(parents=True, exist_ok=True)
     with (
         root.with_suffix(".lock").open("w") as lock,
@@ -56,7 +56,7 @@ def unpacked_packages():
     ):
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not root.exists():
-            download = f"apt-get download -qq {PACKAGES}"
+            download = f"apt-get download -qq {packages}"
             partners.install(
                 "sh", "-c", f"{download} || {{ apt-get update -qq && {download}; }}", cwd=work
             )

@@ -137,7 +137,7 @@ class Host:
             f" && ip route add default via {GATEWAY}"
         )
 
-    def attempt(self, script):
+    def attempt(self, script, timeout_s=600):
         """Run a script as root. The result's stdout includes stderr."""
         enter = ["nsenter", f"--target={self._init.pid}", "--net", "--mount", "--uts", "--pid"]
         return subprocess.run(
@@ -147,7 +147,7 @@ class Host:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=600,
+            timeout=timeout_s,
         )
 
     def run(self, script):

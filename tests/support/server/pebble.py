@@ -31,17 +31,19 @@ class Pebble(NamedTuple):
 
 
 @contextlib.contextmanager
-def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1"):
+def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1"):
     """http_port: where pebble sends HTTP-01 requests. It rejects some nonces, as a real CA may."""
     assert shutil.which("pebble"), "install the Debian package pebble"
-    acme, management, dns, dns_api = (f"127.0.0.1:{port}" for port in free_ports(4))
+    acme, management, dns, dns_api = (f"{bind}:{port}" for port in free_ports(4))
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-pebble-") as name,
         contextlib.ExitStack() as stack,
     ):
         folder, now_ns = Path(name), SystemClock().now_ns()
         ca, ca_key = create_ca("pebble test", 1, now_ns=now_ns)
-        certificate, key = issue_certificate(ca, ca_key, "server", "global", now_ns=now_ns)
+        certificate, key = issue_certificate(
+            ca, ca_key, "server", "global", ips=[bind], now_ns=now_ns
+        )
         config = {
             "listenAddress": acme,
             "managementListenAddress": management,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster._remote.commands import INIT_FLAGS
 from nomadpy.cli.commands.cluster.machine import (
     ADOPTED_CONFIG,
     Machine,
@@ -16,7 +18,7 @@ from nomadpy.cli.commands.cluster.machine import (
 )
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import now_ns, say
+from nomadpy.cli.core.output import now_ns, say, warn
 from nomadpy.runtime.errors import NomadError
 
 _SHARED = (
@@ -48,6 +50,10 @@ _SHARED = (
         "datacenter",
     ),
     Flag("dry-run", "Print the configuration without changing anything."),
+    Flag(
+        "install-packages",
+        "Install the distribution packages that a client lacks, such as Docker and HAProxy. This is the default over SSH.",
+    ),
     text("node", "Node name. Defaults to the hostname.", "name"),
     Flag("no-service", "Run the agent in the background instead of as a systemd service."),
     Flag("raw-exec", "Enable the raw_exec driver. This is the default for users other than root."),
@@ -56,17 +62,28 @@ _SHARED = (
 
 @command(
     "cluster init [options]",
-    """Create a cluster with this host as its first server.
+    """Create a cluster on this host, or on another with -ssh.
 
 Creates a CA and a configuration, bootstraps ACLs, starts the agent, and prints the command that adds the next host. The
 host is both a server and a client unless you pass -server. It is safe to rerun: an interrupted run resumes, and a
-working cluster is left as it is.""",
+working cluster is left as it is.
+
+With -ssh, it first shows a plan and installs missing packages and this version of nomadpy. It then saves a context, so
+that later commands on this machine use the new cluster.""",
     examples=(
+        "nomadpy cluster init -ssh root@203.0.113.10 -acme-email ops@example.org",
         "nomadpy cluster init",
         "nomadpy cluster init -server -restore backup.snap",
         "nomadpy cluster init -adopt /etc/nomad.d",
     ),
     flags=(
+        text("ssh", "Set up this host over SSH, as root or with sudo.", "user@host"),
+        text(
+            "acme-email",
+            "Get HTTPS certificates from Let's Encrypt with this contact address, and accept its terms of service.",
+            "email",
+        ),
+        *INIT_FLAGS,
         Flag("client", "With -server, also run jobs on this host."),
         text("region", "Region name. Defaults to global.", "region"),
         text(
@@ -87,13 +104,31 @@ working cluster is left as it is.""",
 )
 def init(call: Call) -> int:
     """Create or restore a cluster."""
-    from nomadpy.cli.commands.cluster.init_steps import found
+    options = call.options
+    if options.on("client") and not options.on("server"):
+        raise UsageError("The first host of a cluster must be a server: add -server")
+    email = options.text("acme-email")
+    if "acme-email" in options.given and not re.fullmatch(
+        r"[\w.+%'=-]{1,64}@[\w.-]{1,189}", email, re.ASCII
+    ):
+        raise UsageError(f'-acme-email must be an email address, not "{email}"')
+    if "ssh" in options.given:
+        from nomadpy.cli.commands.cluster._remote.setup import create_cluster
+
+        create_cluster(call)
+        return 0
+    for flag in INIT_FLAGS:
+        if flag.name in options.given:
+            raise UsageError(f"-{flag.name} requires -ssh")
+    return _init_this_host(call)
+
+
+def _init_this_host(call: Call) -> int:
+    from nomadpy.cli.commands.cluster.init_steps import _enable_acme, found
     from nomadpy.cli.commands.cluster.restoring import Backup
     from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
 
     server, client = call.options.on("server"), call.options.on("client")
-    if client and not server:
-        raise UsageError("The first host of a cluster must be a server: add -server")
     region, snapshot = call.options.text("region"), call.options.text("restore")
     with _explained("restoring the cluster" if snapshot else "creating the cluster"):
         source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
@@ -112,12 +147,15 @@ def init(call: Call) -> int:
                 f"{machine.config_dir} configures only a client. Add -server to start a cluster on this host, "
                 "or use `nomadpy cluster join -adopt`."
             )
+        _install_packages(call, machine)
         if call.options.on("dry-run"):
             from nomadpy.config.cluster_defaults import new_cluster_settings
 
             say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
             return _show(machine)
         found(machine, as_service=_as_service(call), backup=backup)
+        if email := call.options.text("acme-email"):
+            _enable_acme(machine, email)
     return 0
 
 
@@ -158,10 +196,33 @@ def join(call: Call) -> int:
                 "Error joining the cluster: this token is for clients, not for servers.\n"
                 "Create a server token with: nomadpy cluster token create -server"
             )
+        _install_packages(call, machine)
         if call.options.on("dry-run"):
             return _show(machine, [f"RPC ADDRESS OF {one}" for one in token.servers])
         enter(machine, token, now=now_ns() / 1e9, as_service=_as_service(call))
     return 0
+
+
+def _install_packages(call: Call, machine: Machine) -> None:
+    if not call.options.on("install-packages"):
+        return
+    from nomadpy._provisioning.host import packages
+    from nomadpy._provisioning.host.process import HostError
+
+    names, supported = (
+        packages.missing_for_client() if machine.client else [],
+        packages.is_supported(),
+    )
+    say(packages.plan(names, supported=supported))
+    if call.options.on("dry-run") or not (names and supported):
+        return
+    if os.geteuid() != 0:
+        raise CliError("-install-packages requires root. Rerun this command with sudo.")
+    try:
+        for warning in packages.install(say, names):
+            warn(f"Warning: {warning}")
+    except HostError as error:
+        raise CliError(str(error)) from error
 
 
 @contextmanager

@@ -7,6 +7,7 @@ import shlex
 from pathlib import Path
 
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.cluster._features import enable_acme, report_network
 from nomadpy.cli.commands.cluster.adoption import describe_adoption
 from nomadpy.cli.commands.cluster.files import make_folders, private_key, write
 from nomadpy.cli.commands.cluster.machine import FIRST_START_TEXT, Machine, admin_text
@@ -35,6 +36,7 @@ from nomadpy.runtime.errors import ConfigError
 
 AUTHORITY_DAYS = 20 * 365
 CERTIFICATE_DAYS = 90
+_NETWORK_WAIT_S = 15
 
 _ADDRESS_LINE = re.compile(r"^export NOMAD_ADDR='?https://([\d.]+|\[.*\]):\d+'?$", re.MULTILINE)
 """Matches IP addresses only: a hostname in admin.env stays valid."""
@@ -77,10 +79,20 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
         backup.upload(node.client(secret))
     machine.first_start.unlink()
     if backup is None:
+        report_network(node.client(secret), None, _NETWORK_WAIT_S)
         _say_created(node, secret, as_service=as_service)
     else:
         _say_restored(node, backup, as_service=as_service)
         warn(backup.revocation_warning)
+
+
+def _enable_acme(machine: Machine, email: str) -> None:
+    node = member(machine)
+    if node is None or not machine.admin_file.exists():
+        raise CliError(
+            f"-acme-email needs the token in {machine.admin_file}, which does not exist. Use `nomadpy cluster set`."
+        )
+    enable_acme(node.client(_admin_secret(machine)), email)
 
 
 def _check_has_no_other_state(plan: Plan, authority: RootKey | None) -> None:

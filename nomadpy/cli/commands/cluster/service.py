@@ -54,6 +54,9 @@ def has_systemd() -> bool:
 
 def program() -> list[str]:
     """Return the command that runs this installation of nomadpy."""
+    current = Path(sys.prefix).parent.parent / "current"
+    if current.is_symlink() and current.resolve() == Path(sys.prefix):
+        return [str(current / "bin/nomadpy")]  # `cluster upgrade` changes this link.
     return [sys.executable, "-m", "nomadpy"]
 
 

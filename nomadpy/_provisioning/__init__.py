@@ -1,0 +1,1 @@
+"""Install, upgrade and uninstall nomadpy on hosts, over SSH."""

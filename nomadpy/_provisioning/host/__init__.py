@@ -1,0 +1,7 @@
+"""The code that runs as root on the host.
+
+It is sent over each SSH connection and runs before nomadpy is installed. Except for `describe`, these modules therefore
+import only the standard library and those that precede them in MODULES.
+"""
+
+MODULES = ("process", "packages", "versions", "agent", "switch", "serve")

@@ -1,0 +1,148 @@
+"""Install missing distribution packages, without removing, upgrading or restarting an installed one."""
+
+from __future__ import annotations
+
+import contextlib
+import platform
+import re
+import sysconfig
+import time
+from pathlib import Path
+
+from nomadpy._provisioning.host.process import HostError, Report, attempt, is_installed, stream
+
+PIP = "python3-pip-whl"
+"""Unlike python3-venv, it does not require the latest build of the installed Python."""
+
+_CLIENT = {
+    "docker.io": ("dockerd", "docker"),
+    "runc": ("runc", "crun"),
+    "containernetworking-plugins": ("/usr/lib/cni/bridge", "/opt/cni/bin/bridge"),
+    "iproute2": ("ip",),
+    "iptables": ("iptables",),
+    "nftables": ("nft",),
+    "conntrack": ("conntrack",),
+    "wireguard-tools": ("wg",),
+    "haproxy": ("haproxy",),
+    "keepalived": ("keepalived",),
+    "restic": ("restic",),
+}
+"""Each package, and the programs that make it unnecessary, wherever they came from."""
+_RUN_BY_AGENT = ("haproxy", "keepalived")
+_LOCK_WAIT_S = 300
+_LOCK_POLL_S = 5
+_INSTALL = (
+    *("apt-get", "install", "--yes", "--no-install-recommends", "--no-remove", "--no-upgrade"),
+    *("-o", f"DPkg::Lock::Timeout={_LOCK_WAIT_S}", "-o", "Dpkg::Options::=--force-confold"),
+)
+# On Ubuntu, needrestart would restart unrelated services.
+_UNATTENDED = {
+    "DEBIAN_FRONTEND": "noninteractive",
+    "NEEDRESTART_SUSPEND": "1",
+    "NEEDRESTART_MODE": "l",
+}
+
+
+def is_supported() -> bool:
+    """Return whether the host runs Debian, Ubuntu or a derivative."""
+    with contextlib.suppress(OSError):
+        release = platform.freedesktop_os_release()
+        family = {release["ID"], *release.get("ID_LIKE", "").split()}
+        return bool(family & {"debian", "ubuntu"}) and is_installed("apt-get")
+    return False
+
+
+def pip_wheel() -> Path | None:
+    """Return the copy of pip that this Python puts in virtual environments."""
+    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip/_bundled")
+    for directory in (sysconfig.get_config_var("WHEEL_PKG_DIR"), bundled):
+        if directory and (wheels := sorted(Path(directory).glob("pip-*.whl"))):
+            return wheels[-1]
+    return None
+
+
+def missing_for_client() -> list[str]:
+    """Return the Debian names of the packages that a client lacks."""
+    names = [name for name, programs in _CLIENT.items() if not any(map(is_installed, programs))]
+    # Docker cannot start a container if the kernel has AppArmor but its parser is missing.
+    has_apparmor = Path("/sys/kernel/security/apparmor").exists()
+    if "docker.io" in names and has_apparmor and not is_installed("apparmor_parser"):
+        names.append("apparmor")
+    return names
+
+
+def plan(names: list[str], *, supported: bool) -> str:
+    """Describe what `install` would do."""
+    if not names:
+        return "No packages are missing"
+    if supported:
+        return f"Install packages: {', '.join(names)}"
+    return f"This is not Debian or Ubuntu, so install the equivalents of these packages yourself: {', '.join(names)}"
+
+
+def install(report: Report, names: list[str]) -> list[str]:
+    """Install packages, and return a warning for each that was left out. Raises HostError."""
+    if not names:
+        return []
+    if not is_supported():
+        return [plan(names, supported=False)]
+    _update_lists(report)
+    # Debian 13 packages the CLI separately. In Debian 12 and Ubuntu, docker.io includes it.
+    if "docker.io" in names and "docker-cli" in attempt("apt-cache", "depends", "docker.io").stdout:
+        names = [*names, "docker-cli"]
+    accepted, warnings = _without_side_effects(names)
+    if accepted:
+        report(f"Installing {', '.join(accepted)}")
+        services = [name for name in _RUN_BY_AGENT if name in accepted and not is_installed(name)]
+        try:
+            stream(
+                *_INSTALL,
+                *accepted,
+                doing="installing packages",
+                report=report,
+                shown=("Fetched", "Setting up", "Waiting for"),
+                variables=_UNATTENDED,
+            )
+        finally:
+            warnings += [
+                f"The agent runs its own {name}. Disable the package's service: systemctl disable --now {name}"
+                for name in services
+                if attempt("systemctl", "disable", "--now", name).returncode
+            ]
+    return warnings
+
+
+def _update_lists(report: Report) -> None:
+    report("Updating the package lists")
+    # A new cloud host runs apt at first boot, and DPkg::Lock::Timeout does not cover this lock.
+    for _ in range(_LOCK_WAIT_S // _LOCK_POLL_S):
+        result = attempt("apt-get", "update")
+        if "Could not get lock" not in result.stderr:
+            if result.returncode:  # One broken third-party repository need not stop the setup.
+                report(f"Warning: apt-get update failed: {result.stderr.strip()}")
+            return
+        report("Waiting for another apt process")
+        time.sleep(_LOCK_POLL_S)  # noqa: TID251
+    raise HostError("Another apt process is still running. Rerun this command when it is done.")
+
+
+def _without_side_effects(names: list[str]) -> tuple[list[str], list[str]]:
+    if not _obstacle(names):
+        return names, []
+    accepted, warnings = list[str](), []
+    for name in names:
+        if obstacle := _obstacle([*accepted, name]):
+            warnings.append(
+                f"{name} was not installed: {obstacle}. To install it yourself, run: apt-get install {name}"
+            )
+        else:
+            accepted.append(name)
+    return accepted, warnings
+
+
+def _obstacle(names: list[str]) -> str:
+    result = attempt(*_INSTALL, "--simulate", *names)
+    if result.returncode:
+        return " ".join(result.stderr.removeprefix("E: ").split()).rstrip(".") or "apt-get failed"
+    changed = re.findall(r"^(?:Inst|Remv) (\S+) \[", result.stdout, re.MULTILINE)
+    return f"it would replace the installed {', '.join(changed)}" if changed else ""

@@ -1,0 +1,280 @@
+"""A cluster's life from a laptop: setup, HTTPS, upgrades and removal, on three hosts with sshd. The steps run in order."""
+
+import contextlib
+import json
+import re
+import shutil
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
+
+import psutil
+import pytest
+
+from tests.support.drill.drill_hosts import GATEWAY, lan
+from tests.support.drill.drill_load import Stream
+from tests.support.drill.drill_manual import wait
+from tests.support.drill.drill_releases import Release
+from tests.support.drill.production_client import HOST_NAME, request
+from tests.support.drill.ssh_hosts import PASSWORD, Laptop, Server
+from tests.support.server.pebble import pebble
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+NEXT = "99.0.0"
+DOCKERFILE = """FROM scratch
+COPY box /
+RUN mkdir -p /www/cgi-bin && printf '#!/bin/sh\\necho; echo hello' >/www/cgi-bin/ledger && chmod +x /www/cgi-bin/ledger
+CMD ["httpd", "-f", "-p", "8080", "-h", "/www"]
+"""
+COMPOSE = f"""services:
+  web:
+    build: .
+    restart: always
+    deploy:
+      replicas: 3
+      placement: {{preferences: [spread: node.hostname]}}
+    labels:
+      - traefik.enable=true
+      - traefik.http.routers.web.rule=Host(`{HOST_NAME}`)
+      - traefik.http.routers.web.tls=true
+      - traefik.http.services.web.loadbalancer.server.port=8080
+"""
+VOLUME = """type = "host"
+name = "notes"
+plugin_id = "mkdir"
+node_id = "%s"
+capability {
+  access_mode = "single-node-writer"
+  attachment_mode = "file-system"
+}"""
+CRASH = """
+import os, sys
+if "agent" in sys.argv and os.path.exists("/etc/incompatible"):
+    sys.exit("this version cannot run here")
+"""
+
+
+class Site:
+    def __init__(self, laptop, hosts, acme, version):
+        self.laptop, self.hosts, self.acme, self.first_version = laptop, hosts, acme, version
+        self.tls = acme.trusting_context()
+
+    def nomadpy(self, arguments, **options):
+        return self.laptop.type_in(f"nomadpy {arguments}", **options)
+
+    def get(self, path):
+        return json.loads(
+            self.laptop.run(f"runuser -u dev -- nomadpy operator api -X GET '/v1/{path}'")
+        )
+
+    def versions(self):
+        return {
+            server["Name"]: server["Version"] for server in self.get("cluster/status")["Servers"]
+        }
+
+    def in_upgrade_order(self):
+        leader = self.get("cluster/status")["Leader"]
+        return sorted(self.hosts, key=lambda host: (host.name == leader, host.name))
+
+    def agent_pids(self):
+        return [host.run("cat /run/service.pid") for host in self.hosts]
+
+    def task_pids(self):
+        script = "docker ps -q | xargs -r docker inspect -f '{{.State.Pid}}'"
+        return [host.run(script).split() for host in self.hosts]
+
+    def interrupted(self, arguments, line, interrupt, **options):
+        """Run a command, and call `interrupt` when it prints a line."""
+        (self.laptop.home / "output").write_text("")
+        with ThreadPoolExecutor() as pool:
+            command = pool.submit(self.nomadpy, arguments, **options)
+            wait(lambda: command.done() or line in self.laptop.transcript, line)
+            assert not command.done(), command.result()
+            interrupt()
+            return command.result()
+
+    @contextlib.contextmanager
+    def under_load(self):
+        """Send requests through every ingress. None may fail, and no task may restart."""
+        pids = self.task_pids()
+        assert all(pids)
+        load = Stream(lambda host, _: request(host, self.tls), lambda: self.hosts, 0.05)
+        try:
+            yield
+            load.flush()
+        finally:
+            load.stop()
+        errors = [sent.error for sent in load.requests if sent.error]
+        print(f"{len(load.requests)} HTTPS requests, {len(errors)} failed")
+        assert errors == []
+        assert self.task_pids() == pids
+
+    @contextlib.contextmanager
+    def no_secrets_in_command_lines(self):
+        seen = set()
+
+        def record(host, _):
+            for process in host.processes():
+                with contextlib.suppress(psutil.Error):
+                    seen.add(" ".join(process.cmdline()))
+
+        watcher = Stream(record, lambda: [self.laptop, *self.hosts], 0.1)
+        try:
+            yield
+        finally:
+            watcher.stop()
+        token = self.hosts[0].run(". /etc/nomadpy/admin.env; echo $NOMAD_TOKEN").strip()
+        assert any("nomadpy.cli.main" in line for line in seen)
+        assert not re.search(f"nomadpy1_|{token}", "\n".join([*seen, self.laptop.transcript]))
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with (
+        tempfile.TemporaryDirectory(prefix="nomadpy-releases-") as directory,
+        lan(tmp_path_factory.mktemp("journals")) as add,
+    ):
+        release, nothing = Release(Path(directory)), SimpleNamespace(opt=Path(directory, "empty"))
+        nothing.opt.mkdir()
+        Path(directory, "backups").mkdir()
+        hosts = [add(name, nothing, Server) for name in ("alpha", "beta", "gamma")]
+        laptop = add("laptop", release, Laptop)
+        laptop.create_user()
+        laptop.start_services()
+        for host in hosts:
+            host.start_sshd(laptop)
+            host.start_services()
+            backups = f'repository = "{directory}/backups"\npassword_file = "/etc/backup-password"'
+            host.write(
+                "/etc/nomadpy/backups.hcl", f"client {{\nvolume_backups {{\n{backups}\n}}\n}}"
+            )
+            host.run("umask 077; echo drill >/etc/backup-password")
+        with pebble(80, lifetime_s=86400, address=hosts[1].address, bind=GATEWAY) as acme:
+            yield Site(laptop, hosts, acme, release.version)
+
+
+def test_a_dry_run_through_sudo_with_a_password_changes_nothing(site):
+    alpha = site.hosts[0]
+    init = f"cluster init -dry-run -ssh careful@{alpha.address}"
+    assert "sudo needs a password" in site.nomadpy(init, fails=True)
+    typing = "; ".join(
+        f"until [ $(grep -c 'sudo password' ../output) = {count} ]; do sleep 0.2; done; echo {text}"
+        for count, text in ((1, "wrong"), (2, PASSWORD))
+    )
+    output = site.laptop.type_in(f"({typing}) | script -qefc 'nomadpy {init}' /dev/null")
+    assert "Create a cluster" in output
+    assert PASSWORD not in output
+    alpha.run("test ! -e /opt/nomadpy")
+
+
+def test_three_commands_lead_to_https_despite_a_dropped_connection(site):
+    alpha, beta, gamma = site.hosts
+    with site.no_secrets_in_command_lines():
+        output = site.nomadpy(f"cluster init -ssh root@{alpha.address} -acme-email ops@example.org")
+    (node,) = site.get("network/status")["Nodes"]
+    assert ("cluster network did not start" in output) == (not node["Backend"])
+    assert "only voter" in site.nomadpy("cluster remove -yes alpha", fails=True)
+    # These two commands are for the drill only: its CA is pebble, and not every kernel has WireGuard.
+    shutil.copy(site.acme.ca_file, site.laptop.home / "pebble.pem")
+    site.nomadpy(f"cluster set acme.directory={site.acme.directory} acme.ca_pem=@../pebble.pem")
+    site.nomadpy("network enable -allow-unencrypted")
+
+    add = f"cluster add -server -client root@{beta.address} deploy@{gamma.address}:22"
+    with site.no_secrets_in_command_lines():
+        output = site.interrupted(add, f"{beta.address}] Installing nomadpy", beta.drop_connections)
+    assert "Reconnecting" in output
+    assert [server["Voter"] for server in site.get("cluster/status")["Servers"]] == [True] * 3
+
+    site.laptop.write("app/Dockerfile", DOCKERFILE)
+    site.laptop.write("app/compose.yaml", COMPOSE)
+    assert f"https://{HOST_NAME}" in site.nomadpy("up")
+    for host in site.hosts:
+        reply = wait(lambda host=host: request(host, site.tls), "a certificate from pebble")
+        assert reply.body == "hello\n"
+
+
+def test_reruns_restart_nothing(site):
+    alpha, beta, _ = site.hosts
+    pids = site.agent_pids()
+    assert 'context "alpha"' in site.nomadpy(f"cluster init -ssh root@{alpha.address} -tunnel")
+    site.nomadpy(f"cluster add -server -client root@{beta.address}")
+    assert "already on" in site.nomadpy("cluster upgrade")
+    assert site.agent_pids() == pids
+
+
+def test_an_invalid_configuration_stops_the_upgrade_before_any_restart(site):
+    (packages,) = site.laptop.path("/opt/nomadpy/lib").glob("*/site-packages")
+    (metadata,) = packages.glob("nomadpy-*.dist-info/METADATA")
+    metadata.write_text(metadata.read_text().replace(site.first_version, NEXT))
+    with (packages / "nomadpy/daemon/process.py").open("a") as source:
+        source.write(CRASH)
+    pids, last = site.agent_pids(), site.in_upgrade_order()[-1]
+    # The running version has already read the configuration by then, so it is the new one that rejects it.
+    output = site.interrupted(
+        "cluster upgrade",
+        "Uploading",
+        lambda: last.write("/etc/nomadpy/wrong.hcl", "no_such_setting = 1"),
+        fails=True,
+    )
+    last.run("rm /etc/nomadpy/wrong.hcl")
+    assert "no_such_setting" in output
+    assert "No agent was restarted" in output
+    assert site.agent_pids() == pids
+
+
+def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
+    first, second, leader = site.in_upgrade_order()
+    second.run("touch /etc/incompatible")
+
+    def drop_during_the_restart():
+        wait(lambda: site.laptop.transcript.count("Restarting") > 1, "the second restart")
+        second.drop_connections()
+
+    with site.under_load():
+        output = site.interrupted("cluster upgrade", "Healthy", drop_during_the_restart, fails=True)
+    second.run("rm /etc/incompatible")
+    assert f"Rolled back to {site.first_version}" in output
+    assert second.journal().count("this version cannot run here") == 1
+    old = site.first_version
+    assert site.versions() == {first.name: NEXT, second.name: old, leader.name: old}
+
+
+def test_an_interrupted_upgrade_resumes_with_the_leader_last_and_no_failed_request(site):
+    def kill_cli():
+        for pid in site.laptop.pids("upgrade"):
+            psutil.Process(pid).kill()
+
+    leader = site.in_upgrade_order()[-1]
+    with site.under_load():
+        site.interrupted("cluster upgrade", "Restarting", kill_cli, fails=True)
+        output = site.nomadpy("cluster upgrade")
+    (restarted,) = re.findall(r"@([\d.]+)\S* Restarting", output)
+    assert restarted == leader.address
+    assert set(site.versions().values()) == {NEXT}
+    site.nomadpy("operator snapshot inspect " + re.search(r"\S+\.snap", output)[0])
+
+
+def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
+    alpha = site.hosts[0]
+    nodes = {node["Name"]: node["ID"] for node in site.get("nodes")}
+    site.laptop.write("volume.hcl", VOLUME % nodes["alpha"])
+    site.nomadpy("volume create ../volume.hcl")
+    alpha.run("cd /var/lib/nomadpy; echo kept >mine; cd host_volumes/*-*/ && echo precious >note")
+    assert "pass -yes" in site.nomadpy("cluster remove alpha", fails=True)
+
+    assert "Point the context" in site.nomadpy("cluster remove -yes alpha")
+    assert (
+        sorted(site.versions()) == sorted(n["Name"] for n in site.get("nodes")) == ["beta", "gamma"]
+    )
+    assert {row["Name"] for row in site.get("cluster/revocations")} == {"alpha"}
+    notes = [host.attempt("cat /var/lib/nomadpy/host_volumes/*/note").stdout for host in site.hosts]
+    assert "precious\n" in notes[1:]
+    assert not alpha.run("docker ps -q; pgrep -a 'haproxy|nomadpy'; ls /opt | grep nomadpy; true")
+    assert alpha.run("cat /var/lib/nomadpy/mine") == "kept\n"
+
+    # As a server without a client, it runs as an unprivileged user.
+    site.nomadpy(f"cluster add -server deploy@{alpha.address}")
+    assert site.versions()["alpha"] == NEXT
+    assert alpha.run("ps -o user= -p $(cat /run/service.pid)").strip() == "nomadpy"

@@ -1,0 +1,116 @@
+"""What the SSH commands check before they change a host."""
+
+import contextlib
+import os
+import re
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nomadpy._provisioning.ssh import Session, parse_destination
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster._remote import remove
+from tests.support.cli.faking import answering, run
+
+
+@pytest.fixture(autouse=True)
+def local_ssh(tmp_path, monkeypatch):
+    """Replace ssh with a script that runs the command here, as if it were root, with its lock file in `tmp_path`."""
+    scripts = {
+        "ssh": f'for last; do :; done; echo Welcome; sed -u "s#/run/nomadpy-setup#{tmp_path}/setup#" | sh -c "$last"',
+        "id": "echo 0",
+    }
+    for name, script in scripts.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+
+
+def test_the_host_code_runs_without_nomadpy_and_replays_a_repeated_request():
+    with contextlib.closing(Session("host", (), print)) as session:
+        request = {"id": "a", "operation": "install_packages", "arguments": {"names": []}}
+        assert session._exchange(request) == []
+        # Running it again would fail for the missing argument.
+        assert session._exchange(request | {"arguments": {}}) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("web-1", "web-1"),
+        ("me@corp@web.example", "me@corp@web.example"),
+        ("root@192.0.2.1:2222", "ssh://root@192.0.2.1:2222"),
+        ("root@[2001:db8::1]", "root@2001:db8::1"),
+        ("[2001:db8::1]:22", "ssh://[2001:db8::1]:22"),
+    ],
+)
+def test_destinations_are_converted_for_ssh(text, expected):
+    assert parse_destination(text) == parse_destination(expected) == expected
+
+
+@given(st.text("a1-@:[]. ;$\n", max_size=12))
+def test_a_destination_is_never_an_option_or_shell_syntax(text):
+    with contextlib.suppress(CliError):
+        assert not re.search(r"^-|[\s;$]", parse_destination(text))
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("init -dry-run -ssh=", "Invalid SSH destination"),
+        ("init -dry-run -tunnel", "-tunnel requires -ssh"),
+        ("init -dry-run -ssh a -restore b", "cannot be combined"),
+        ("init -dry-run -ssh a -acme-email ops", "must be an email address"),
+        ("add -node n a b", "applies to one host"),
+        ("upgrade -timeout soon", "must be a duration"),
+        ("upgrade -to=", "requires a version"),
+    ],
+)
+def test_invalid_arguments_are_rejected(capsys, monkeypatch, line, error):
+    with answering({}, monkeypatch):
+        status, _, stderr = run(capsys, "cluster", *line.split())
+    assert status == 1
+    assert error in stderr
+
+
+def test_the_laptop_side_imports_nothing_that_needs_linux():
+    script = """
+import sys
+for name in ("fcntl", "nomadpy.runtime.libc", "nomadpy.agent.agent", "nomadpy.daemon"):
+    sys.modules[name] = None
+import nomadpy.cli.commands.cluster.commands, nomadpy.cli.commands.up
+from nomadpy.cli.commands.cluster._remote import remove, setup, upgrade
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_removal_stops_if_the_remaining_servers_lack_a_quorum(monkeypatch):
+    servers = [{"ID": name, "Voter": True, "Healthy": name != "c"} for name in "abc"]
+    with answering({"GET /v1/operator/autopilot/health": {"Servers": servers}}, monkeypatch):
+        client = Client(Settings(os.environ["NOMAD_ADDR"]))
+        assert remove._server_plan(client, SimpleNamespace(ids=["c"]))
+        with pytest.raises(CliError, match="only 1 of the other 2 voters"):
+            remove._server_plan(client, SimpleNamespace(ids=["a"], agent={"name": "a"}))
+        client.close()
+
+
+@pytest.mark.parametrize(
+    ("static", "dynamic"),
+    [
+        ({"db": {"ID": "", "Path": "/db", "ReadOnly": False}}, []),
+        ({}, [{"Namespace": "n", "Name": "db"}]),
+    ],
+)
+def test_removal_strands_a_volume_only_on_request(monkeypatch, static, dynamic):
+    nodes = [{"ID": "a", "Status": "ready", "HostVolumes": static}]
+    with answering({"GET /v1/nodes": nodes, "GET /v1/volumes": dynamic}, monkeypatch):
+        client = Client(Settings(os.environ["NOMAD_ADDR"]))
+        with pytest.raises(CliError, match=r"strand these volumes: .*db"):
+            remove._node_plan(client, "a", leave_volumes=False)
+        assert "db" in remove._node_plan(client, "a", leave_volumes=True)[0]
+        client.close()
