@@ -115,7 +115,7 @@ class _Forwarder:
 
     def _find(self, client: Client) -> _Instance:
         rows = client.get(f"/v1/service/{escaped(self._name)}", doing="looking up the service")
-        registrations = {row["AllocID"]: row for row in rows or () if row["AllocID"]}
+        registrations = {row["AllocID"]: row for row in rows or () if row.get("AllocID")}
         allocs = [
             alloc
             for job_id in sorted({row["JobID"] for row in registrations.values()} or {self._name})
@@ -135,12 +135,12 @@ class _Forwarder:
         alloc = client.get(f"/v1/allocation/{alloc_id}", doing="reading the allocation")
         ports = alloc["AllocatedResources"]["Shared"].get("Ports") or []
         port = self._port or self._default_port(ports, registrations.get(alloc_id, {}))
-        numbers = {mapping["Label"]: mapping["To"] for mapping in ports}
+        numbers = {mapping["Label"]: mapping.get("To", 0) for mapping in ports}
         return _Instance(alloc_id, port, numbers.get(port, int(port) if port.isdigit() else 0))
 
     def _default_port(self, ports: list[_Row], registration: _Row) -> str:
         if number := registration.get("Port"):
-            return str(next((row["Label"] for row in ports if row["Value"] == number), number))
+            return str(next((row["Label"] for row in ports if row.get("Value") == number), number))
         if len(ports) == 1:
             return str(ports[0]["Label"])
         choices = ", ".join(row["Label"] for row in ports) or "the number that it listens on"
