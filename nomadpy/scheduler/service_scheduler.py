@@ -352,6 +352,7 @@ class _GroupPass:
             penalties=penalty_nodes(previous) if place.rescheduled and previous else (),
             preferred=_preferred_node(place),
             previous=previous,
+            index=index_of(place.name) if own else None,
         ) or self._preempt(cluster, placer, version, key)
         if choice is None:
             self._refuse(name, placer)

@@ -142,16 +142,17 @@ class GroupPlacer:
         penalties: Collection[str] = (),
         preferred: str = "",
         previous: Allocation | None = None,
+        index: int | None = None,
     ) -> Choice | None:
         """Return the best node that has capacity, or None.
 
         penalties: nodes to avoid if possible. preferred: a node to use if the allocation fits there at all.
-        previous: the allocation being replaced, whose sticky volumes it inherits. The caller must notify the
-        cluster when it places the choice.
+        previous: the allocation being replaced, whose sticky volumes it inherits. index: the one in its name.
+        The caller must notify the cluster when it places the choice.
         """
         if not self._sticky:
             return self._select(penalties, preferred)
-        for aim in self._claims.aims(self._group, previous):
+        for aim in self._claims.aims(self._group, previous, index):
             self.aim_at(aim)
             choice = self._select(penalties, preferred)
             if choice is not None:

@@ -21,6 +21,7 @@ from nomadpy.models.allocations.terminal_status import (
 )
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest, find_group
 from nomadpy.models.nodes.host_volume import (
+    MULTI_WRITER,
     READER_ONLY,
     READY,
     SINGLE_WRITER,
@@ -60,11 +61,12 @@ def keeps_data(group: TaskGroup) -> bool:
 class Aim(msgspec.Struct, frozen=True):
     """The acceptable volume IDs for each source in a sticky request; a missing entry allows any.
 
-    unclaimed: not claimed by any group.
+    unclaimed: not claimed by any group. excluded: the volumes of the group's other members.
     """
 
     allowed: dict[str, frozenset[str]] = {}
     unclaimed: bool = False
+    excluded: frozenset[str] = frozenset()
 
 
 class GroupClaims:
@@ -80,27 +82,41 @@ class GroupClaims:
         self._holder: dict[str, str] = {}
         self._name: dict[str, str] = {}
         self._namespace = job.namespace
-        self._placed: set[str] = set()
+        self._placed: dict[str, Allocation] = {}
         for claim in snapshot.volume_claims_by_job(job.namespace, job.id):
             if claim.task_group_name == group:
                 self._holder[claim.volume_id] = claim.alloc_id
                 self._name[claim.volume_id] = claim.volume_name
 
-    def aims(self, group: TaskGroup, previous: Allocation | None) -> list[Aim]:
-        """Return what the next allocation may have, the best first. previous: the allocation that it replaces."""
+    def aims(
+        self, group: TaskGroup, previous: Allocation | None, index: int | None = None
+    ) -> list[Aim]:
+        """Return what the next allocation may have, the best first. previous: the allocation that it replaces.
+
+        index: the one in its name, if known.
+        """
         allowed: dict[str, frozenset[str]] = {}
+        unshared = set()
         for request in host_requests(group):
-            if request.sticky:
-                ids = self._allowed(request.source, previous)
-                if ids:
-                    allowed[request.source] = ids
+            if not request.sticky:
+                continue
+            if ids := self._allowed(request.source, previous, index, group.count or 0):
+                allowed[request.source] = ids
+            elif not request.read_only and access_of(request) != MULTI_WRITER:
+                unshared.add(request.source)
+        # A canary has the index of the member that it will replace.
+        excluded = frozenset(
+            volume_id
+            for volume_id, name in self._name.items()
+            if name in unshared and self._member(volume_id) != index
+        )
         if allowed:
-            return [Aim(allowed)]
-        return [Aim(unclaimed=True), Aim()]
+            return [Aim(allowed, excluded=excluded)]
+        return [Aim(unclaimed=True), Aim(excluded=excluded)]
 
     def take(self, alloc: Allocation, group: TaskGroup, node: Node) -> None:
         """The allocation was placed."""
-        self._placed.add(alloc.id)
+        self._placed[alloc.id] = alloc
         for request in host_requests(group):
             there = (node.host_volumes or {}).get(request.source) if request.sticky else None
             if there is not None and there.id:
@@ -114,7 +130,9 @@ class GroupClaims:
         """Whether any group holds the volume."""
         return volume_id in self._holder or bool(self._snapshot.volume_claims_by_volume(volume_id))
 
-    def _allowed(self, source: str, previous: Allocation | None) -> frozenset[str]:
+    def _allowed(
+        self, source: str, previous: Allocation | None, index: int | None, count: int
+    ) -> frozenset[str]:
         mine = [volume_id for volume_id, name in self._name.items() if name == source]
         if previous is not None:
             held = [one for one in mine if self._holder[one] == previous.id]
@@ -122,7 +140,21 @@ class GroupClaims:
             held = held or [one for one in mine if self._node_of(one) == previous.node_id]
             if held:
                 return frozenset(held)
-        return frozenset(one for one in mine if self._is_free(self._holder[one]))
+        free = frozenset(volume_id for volume_id in mine if self._is_free(self._holder[volume_id]))
+        if index is None:
+            return free
+        members = {volume_id: self._member(volume_id) for volume_id in mine}
+        if own := frozenset(volume_id for volume_id in free if members[volume_id] == index):
+            return own
+        # A member that is stopped or lost comes back for its volume.
+        returning = set(range(count)) - {members[volume_id] for volume_id in members.keys() - free}
+        return frozenset(volume_id for volume_id in free if members[volume_id] not in returning)
+
+    def _member(self, volume_id: str) -> int:
+        """Return the index of the volume's last holder, or -1 if it has been garbage collected."""
+        alloc_id = self._holder[volume_id]
+        holder = self._placed.get(alloc_id) or self._snapshot.alloc(alloc_id)
+        return -1 if holder is None else index_of(holder.name)
 
     def _node_of(self, volume_id: str) -> str:
         volume = self._snapshot.host_volume(self._namespace, volume_id)
@@ -183,6 +215,10 @@ class VolumeRules:
         if allowed is not None and there.id not in allowed:
             held = ", ".join(sorted(allowed))
             return f'its volume "{source}" ({there.id}) is not the one that the group has claimed ({held})'
+        if there.id in self.aim.excluded:
+            return (
+                f'its volume "{source}" ({there.id}) is claimed by another allocation of the group'
+            )
         if self.aim.unclaimed and self._claims.is_claimed(there.id):
             return f'its volume "{source}" ({there.id}) is claimed by another group'
         return ""

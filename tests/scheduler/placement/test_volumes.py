@@ -17,7 +17,7 @@ from nomadpy.models.scheduling.what_if import RebalanceRequest
 from nomadpy.scheduler.explain.obstacles import explain_job
 from nomadpy.scheduler.explain.rebalance import rebalance
 from nomadpy.server.leader.plans.plan_applier import check_plan
-from nomadpy.state.tables import plan_results
+from nomadpy.state.tables import host_volumes, plan_results
 from tests.support.scheduler.scheduling_world import (
     NAMESPACE,
     SECOND,
@@ -320,6 +320,35 @@ def test_a_replacement_waits_when_the_node_of_its_volume_is_away() -> None:
     world.change_node(home, status="ready")
     world.run(job, "node-update")
     assert homes(world, job) == [home]
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_member_whose_volume_was_deleted_waits_for_a_new_one(is_stopped: bool) -> None:
+    world = world_of("n1", "n2")
+    job = user(count=2, sticky=True)
+    world.deploy(job)
+    first, second = sorted(world.live(job), key=lambda alloc: alloc.name)
+    world.change_node(first.node_id, status="down")
+    world.run(job, "node-update")
+    if is_stopped:
+        world.stop(job)
+        world.run(job)
+        world.report(second, status="complete")
+    with world.transaction() as tx:
+        host_volumes.delete(tx, NAMESPACE, [f"{first.node_id}-data"])
+    world.deploy(job)
+    assert {alloc.name: alloc.node_id for alloc in world.live(job)} == {second.name: second.node_id}
+    world.add_nodes(holder("n3", "data"))
+    world.add_volumes(volume("n3"))
+    world.run(job, "node-update")
+    assert homes(world, job) == [second.node_id, "n3"]
+
+
+def test_members_share_a_sticky_volume_if_they_request_multiple_writers() -> None:
+    world = world_of("n1")
+    job = user(count=2, sticky=True, access_mode="single-node-multi-writer")
+    world.deploy(job)
+    assert homes(world, job) == ["n1", "n1"]
 
 
 def test_first_placements_prefer_volumes_that_nobody_holds() -> None:
