@@ -98,7 +98,7 @@ class BlobStore:
 
     async def discard_partial(self, namespace: str, blob: Blob) -> None:
         """Make an incomplete blob start over."""
-        part = _partial_path(self._path(namespace, blob.digest), blob)
+        part = _partial_path(self.path(namespace, blob.digest), blob)
         async with self._locks.setdefault(part, asyncio.Lock()):
             self._partials.pop(part, None)
 
@@ -134,7 +134,7 @@ class BlobStore:
 
     async def collect(self, retained: Mapping[str, Iterable[str]]) -> None:
         """Remove the files that are neither retained nor recently used. Raises OSError."""
-        kept = {self._path(name, one) for name, digests in retained.items() for one in digests}
+        kept = {self.path(name, one) for name, digests in retained.items() for one in digests}
         for file in await self.files():
             path = file.with_name(file.name.partition(".")[0])
             idle_s = self._clock.monotonic() - self._used_s.get(path, self._started_s)
@@ -146,11 +146,12 @@ class BlobStore:
         self._used_s = {path: used_s for path, used_s in self._used_s.items() if used_s >= oldest_s}
 
     def _touch(self, namespace: str, blob: Blob) -> Path:
-        path = self._path(namespace, blob.digest)
+        path = self.path(namespace, blob.digest)
         self._used_s[path] = self._clock.monotonic()
         return path
 
-    def _path(self, namespace: str, digest: str) -> Path:
+    def path(self, namespace: str, digest: str) -> Path:
+        """Return where a complete blob is stored. Raises InvalidRequestError."""
         if not DIGEST.fullmatch(digest) or not namespace.replace("-", "a").isalnum():
             raise InvalidRequestError("invalid namespace or digest")
         return self.root / namespace / digest.removeprefix("sha256:")

@@ -11,12 +11,19 @@ import tarfile
 import weakref
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.images.blobs import BlobStore
-from nomadpy.models.calls.images import BlobRequest, ImageSources, NodeImagesRequest, SyncResult
+from nomadpy.models.calls.images import (
+    BlobRequest,
+    ImageBackupRequest,
+    ImageSources,
+    NodeImagesRequest,
+    SyncResult,
+)
 from nomadpy.models.images import Blob, BlobProgress, Image
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.dispatch import CallContext
@@ -30,6 +37,9 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
 )
+
+if TYPE_CHECKING:
+    from nomadpy.agent.images._backups import ImageBackups
 
 log = logs.get(__name__)
 
@@ -59,6 +69,8 @@ class NodeImages:
     ) -> None:
         """credentials: returns the node's ID and secret."""
         self.blobs = BlobStore(root, clock)
+        self.backups: Callable[[], ImageBackups | None] = lambda: None
+        """Returns None while the node has no backup repository."""
         self._caller = caller
         self._clock = clock
         self._credentials = credentials
@@ -73,6 +85,7 @@ class NodeImages:
         """Register this node's methods."""
         registry.register(images.WRITE_BLOB, self.write)
         registry.register(images.SYNC, lambda _, sources: self.sync(sources))
+        registry.register(images.BACK_UP, self._back_up)
         registry.register_stream(images.READ_BLOB, self.read)
 
     async def run(self) -> None:
@@ -131,6 +144,12 @@ class NodeImages:
                     break
             else:
                 missing.append(blob.digest)
+        if missing and sources.restore and (backups := self.backups()) is not None:
+            self._written.set()
+            restored = await backups.restore(image)
+            if not restored.problem:
+                return SyncResult(busy=True)
+            problem = f"{problem or 'no ready node has a copy'}, and {restored.problem}"
         if missing:
             return SyncResult(missing=missing, problem=problem or "no ready node has a copy")
         await self._check_layers(image)
@@ -144,13 +163,18 @@ class NodeImages:
         while True:
             request = self._request(alloc_id, reference)
             sources = await self._caller.call(images.LOCATE, request, timeout_s=CALL_TIMEOUT_S)
-            result = await self.sync(sources)
+            result = await self.sync(msgspec.structs.replace(sources, restore=True))
             if result.missing:
                 raise ConflictError(
                     f"{result.problem}; if its nodes are lost, push the image again"
                 )
             if not result.busy:
                 return self._tar(sources.image, tag)
+
+    async def _back_up(self, _: CallContext, request: ImageBackupRequest) -> SyncResult:
+        if (backups := self.backups()) is None:
+            return SyncResult(problem="the node has no backup repository")
+        return await backups.back_up(request)
 
     def _request(self, alloc_id: str = "", reference: str = "") -> NodeImagesRequest:
         node_id, secret_id = self._credentials()

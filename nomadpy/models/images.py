@@ -34,6 +34,8 @@ MAX_IMAGES = 500
 """Per namespace."""
 MAX_UPLOADS = 8
 """Unfinished uploads per namespace."""
+IMAGE_BACKUP_FORMAT = 11
+BACKUP_RENEWAL_NS = 7 * 86400 * 10**9
 DEFAULT_LIMIT_MB = 20 * 1024
 
 NAME = re.compile(r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*")
@@ -53,7 +55,8 @@ class Image(Wire, frozen=True, kw_only=True):
     """A row of the images table.
 
     nodes: those with a verified copy. upload_node: the one that is receiving an upload, or "". complete: an upload has
-    finished. unused_since: Unix nanoseconds, or 0 while a job version refers to the image.
+    finished. unused_since: Unix nanoseconds, or 0 while a job version refers to the image. backup_time: Unix nanoseconds;
+    it is unset until the first backup, which keeps the encoding of earlier log formats.
     """
 
     namespace: str
@@ -66,6 +69,7 @@ class Image(Wire, frozen=True, kw_only=True):
     unused_since: int = 0
     create_index: int = 0
     modify_index: int = 0
+    backup_time: int | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def digest(self) -> str:
@@ -97,6 +101,7 @@ class ImageStub(Wire, frozen=True, kw_only=True):
     jobs: list[str]
     push_time: int
     expiry_time: int
+    backup_time: int = 0
 
 
 class ImageManifest(Wire, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import TYPE_CHECKING, NoReturn, TypeVar
 
 import psutil
 
@@ -32,6 +32,10 @@ from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.runtime.fair_slots import FairSlots
+
+if TYPE_CHECKING:
+    from nomadpy.agent.images._backups import ImageBackups
+    from nomadpy.agent.images.blobs import BlobStore
 
 log = logs.get(__name__)
 
@@ -60,6 +64,7 @@ class BackupTasks:
         self._users = users
         self._publish = publish
         self._tasks: dict[str, tuple[str, asyncio.Task[VolumeTaskReply]]] = {}
+        self._images: ImageBackups | None = None
         self._slots = FairSlots(CONCURRENCY)
         self._group = asyncio.TaskGroup()
         self._ready = asyncio.Event()
@@ -121,6 +126,23 @@ class BackupTasks:
                 raise NotFoundError(f'the volume has no backup "{request.delete}"')
             await repository.delete([request.delete], wait_s=REPLY_WAIT_S)
         return VolumeBackupsReply(backups=[one for one in found if one.id != request.delete])
+
+    def for_images(self, blobs: BlobStore) -> ImageBackups | None:
+        """Return the backups of the node's pushed images, or None if it has no repository."""
+        if not (self._ready.is_set() and self._block.repository):
+            return None
+        if self._images is None:
+            from nomadpy.agent.images._backups import ImageBackups
+
+            # A namespace's name has no dot, so this is never a repository of volumes.
+            self._images = ImageBackups(
+                blobs,
+                self._group,
+                lambda namespace: Repository(
+                    self._block, self._cache_dir, f"{namespace}.images", ""
+                ),
+            )
+        return self._images
 
     async def _cancel(self, volume_id: str) -> None:
         if (entry := self._tasks.get(volume_id)) is not None:

@@ -61,10 +61,11 @@ def list_(call: Call) -> int:
             len(one["Nodes"]),
             ", ".join(one["Jobs"]),
             age(one["PushTime"]),
+            age(one["BackupTime"]) if one.get("BackupTime") else "never",
         ]
         for one in sorted(found, key=lambda one: (one["Namespace"], one["Name"], -one["PushTime"]))
     ]
-    header = "Name|Digest|Namespace|Size|Status|Copies|Jobs|Pushed"
+    header = "Name|Digest|Namespace|Size|Status|Copies|Jobs|Pushed|Backed Up"
     say(table(header, rows) if rows else "No images found")
     return 0
 

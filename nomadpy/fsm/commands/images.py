@@ -15,13 +15,14 @@ class ImagePush(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
 
 
 class ImageUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=108):
-    """Record which nodes have a copy, or since when the image is unused. Ignored if the image was deleted."""
+    """Record which nodes have a copy, since when the image is unused, or its backup. Ignored if the image was deleted."""
 
     key: ImageKey
     create_index: int
     added: str = ""
     removed: list[str] = []
     unused_since: int | None = None
+    backup_time: int = 0
 
 
 class ImageDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=109):

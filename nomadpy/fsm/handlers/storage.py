@@ -92,7 +92,13 @@ def apply_image_push(tx: Transaction, c: commands.ImagePush) -> None:
 
 def apply_image_update(tx: Transaction, c: commands.ImageUpdate) -> None:
     images.update(
-        tx, c.key, c.create_index, added=c.added, removed=c.removed, unused_since=c.unused_since
+        tx,
+        c.key,
+        c.create_index,
+        added=c.added,
+        removed=c.removed,
+        unused_since=c.unused_since,
+        backup_time=c.backup_time,
     )
 
 

@@ -38,11 +38,24 @@ class RetainedBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ImageSources(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Tells the node `node_id` where to fetch an image. peers: by blob digest, the nodes to try in order."""
+    """Tells the node `node_id` where to fetch an image. peers: by blob digest, the nodes to try in order.
+
+    restore: use the backup if no peer has a blob.
+    """
 
     node_id: str
     image: Image
     peers: dict[str, list[str]] = {}
+    restore: bool = False
+
+
+class ImageBackupRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """existing: the digests of the namespace's images, whose backups never expire. time: the leader's, in Unix nanoseconds."""
+
+    node_id: str
+    image: Image
+    existing: list[str]
+    time: int
 
 
 class SyncResult(Call, frozen=True, kw_only=True, omit_defaults=True):

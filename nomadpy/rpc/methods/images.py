@@ -53,3 +53,10 @@ SYNC = Method(
     where="node",
     roles=SERVERS,
 )
+BACK_UP = Method(
+    name="ClientImage.Backup",
+    request=images.ImageBackupRequest,
+    reply=images.SyncResult,
+    where="node",
+    roles=SERVERS,
+)

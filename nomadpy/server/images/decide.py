@@ -6,11 +6,14 @@ import hashlib
 from collections import Counter
 from collections.abc import Container, Iterator
 
+from msgspec.structs import replace
+
 from nomadpy.fsm.commands import ImageDelete, ImageUpdate
 from nomadpy.models.allocations.terminal_status import client_terminal
-from nomadpy.models.calls.images import ImageSources
-from nomadpy.models.images import Image, ImageKey, images_of
+from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
+from nomadpy.models.images import BACKUP_RENEWAL_NS, IMAGE_BACKUP_FORMAT, Image, ImageKey, images_of
 from nomadpy.models.nodes.node import CLUSTER_IMAGES, FEATURES_ATTRIBUTE, Node, pressure_of
+from nomadpy.server.host_volume_rules import backup_problem
 from nomadpy.server.job_admission.namespace_rules import allows
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import IMAGES
@@ -64,6 +67,14 @@ class NamespaceImages:
 
         return sorted(self.usable, key=rank)
 
+    def with_backups(self, image: Image, nodes: list[str], failed: Container[Copy]) -> list[str]:
+        """Return the given usable nodes that have a backup repository and no recent failure."""
+        return [
+            node
+            for node in nodes
+            if not backup_problem(self.usable[node]) and (image.key, node) not in failed
+        ]
+
     def sources(self, image: Image, node_id: str) -> ImageSources:
         """Return where a node can fetch each of an image's blobs."""
         own = ready_nodes(self._reads, image)
@@ -105,6 +116,24 @@ def decide(
             for node in nodes:
                 if (image.key, node) not in failed:
                     yield stored.sources(image, node)
+            if image.backup_time and not ready_nodes(reads, image):
+                for node in stored.with_backups(image, stored.targets(image), failed)[:1]:
+                    yield replace(stored.sources(image, node), restore=True)
+
+
+def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[ImageBackupRequest]:
+    """Yield a request for each image without a recent backup, except to the nodes where it recently failed."""
+    if reads.log_format() < IMAGE_BACKUP_FORMAT or all(map(backup_problem, reads.nodes())):
+        return
+    for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118
+        stored = NamespaceImages(reads, namespace)
+        existing = [image.digest for image in stored.images]
+        for image in stored.images:
+            if not image.backup_time or image.backup_time + BACKUP_RENEWAL_NS < now_ns:
+                for node in stored.with_backups(image, stored.copies(image), failed)[:1]:
+                    yield ImageBackupRequest(
+                        node_id=node, image=image, existing=existing, time=now_ns
+                    )
 
 
 def ready_nodes(reads: Reads, image: Image) -> list[str]:

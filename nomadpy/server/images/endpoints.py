@@ -231,4 +231,5 @@ def _stub(snapshot: Snapshot, image: Image, jobs: list[str]) -> ImageStub:
         jobs=jobs,
         push_time=image.push_time,
         expiry_time=image.unused_since + decide.UNUSED_NS if is_unused else 0,
+        backup_time=image.backup_time or 0,
     )

@@ -1,4 +1,4 @@
-"""The leader loop that replicates, verifies and collects images, as decide.py directs."""
+"""The leader loop that replicates, verifies, backs up and collects images, as decide.py directs."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 
 from nomadpy.fsm.commands import ImageUpdate
-from nomadpy.models.calls.images import ImageSources
+from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
-from nomadpy.server.images.decide import Copy, decide
+from nomadpy.server.images.decide import Copy, decide, due_backups
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
@@ -27,6 +27,7 @@ VERIFY_S = 600.0
 RETRY_S = 30.0
 SYNC_TIMEOUT_S = 60.0
 MAX_SYNCS = 8
+_BACKUP_RETRY_S = 300.0
 
 
 class ImageKeeper(Duty):
@@ -43,6 +44,8 @@ class ImageKeeper(Duty):
         # The values are expiry times on the monotonic clock.
         self._verified: dict[Copy, float] = {}
         self._failed: dict[Copy, float] = {}
+        self._failed_backups: dict[Copy, float] = {}
+        self._backing_up: set[str] = set()
 
     def changed(self, _: ChangeSet) -> None:
         """See Duty."""
@@ -70,6 +73,8 @@ class ImageKeeper(Duty):
         self._syncing.clear()
         self._verified.clear()
         self._failed.clear()
+        self._failed_backups.clear()
+        self._backing_up.clear()
 
     @counted
     async def _round(self, tasks: asyncio.TaskGroup) -> None:
@@ -85,6 +90,42 @@ class ImageKeeper(Duty):
             if copy not in self._syncing and len(self._syncing) < MAX_SYNCS:
                 self._syncing.add(copy)
                 tasks.create_task(self._sync(copy, step), name="image-sync")
+        self._failed_backups = {
+            copy: end_s for copy, end_s in self._failed_backups.items() if end_s > now_s
+        }
+        for request in due_backups(core.snapshot(), now_ns, self._failed_backups):
+            # One per namespace, so that two nodes do not initialize the same repository.
+            if request.image.namespace not in self._backing_up:
+                self._backing_up.add(request.image.namespace)
+                tasks.create_task(self._back_up(request), name="image-backup")
+
+    async def _back_up(self, request: ImageBackupRequest) -> None:
+        core, image = self._core, request.image
+        try:
+            while (
+                result := await self._caller.call(images.BACK_UP, request, timeout_s=SYNC_TIMEOUT_S)
+            ).busy:
+                pass
+            if not (problem := result.problem):
+                await core.propose(
+                    ImageUpdate(
+                        key=image.key, create_index=image.create_index, backup_time=request.time
+                    )
+                )
+        except NomadError as error:
+            problem = error.message
+        if problem:
+            log.warning(
+                "failed to back up image",
+                namespace=image.namespace,
+                image=image.name,
+                error=problem,
+            )
+            self._failed_backups[image.key, request.node_id] = (
+                core.clock.monotonic() + _BACKUP_RETRY_S
+            )
+        self._backing_up.discard(image.namespace)
+        self._wake.set()
 
     async def _sync(self, copy: Copy, sources: ImageSources) -> None:
         image, node_id = sources.image, sources.node_id

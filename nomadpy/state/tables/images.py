@@ -56,6 +56,7 @@ def update(
     added: str,
     removed: Collection[str],
     unused_since: int | None,
+    backup_time: int = 0,
 ) -> None:
     """Add and remove copies. The first copy completes the upload."""
     before = tx.rows(schema.IMAGES).get(key)
@@ -68,6 +69,7 @@ def update(
         upload_node="" if added else before.upload_node,
         complete=before.complete or bool(added),
         unused_since=before.unused_since if unused_since is None else unused_since,
+        backup_time=backup_time or before.backup_time,
         modify_index=tx.index,
     )
     tx.put(schema.IMAGES, key, row)
