@@ -13,6 +13,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
+from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S
 from nomadpy.server.endpoints.job_reads import truth
@@ -160,7 +161,7 @@ class VolumeOperationEndpoints:
     ) -> VolumePlan:
         volume = self._find(request)
         _recovery.check_recoverable(self._core.snapshot(), volume)
-        plan = self._plan(volume, request)
+        plan = self._recovery_target(volume, request)
         backups = await self._visible_backups(context, replace(volume, node_id=plan.node_id))
         # The node may have returned while the repository was read.
         snapshot, volume = self._core.snapshot(), self._find(request)
@@ -170,6 +171,22 @@ class VolumeOperationEndpoints:
             backup=_recovery.choose_backup(volume, backups, request.flags.get("backup", "")[:64]),
             writer_risk=_recovery.writer_risk(snapshot, volume),
         )
+
+    def _recovery_target(self, volume: HostVolume, request: calls.Read | calls.Write) -> VolumePlan:
+        """A requested node overrides the constraints, which may name the lost node and cannot be changed without it."""
+        node = self._core.snapshot().node(request.flags.get("node_id", ""))
+        if node and (constraint := failed_constraint(tuple(volume.constraints or ()), node)):
+            plan = self._plan(replace(volume, constraints=None), request)
+            warning = f"node {node.name} does not satisfy the volume's constraint {constraint}"
+            return replace(plan, warnings=[warning, *plan.warnings])
+        try:
+            return self._plan(volume, request)
+        except InvalidRequestError as error:
+            if node or not volume.constraints:
+                raise
+            raise InvalidRequestError(
+                f"{error.message}. To override the volume's constraints, choose a node with -node"
+            ) from error
 
     def _movable(self, request: calls.Read | calls.Write) -> HostVolume:
         volume = self._intact(request)

@@ -92,6 +92,10 @@ that later commands on this machine use the new cluster.""",
             "Clients reconnect and keep their tasks.",
             "file",
         ),
+        Flag(
+            "all-hosts-lost",
+            "With -restore, confirm that the clients are gone too. Their work is rescheduled without waiting for them.",
+        ),
         text(
             "backup-key",
             "The key file of an encrypted backup, for -restore, which also accepts s3:// URLs.",
@@ -132,7 +136,10 @@ def _init_this_host(call: Call) -> int:
     region, snapshot = call.options.text("region"), call.options.text("restore")
     with _explained("restoring the cluster" if snapshot else "creating the cluster"):
         source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
-        backup = Backup(source) if snapshot else None
+        hosts_lost = call.options.on("all-hosts-lost")
+        if hosts_lost and not snapshot:
+            raise UsageError("-all-hosts-lost requires -restore")
+        backup = Backup(source, hosts_lost=hosts_lost) if snapshot else None
         if backup is not None:
             region = region or backup.region
             if not backup.is_of_region(region):

@@ -77,6 +77,8 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
     _hand_over_authority(node, secret)
     if backup is not None:
         backup.upload(node.client(secret))
+        if backup.hosts_lost:
+            backup.declare_nodes_lost(node.client(secret))
     machine.first_start.unlink()
     if backup is None:
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
@@ -211,13 +213,34 @@ def _say_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
         )
     else:
         say(f'Log in with the restored token "{backup.admin_token.name}":  . {machine.admin_file}')
+        if backup.hosts_lost:
+            _say_how_to_rebuild(node, backup, backup.admin_token.secret_id)
+            return
     say("Clients reconnect within a minute and keep their tasks:  nomadpy node status")
+    say("For each node whose host is gone:  nomadpy node lost NODE")
     if split_host_port(node.address)[0] not in backup.server_hosts:
         say(
             "This server has a new address. If a client does not reconnect, run `nomadpy cluster token create`\n"
             "here, and the command that it prints on that client."
         )
     say("To add a server:  nomadpy cluster token create -server")
+
+
+def _say_how_to_rebuild(node: Member, backup: Backup, secret: str) -> None:
+    bodies: list[dict[str, object]] = [{"Role": "client"}]
+    if len(backup.server_hosts) > 1:
+        bodies.insert(0, {"Role": "server", "Uses": len(backup.server_hosts) - 1})
+    for body in bodies:
+        token = node.client(secret).put(
+            "/v1/cluster/join-token", body, doing="creating a join token"
+        )
+        flags = "-server -client " if body["Role"] == "server" and node.machine.client else ""
+        say(
+            f"\nOn each new {body['Role']}, run this within an hour:\n\n"
+            f"    nomadpy cluster join {flags}{token['Token']}"
+        )
+    if backup.has_volumes:
+        say("\nThen restore the host volumes:\n\n    nomadpy volume recover -all -force")
 
 
 def _resume(node: Member, *, requested: Machine, as_service: bool) -> None:

@@ -7,6 +7,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.operator.snapshot import UPLOAD_S
 from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
 from nomadpy.cli.commands.restore_warnings import new_cluster_warning
+from nomadpy.cli.core.output import say, warn
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
@@ -21,8 +22,8 @@ class Backup:
     admin_token: the oldest management token that never expires, or None. server_hosts: the addresses of the lost servers.
     """
 
-    def __init__(self, source: SnapshotSource) -> None:
-        """Raises CliError if the snapshot cannot restore a cluster."""
+    def __init__(self, source: SnapshotSource, *, hosts_lost: bool = False) -> None:
+        """Raises CliError if the snapshot cannot restore a cluster. hosts_lost: none of its clients will reconnect."""
         with source.open() as file:
             contents = source.check(file)
             self._data = file.read()
@@ -40,6 +41,9 @@ class Backup:
             )
         self._authority = authority
         self._root_keys = list(state.root_keys())
+        self.hosts_lost = hosts_lost
+        self.has_volumes = any(True for _ in state.host_volumes())
+        self._nodes = {node.id: node.name for node in state.nodes() if node.status != "down"}
         self.created = contents.meta.created
         self.revocation_warning = new_cluster_warning(state, self.created)
         self._saved_by = contents.meta.by
@@ -74,3 +78,13 @@ class Backup:
         answer = uploader.raw("PUT", "/v1/operator/snapshot", data=self._data, headers=headers)
         if answer.status != 200:
             raise uploader.failed(answer, "restoring the snapshot")
+
+    def declare_nodes_lost(self, client: Client) -> None:
+        """Mark the snapshot's nodes as down. The servers reject this for a node that is connected."""
+        for node_id, name in self._nodes.items():
+            try:
+                client.put(f"/v1/node/{node_id}/lost", None, doing=f"marking node {name} as lost")
+            except CliError as error:
+                warn(f"{error}\nIf its host is gone, run `nomadpy node lost {node_id[:8]}`.")
+            else:
+                say(f"Marked node {name} as lost.")

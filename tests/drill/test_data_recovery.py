@@ -1,0 +1,119 @@
+"""PostgreSQL and its pushed images go through the manual's runbooks for a drain, a lost host and the loss of all hosts."""
+
+import json
+import re
+import shutil
+import time
+
+import pytest
+
+from tests.support.docs.doc_blocks import ROOT
+from tests.support.docs.doc_steps import Step
+from tests.support.drill.drill_cluster import LOG_IN
+from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
+from tests.support.drill.production_checks import writers
+from tests.support.drill.production_hosts import DockerHost
+from tests.support.drill.production_image import import_base_image
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+SETTINGS = """client {{
+  volume_backups {{
+    repository    = "{0}"
+    password_file = "{0}/password"
+  }}
+}}
+"""
+PSQL = "docker exec $(docker ps -qf name=^db-) psql -qtA -U postgres -c"
+
+
+def nomadpy(host, arguments):
+    return type_in(host, Step("drill", f"nomadpy {arguments}"))
+
+
+def query(host, arguments):
+    return json.loads(host.run(f". /etc/nomadpy/admin.env; nomadpy {arguments} -json"))
+
+
+def sql(host, statement):
+    wait(lambda: not host.attempt(f"{PSQL} 'select 1'").returncode, f"PostgreSQL on {host.name}")
+    return host.run(f"{PSQL} '{statement}'").split()
+
+
+def deploy_database(host):
+    import_base_image(host)
+    shutil.copytree(ROOT / "tests/drill/application", host.home, dirs_exist_ok=True)
+    compose = host.home / "compose.yaml"
+    text = re.sub(r"(?s)    deploy:.*?(?=\nvolumes:)", "", compose.read_text())
+    compose.write_text(text)
+    for name in ("db_password.txt", "web_password.txt"):
+        (host.home / name).write_text("password")
+    nomadpy(host, "network enable -allow-unencrypted")
+    nomadpy(host, "up")
+
+
+def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site, tmp_path):
+    add_host = site._new_lan()
+    (tmp_path / "password").write_text("password")
+
+    def new_host(name):
+        host = add_host(name, site.current, DockerHost)
+        host.start_services()
+        host.write("/etc/nomadpy/backups.hcl", SETTINGS.format(tmp_path))
+        return host
+
+    first, second = new_host("first"), new_host("second")
+    join = printed_join_command(nomadpy(first, "cluster init"))
+    type_in(first, LOG_IN)
+    deploy_database(first)
+    type_in(second, join)
+    sql(first, "create table drill as select 1 as n")
+    nodes = {node["Name"]: node["ID"] for node in query(first, "node status")}
+    wait(lambda: "restic" in nomadpy(first, f"node status -verbose {nodes['second']}"), "restic")
+
+    drain = Section("volume-backups", "Move a volume").inline(
+        "nomadpy node drain -enable -move-volumes NODE"
+    )
+    assert "Warning" not in type_in(first, drain, examples={"NODE": nodes["first"]})
+    nomadpy(first, "node eligibility -enable -self")
+    sql(second, "insert into drill values (2)")
+    nomadpy(first, "volume backup create ledger-data")
+    sql(second, "insert into drill values (3)")
+
+    second.power_off()
+    lost, recover = Section("volume-backups", "Recover from a lost host").steps
+    examples = {"database": "ledger-data", "4beac7ec": nodes["second"], "-force": "-force -yes"}
+    type_in(first, lost, examples=examples)
+    refused = first.attempt(". /etc/nomadpy/admin.env; nomadpy volume recover -yes ledger-data")
+    assert (refused.returncode, "may still be running" in refused.stdout) == (1, True)
+    type_in(first, recover, examples=examples)
+    assert sql(first, "select n from drill") == ["1", "2"]
+    assert "Nothing was changed" in nomadpy(first, "volume recover ledger-data")
+
+    second.boot()
+    (copy,) = wait(lambda: query(first, "volume copy list"), "the old copy to be set aside")
+    nomadpy(first, "volume copy list")
+    assert second.path(f"{copy['HostPath']}/data/PG_VERSION").exists()
+    assert not writers(second.processes(), "ledger-data")
+    nomadpy(first, f"volume copy delete -yes {copy['ID'][:8]}")
+    assert not second.path(copy["HostPath"]).exists()
+
+    sql(first, "insert into drill values (4)")
+    nomadpy(first, "volume backup create ledger-data")
+    wait(lambda: all(row["BackupTime"] for row in query(first, "image list")), "image backups")
+    nomadpy(first, "operator snapshot save backup.snap")
+    first.power_off()
+    second.power_off()
+    third, fourth = new_host("third"), new_host("fourth")
+    shutil.copy(first.home / "backup.snap", third.home)
+    started = time.monotonic()
+    restore, _, log_in, recover_all = Section("recovery", "All hosts lost").steps
+    type_in(fourth, printed_join_command(type_in(third, restore)))
+    type_in(third, log_in, recover_all, examples=examples)
+    (host,) = wait(
+        lambda: [host for host in (third, fourth) if writers(host.processes(), "ledger-data")],
+        "the database to start",
+    )
+    assert sql(host, "select n from drill") == ["1", "2", "4"]
+    print(f"Restored the cluster and the database in {time.monotonic() - started:.0f}s")
+    wait(lambda: all(len(row["Nodes"]) == 2 for row in query(third, "image list")), "image copies")
