@@ -207,8 +207,7 @@ class Agent:
             entropy=entropy,
         )
         self.images = NodeImages(caller, Path(config.data_dir) / "images", clock, self.credentials)
-        if self._backups is not None:
-            self.images.backups = partial(self._backups.for_images, self.images.blobs)
+        self.images.backups = partial(self._backups.for_images, self.images.blobs)
         self.devices = devices or Devices()
         signed = credentials or ServerCredentials(
             caller,

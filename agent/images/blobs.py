@@ -134,7 +134,7 @@ class BlobStore:
 
     async def collect(self, retained: Mapping[str, Iterable[str]]) -> None:
         """Remove the files that are neither retained nor recently used. Raises OSError."""
-        kept = {self.path(name, one) for name, digests in retained.items() for one in digests}
+        kept = {self.path(name, digest) for name, digests in retained.items() for digest in digests}
         for file in await self.files():
             path = file.with_name(file.name.partition(".")[0])
             idle_s = self._clock.monotonic() - self._used_s.get(path, self._started_s)

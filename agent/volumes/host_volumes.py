@@ -431,9 +431,9 @@ class HostVolumes:
 
     async def _delete_copy(self, copy_id: str, record: VolumeRecord) -> None:
         if record.plugin_id:
-            for other in (*self._records.values(), *self._static.values()):
+            for name, other in {**self._static, **self.offered()}.items():
                 if is_within(other.path, record.path):
-                    raise VolumeInUseError(f"the copy is in use as volume {other.name!r}")
+                    raise VolumeInUseError(f"the copy is in use as volume {name!r}")
             await self._plugin(record.plugin_id).delete(record, self._node_id())
         await self._state.delete_volume(record.id)
         del self._copies.records[copy_id]

@@ -24,14 +24,14 @@ LONG = ("vault.md", "web-app.md")
 # Only what runs all tests, these included, or needs files outside the repository.
 NOT_RUN = {
     "docs/how-to/compose.md": 2,
-    "docs/how-to/volume-backups.md": 1,
+    "docs/how-to/volume-backups.md": 2,
     "README.md": 2,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,
     "docs/how-to/data-jobs.md": 2,
     "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/install.md": 6,
-    "docs/how-to/recovery.md": 2,
+    "docs/how-to/recovery.md": 3,
     "docs/how-to/ui.md": 1,
     "docs/how-to/upgrade.md": 2,
 }

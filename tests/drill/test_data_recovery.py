@@ -1,5 +1,6 @@
 """PostgreSQL and its pushed images go through the manual's runbooks for a drain, a lost host and the loss of all hosts."""
 
+import contextlib
 import json
 import re
 import shutil
@@ -10,21 +11,16 @@ import pytest
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.docs.doc_steps import Step
 from tests.support.drill.drill_cluster import LOG_IN
+from tests.support.drill.drill_hosts import GATEWAY
 from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
 from tests.support.drill.production_checks import writers
 from tests.support.drill.production_hosts import DockerHost
 from tests.support.drill.production_image import import_base_image
+from tests.support.s3_servers import s3_server
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
-SETTINGS = """client {{
-  volume_backups {{
-    repository    = "{0}"
-    password_file = "{0}/password"
-  }}
-}}
-"""
-PSQL = "docker exec $(docker ps -qf name=^db-) psql -qtA -U postgres -c"
+PSQL = "docker exec -e PGPASSWORD=password $(docker ps -qf 'name=db-[-0-9a-f]*$') psql -qtA -h 127.0.0.1 -U postgres -c"
 
 
 def nomadpy(host, arguments):
@@ -40,6 +36,14 @@ def sql(host, statement):
     return host.run(f"{PSQL} '{statement}'").split()
 
 
+def configure_backups(host, s3):
+    s3.client.create_bucket(Bucket="backups")
+    settings = [f"repository=s3:{s3.endpoint}/backups", "password=example-password"]
+    credentials = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+    settings += [f"environment.{name}={s3.environment[name]}" for name in credentials]
+    nomadpy(host, "cluster set " + " ".join(f"volume_backups.{pair}" for pair in settings))
+
+
 def deploy_database(host):
     import_base_image(host)
     shutil.copytree(ROOT / "tests/drill/application", host.home, dirs_exist_ok=True)
@@ -52,24 +56,25 @@ def deploy_database(host):
     nomadpy(host, "up")
 
 
-def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site, tmp_path):
+def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site, request):
     add_host = site._new_lan()
-    (tmp_path / "password").write_text("password")
+    stack = contextlib.ExitStack()
+    request.addfinalizer(stack.close)
+    s3 = stack.enter_context(s3_server(host=GATEWAY))
 
     def new_host(name):
         host = add_host(name, site.current, DockerHost)
         host.start_services()
-        host.write("/etc/nomadpy/backups.hcl", SETTINGS.format(tmp_path))
         return host
 
     first, second = new_host("first"), new_host("second")
     join = printed_join_command(nomadpy(first, "cluster init"))
     type_in(first, LOG_IN)
+    configure_backups(first, s3)
     deploy_database(first)
     type_in(second, join)
     sql(first, "create table drill as select 1 as n")
     nodes = {node["Name"]: node["ID"] for node in query(first, "node status")}
-    wait(lambda: "restic" in nomadpy(first, f"node status -verbose {nodes['second']}"), "restic")
 
     drain = Section("volume-backups", "Move a volume").inline(
         "nomadpy node drain -enable -move-volumes NODE"

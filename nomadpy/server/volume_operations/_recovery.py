@@ -9,6 +9,7 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundE
 from nomadpy.server.fencing.rules import fence_of
 from nomadpy.server.host_volume_rules import check_idle
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import LEASES
 from nomadpy.state.tables.host_volumes import in_use, is_reachable, users_of, uses
 
 
@@ -57,8 +58,13 @@ def writer_risk(snapshot: Snapshot, volume: HostVolume) -> str:
         )
         if fence.state == "unfenced":
             return risk
-        if fence.state == "leased":
-            return f"{risk} until it is lost and its lease expires (up to {fence.wait_s:.0f}s)"
+        # An expired lease suffices: a node that reconnects to acquire it again also cancels the recovery.
+        if (
+            (lease := snapshot.rows(LEASES).get(alloc.id))
+            and fence.state == "leased"
+            and not lease.expired
+        ):
+            return f"{risk} until its lease expires (up to {fence.wait_s:.0f}s)"
     return ""
 
 

@@ -7,13 +7,16 @@ import contextlib
 import hashlib
 import io
 import json
+import os
 import tarfile
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from nomadpy.agent.images import blobs
 from nomadpy.agent.images import node as node_images
+from nomadpy.agent.images._backups import ImageBackups
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace, Places
@@ -21,6 +24,7 @@ from nomadpy.models.calls.images import ImageChunk, ImagePushRequest
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.images import MAX_UPLOADS, PREFIX, Blob, ImageManifest
 from nomadpy.models.nodes.node import NodePool
+from nomadpy.models.nodes.volume_backup import RESTIC_ATTRIBUTE, VolumeBackup
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import images, jobs, namespaces, node_pools
 from nomadpy.runtime.errors import (
@@ -347,3 +351,61 @@ async def test_a_mounted_image_must_exist_and_is_kept_like_a_tasks_own(tmp_path)
         await cluster.call(jobs.REGISTER, calls.JobWrite(job=spec))
         await asyncio.sleep(UNUSED_S + 60)
         assert cluster.files() == set(files.data.values())
+
+
+class Snapshots:
+    """A restic repository in memory. tests/drill/test_data_recovery.py uses the real one."""
+
+    def __init__(self, *earlier: VolumeBackup) -> None:
+        self.files = {backup: {} for backup in earlier}
+
+    async def backups(self):
+        return list(self.files)
+
+    ensure = backups
+
+    async def back_up(self, path, digest, reason):
+        backup = VolumeBackup(id=digest, time=0, volume_id=digest, reason=reason)
+        self.files[backup] = {name: Path(path, name).read_bytes() for name in os.listdir(path)}
+
+    async def delete(self, ids):
+        self.files = {backup: data for backup, data in self.files.items() if backup.id not in ids}
+
+    async def restore(self, backup_id, target):
+        (files,) = (files for backup, files in self.files.items() if backup.id == backup_id)
+        (target / "blobs").mkdir()
+        for name, data in files.items():
+            (target / "blobs" / name).write_bytes(data)
+
+
+async def test_an_image_is_restored_from_its_backup_after_all_of_its_nodes_are_lost(tmp_path):
+    async with (
+        running() as world,
+        asyncio.TaskGroup() as group,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        site, image = Cluster(world, tmp_path), Built(BASE)
+        now_ns = world.leader.server.core.clock.now_ns()
+        repository = Snapshots(
+            *(
+                VolumeBackup(id=name, time=now_ns - days * 86400 * 10**9, volume_id=name, reason="")
+                for name, days in (("expired", 38), ("recent", 36))
+            )
+        )
+
+        async def add_node(name):
+            await site.add_node(name, stack)
+            node = list(site.nodes.values())[-1]
+            backups = ImageBackups(site.stores[node.id].blobs, group, lambda _: repository)
+            site.stores[node.id].backups = lambda: backups
+            await node.register(attributes={**node.node.attributes, RESTIC_ATTRIBUTE: "1"})
+            return node.id
+
+        old = await add_node("n0")
+        await site.push(image)
+        await world.until(lambda: site.row(image).backup_time, "the backup")
+        assert [backup.id for backup in repository.files] == ["recent", site.row(image).digest]
+        await site.lose(old)
+        new = await add_node("n1")
+        await world.until(lambda: new in site.row(image).nodes, "the restore")
+        assert site.files(new) == set(image.data.values())

@@ -2,10 +2,11 @@
 
 import pytest
 
+from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.rpc.methods import host_volumes
-from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.errors import IndefiniteError, NomadError
 from nomadpy.server.volume_operations._recovery import choose_backup
 from nomadpy.server.volume_operations._targets import choose_target
 from nomadpy.state.tables import host_volumes as table
@@ -113,3 +114,33 @@ def test_the_backup_of_another_volume_with_the_same_name_is_used_only_on_request
     assert choose_backup(volume, [own, other], "b") == other
     with pytest.raises(NomadError, match="has no backups"):
         choose_backup(volume, [other], "")
+
+
+async def test_a_requested_node_overrides_a_constraint_that_names_the_lost_node():
+    async with storage() as s:
+        await s.create(constraints=[Constraint(l_target="${node.unique.name}", r_target="n0")])
+        await s.start(host_volumes.BACK_UP)
+        await s.until(lambda: not s.volume.is_busy)
+        await s.nodes[0].node.heartbeat("down")
+        assert len(await s.world.get(host_volumes.LIST_BACKUPS, s.volume.id)) == 1
+        with pytest.raises(NomadError, match="choose a node with -node"):
+            await s.start(host_volumes.RECOVER, force="true")
+        await s.start(host_volumes.RECOVER, force="true", node_id=s.nodes[1].node.id)
+        await s.until(lambda: s.volume.state == "ready")
+        assert s.volume.node_id == s.nodes[1].node.id
+
+
+async def test_a_force_deleted_volume_is_set_aside_and_frees_its_name(monkeypatch):
+    async def unreachable(*_):
+        raise IndefiniteError("no route to the node")
+
+    monkeypatch.setattr("nomadpy.server.endpoints.host_volumes.delete_on_node", unreachable)
+    async with storage() as s:
+        holder = s.nodes[0]
+        await s.create(node_id=holder.node.id)
+        await holder.node.heartbeat("down")
+        await s.start(host_volumes.DELETE, force="true")
+        await holder.node.register()
+        await s.until(lambda: not holder.reported)
+        await s.create(node_id=holder.node.id)
+        assert (len(holder.copies), s.volume.state) == (1, "ready")

@@ -42,7 +42,7 @@ _READY_S = 120
 def create_cluster(call: Call) -> None:
     """Create a cluster on a host, and save a context for it."""
     options = call.options
-    for flag in ("restore", "backup-key", "no-service"):
+    for flag in ("restore", "all-hosts-lost", "backup-key", "no-service"):
         if options.given.get(flag):
             raise UsageError(f"-{flag} cannot be combined with -ssh. Run the command on the host")
     if name := options.text("context"):
