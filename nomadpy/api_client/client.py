@@ -69,7 +69,12 @@ class Client:
         self._answer_s = answer_s
         if "://" not in settings.address:
             self.settings = settings._replace(address=f"http://{settings.address}")
-        self._parts = urlsplit(self.settings.address)
+        try:
+            self._parts = urlsplit(self.settings.address)
+        except ValueError as cause:
+            raise CliError(
+                f"Invalid address {settings.address}: {cause}.\nCheck -address or NOMAD_ADDR."
+            ) from cause
         if self._parts.scheme not in ("http", "https", "unix"):
             raise CliError(
                 f"Invalid address {settings.address}: it must start with http://, https://, or unix://.\n"

@@ -112,7 +112,8 @@ def lines_with_words(*, all_of_them: bool) -> list[tuple[str, ...]]:
         lines += [
             (*name.split(), f"-{flag.name}={word}", *["ab"] * needed)
             for flag in command.flags
-            if flag.kind in ("text", "many") and flag.name != "batch-wait"
+            # An -address would send the request somewhere other than the test's agent.
+            if flag.kind in ("text", "many") and flag.name not in ("batch-wait", "address")
             for word in ("\u00e9=\x1b[2J", "binary")
         ]
     return lines

@@ -138,3 +138,7 @@ def test_an_unset_ci_variable_does_not_select_production(capsys, monkeypatch, li
     with answering(ROUTES, monkeypatch) as agent:
         assert "requires a" in run(capsys, *line.split())[2]
     assert not agent.asked
+
+
+def test_a_malformed_address_is_reported(capsys):
+    assert run(capsys, "context", "save", "-address=[", "a")[2].startswith("Invalid address [")
