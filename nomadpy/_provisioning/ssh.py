@@ -110,7 +110,7 @@ class Session:
         return match[1] if match else self.destination.rpartition("@")[2]
 
     def close(self) -> None:
-        """Disconnect for good. The host finishes an operation that is in progress."""
+        """Disconnect permanently. The host finishes an operation that is in progress."""
         self._is_closed = True
         if process := self._process:
             process.terminate()

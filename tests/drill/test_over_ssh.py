@@ -49,10 +49,12 @@ capability {
   access_mode = "single-node-writer"
   attachment_mode = "file-system"
 }"""
-CRASH = """
+FAULTS = """
 import os, sys
 if "agent" in sys.argv and os.path.exists("/etc/incompatible"):
     sys.exit("this version cannot run here")
+if "agent" in sys.argv and os.path.exists("/etc/mislabeled"):
+    __version__ = "98.0.0"
 """
 
 
@@ -62,7 +64,7 @@ class Site:
         self.tls = acme.trusting_context()
 
     def nomadpy(self, arguments, **options):
-        return self.laptop.type_in(f"nomadpy {arguments}", **options)
+        return self.laptop.type_in(f"echo $$ >../cli.pid; exec nomadpy {arguments}", **options)
 
     def get(self, path):
         return json.loads(
@@ -208,8 +210,8 @@ def test_an_invalid_configuration_stops_the_upgrade_before_any_restart(site):
     (packages,) = site.laptop.path("/opt/nomadpy/lib").glob("*/site-packages")
     (metadata,) = packages.glob("nomadpy-*.dist-info/METADATA")
     metadata.write_text(metadata.read_text().replace(site.first_version, NEXT))
-    with (packages / "nomadpy/daemon/process.py").open("a") as source:
-        source.write(CRASH)
+    with (packages / "nomadpy/__init__.py").open("a") as source:
+        source.write(FAULTS)
     pids, last = site.agent_pids(), site.in_upgrade_order()[-1]
     # The running version has already read the configuration by then, so it is the new one that rejects it.
     output = site.interrupted(
@@ -224,6 +226,16 @@ def test_an_invalid_configuration_stops_the_upgrade_before_any_restart(site):
     assert site.agent_pids() == pids
 
 
+def test_a_host_that_starts_but_fails_the_clusters_check_is_rolled_back(site):
+    host = site.in_upgrade_order()[0]
+    host.run("touch /etc/mislabeled")
+    with site.under_load():
+        output = site.nomadpy(f"cluster upgrade -timeout 40s {host.name}", fails=True)
+    host.run("rm /etc/mislabeled")
+    assert "failed its health check" in output
+    assert set(site.versions().values()) == {site.first_version}
+
+
 def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
     first, second, leader = site.in_upgrade_order()
     second.run("touch /etc/incompatible")
@@ -236,6 +248,7 @@ def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
         output = site.interrupted("cluster upgrade", "Healthy", drop_during_the_restart, fails=True)
     second.run("rm /etc/incompatible")
     assert f"Rolled back to {site.first_version}" in output
+    assert "Error starting the agent" in output
     assert second.journal().count("this version cannot run here") == 1
     old = site.first_version
     assert site.versions() == {first.name: NEXT, second.name: old, leader.name: old}
@@ -243,8 +256,7 @@ def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
 
 def test_an_interrupted_upgrade_resumes_with_the_leader_last_and_no_failed_request(site):
     def kill_cli():
-        for pid in site.laptop.pids("upgrade"):
-            psutil.Process(pid).kill()
+        site.laptop.run("kill -KILL $(cat cli.pid)")
 
     leader = site.in_upgrade_order()[-1]
     with site.under_load():

@@ -114,6 +114,10 @@ def test_init_and_up_take_a_fresh_server_to_https(tmp_path):
         pids = "systemctl show -P MainPID nomadpy docker; pgrep httpd"
         before = guest.run(pids)
         assert "Install" not in laptop.nomadpy(*init)
+        local = guest.run(
+            "dpkg --purge restic; nomadpy cluster init -install-packages; which restic"
+        )
+        assert "Install packages: restic\n" in local
         assert guest.run(pids) == before
 
 

@@ -54,10 +54,9 @@ def activate(report: Report, environment: str, agent: dict[str, Any], timeout_s:
         _restart(report, Path(environment), agent, timeout_s)
     except HostError as error:
         journal = attempt("journalctl", "-u", "nomadpy", "-n", "15", "-o", "cat", "-q").stdout
-        report(f"{error}\n{journal}".strip())
-        raise HostError(
-            f"The new version did not become healthy. {roll_back(report, agent, timeout_s)}"
-        ) from error
+        report("The new version did not become healthy. Rolling back")
+        outcome = roll_back(report, agent, timeout_s)
+        raise HostError(f"{error}\n{journal}{outcome}") from error
 
 
 def confirm(report: Report) -> None:
