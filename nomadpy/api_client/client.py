@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import http.client
 import json
+import selectors
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -144,6 +145,8 @@ class Client:
         """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
         if self.settings.context and _is_write(method, path):
             _announce(self.settings.context)
+        if self._connection is not None and _was_closed(self._connection):
+            self.close()
         fresh = self._connection is None
         try:
             response = self._send(method, path, data, query, headers)
@@ -404,6 +407,15 @@ class _UnixConnection(http.client.HTTPConnection):
 def escaped(name: str) -> str:
     """Escape a name as a single path segment, so that proxies do not interpret slashes or `..`."""
     return name.replace(".", "%2E") if name.strip(".") == "" else quote(name, safe="")
+
+
+def _was_closed(connection: http.client.HTTPConnection) -> bool:
+    """Return whether the agent has closed an idle connection, which is the only reason for it to be readable."""
+    if connection.sock is None:
+        return False
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection.sock, selectors.EVENT_READ)
+        return bool(selector.select(0))
 
 
 def _is_write(method: str, path: str) -> bool:

@@ -189,7 +189,6 @@ def _evacuate(call: Call, client: Client, node_id: str) -> None:
 
 def _revoke(client: Client, host: Host, roles: Sequence[Member]) -> None:
     step_down(client, host)
-    client.close()  # The agent closes idle connections, and writes are not retried.
     # This covers both roles. The leader checks the quorum again, and removes a server from Raft first.
     client.put("/v1/cluster/revoke", {"Node": roles[0].id}, doing="revoking the host")
     host.report("Left the cluster")

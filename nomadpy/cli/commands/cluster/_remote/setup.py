@@ -191,12 +191,10 @@ def _enroll(host: Host, environment: str, arguments: list[str]) -> None:
 
 def _join(client: Client, host: Host, environment: str, role: str, flags: list[str]) -> None:
     request = {"Role": role, "TTL": _TOKEN_TTL_NS, "Uses": 1}
-    client.close()  # The agent closes idle connections, and writes are not retried.
     token = client.put("/v1/cluster/join-token", request, doing="creating a join token")
     try:
         _enroll(host, environment, ["cluster", "join", *flags, token["Token"]])
     finally:
-        client.close()
         try:
             client.delete(f"/v1/cluster/join-token/{token['ID']}")
         except CliError:
