@@ -200,8 +200,10 @@ def test_three_commands_lead_to_https_despite_a_dropped_connection(site):
 def test_reruns_restart_nothing(site):
     alpha, beta, _ = site.hosts
     pids = site.agent_pids()
+    alpha.run("echo '# Edited' >>/etc/systemd/system/nomadpy.service")
     assert 'context "alpha"' in site.nomadpy(f"cluster init -ssh root@{alpha.address} -tunnel")
     site.nomadpy(f"cluster add -server -client root@{beta.address}")
+    alpha.run("grep Edited /etc/systemd/system/nomadpy.service")
     assert "already on" in site.nomadpy("cluster upgrade")
     assert site.agent_pids() == pids
 
@@ -276,7 +278,12 @@ def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
     alpha.run("cd /var/lib/nomadpy; echo kept >mine; cd host_volumes/*-*/ && echo precious >note")
     assert "pass -yes" in site.nomadpy("cluster remove alpha", fails=True)
 
-    assert "Point the context" in site.nomadpy("cluster remove -yes alpha")
+    # The first attempt fails after the revocation, and a rerun finishes it.
+    alpha.run("chmod -x /opt/nomadpy/current/bin/nomadpy")
+    output = site.nomadpy("cluster remove -yes alpha", fails=True)
+    assert "Point the context" in output
+    alpha.run("chmod +x /opt/nomadpy/current/bin/nomadpy")
+    site.nomadpy(re.search(r"To finish, run: nomadpy (.*)", output)[1] + " -yes")
     assert (
         sorted(site.versions()) == sorted(n["Name"] for n in site.get("nodes")) == ["beta", "gamma"]
     )

@@ -72,18 +72,19 @@ def inspect(_report: Report, script: str) -> dict[str, Any]:
 
 def enroll(report: Report, environment: str, arguments: list[str]) -> None:
     """Run `cluster init` or `cluster join` from an environment, and report its warnings."""
-    if not UNIT.exists():
+    unit_text = UNIT.read_text() if UNIT.exists() else None
+    if unit_text is None:
         versions.select(Path(environment))
-    python = Path(environment, "bin/python")
-    stream(
-        python,
-        "-I",
-        "-c",
-        _CLI,
-        stdin=json.dumps(arguments),
-        doing="setting up the agent",
-        report=report,
-    )
+    elif not any(argument.startswith(("-adopt=", "-config-dir=")) for argument in arguments):
+        arguments = [*arguments, f"-config-dir={service().config_paths[0]}"]
+    command = (f"{environment}/bin/python", "-I", "-c", _CLI)
+    try:
+        stream(*command, stdin=json.dumps(arguments), doing="setting up the agent", report=report)
+    finally:
+        # A local rerun regenerates the unit, but this one has promised to keep the operator's changes.
+        if unit_text is not None and UNIT.read_text() != unit_text:
+            UNIT.write_text(unit_text)
+            run("systemctl", "daemon-reload", doing="reloading systemd")
 
 
 def credentials(_report: Report, ca_file: str) -> dict[str, str]:
