@@ -179,6 +179,10 @@ def _hand_over(machine: Machine) -> None:
     owner = pwd.getpwnam(USER)
     for path in (machine.data_dir, machine.tls_dir, *machine.tls_dir.iterdir()):
         os.chown(path, owner.pw_uid, owner.pw_gid)
+    # Root owns these if the host was once a client too.
+    for name in (LOCK_FILE, "server"):
+        with contextlib.suppress(FileNotFoundError):
+            os.lchown(machine.data_dir / name, owner.pw_uid, owner.pw_gid)
 
 
 def _open_to_all(path: Path) -> bool:

@@ -51,7 +51,7 @@ def remove_host(call: Call) -> None:
                 0, f'Point the context "{client.settings.context}" at {successor.destination}'
             )
         plan += [
-            "Revoke its certificate permanently",
+            *(["Revoke its certificate permanently"] if roles else []),
             f"Uninstall nomadpy, keeping the configuration, {host.agent['data_dir']} and distribution packages",
         ]
         title = f"{host.destination} ({host.agent['name']})"
