@@ -103,6 +103,7 @@ def floating(production):
                 production.wait_for_cluster()
             production.nomadpy("job run stateless.hcl")
     wait_for_standbys(production)
+    assert status_of(FLOATING_IP, "/") == 200
     return production
 
 

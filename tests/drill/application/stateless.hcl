@@ -25,7 +25,11 @@ job "stateless" {
       name     = "stateless"
       port     = "http"
       provider = "nomad"
-      tags     = ["traefik.enable=true", "traefik.http.routers.stateless.rule=Host(`stateless.example`)"]
+
+      ingress {
+        host_names = ["stateless.example"]
+        redirect   = false
+      }
 
       check {
         type     = "tcp"
