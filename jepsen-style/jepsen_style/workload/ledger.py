@@ -60,7 +60,7 @@ class PostgresLedger(OnAgents):
     def set_up(self) -> None:
         with contextlib.closing(self.cluster.client(self.cluster.names[0], 30.0)) as client:
             self.deploy(client)
-        self._query_until("CREATE TABLE IF NOT EXISTS entries (number bigint NOT NULL)", START_S)
+        self._run_sql_until("CREATE TABLE IF NOT EXISTS entries (number bigint NOT NULL)", START_S)
 
     def request(self, worker: int, source: Entropy) -> Request:  # noqa: ARG002
         # The kit's liveness and recovery checks need requests to the servers too.
@@ -74,12 +74,12 @@ class PostgresLedger(OnAgents):
             return Outcome(type="ok", value=len(client.rows("/v1/jobs", self.prefix)))
         if request.f == "read":
             try:
-                rows = self._query_until("SELECT number FROM entries", self.patience(START_S))
+                rows = self._run_sql_until("SELECT number FROM entries", self.patience(START_S))
             except TimeoutError as error:
                 raise NotDoneError(str(error)) from error
             return Outcome(type="ok", value=[int(row) for row in rows.split()])
         # The address, start time and timeline together identify one term of a primary.
-        primary = self._query(
+        primary = self._run_sql(
             f"INSERT INTO entries VALUES ({int(request.value)}) RETURNING host(inet_server_addr()), "  # noqa: S608
             "pg_postmaster_start_time(), left(pg_walfile_name(pg_current_wal_lsn()), 8)",
             first=request.key,
@@ -101,7 +101,7 @@ class PostgresLedger(OnAgents):
         stored = check_ledger(writes, reads[-1].done.value) if reads else unreadable
         return [stored, check_one_writer(writes)]
 
-    def _query(self, sql: str, first: str = "") -> str:
+    def _run_sql(self, sql: str, first: str = "") -> str:
         names = sorted(self.cluster.agent_names, key=lambda name: name != first)
         env = {
             "PGHOST": ",".join(self.cluster.hosts[name].address for name in names),
@@ -122,10 +122,10 @@ class PostgresLedger(OnAgents):
             raise OutcomeUnknownError(done.stderr.partition("\n")[0])
         return done.stdout.strip()
 
-    def _query_until(self, sql: str, seconds: float) -> str:
+    def _run_sql_until(self, sql: str, seconds: float) -> str:
         def attempt() -> list[str]:
             try:
-                return [self._query(sql)]
+                return [self._run_sql(sql)]
             except OutcomeUnknownError:
                 return []
 
