@@ -190,7 +190,7 @@ class Agent:
             config.volume_backups or VolumeBackupsBlock(),
             self.volumes,
             cache_dir=Path(config.data_dir) / "restic-cache",
-            users=lambda name: [self.sync.runners[one] for one in self._users_of_volume(name)],
+            users=lambda name: [self.sync.runners[user] for user in self._users_of_volume(name)],
             publish=publish if config.volume_backups else self._backup_settings.on_attributes,
         )
         if config.volume_backups:

@@ -161,7 +161,7 @@ class FloatingIp:
 
 @contextlib.asynccontextmanager
 async def _new_connections_held(address: str) -> AsyncIterator[None]:
-    """Drop SYN packets, which clients retransmit. The rule expires by itself in case the agent dies."""
+    """Drop SYN packets, which clients retransmit. The rule expires automatically in case the agent dies."""
     script = f"""
 table ip {_TABLE}
 delete table ip {_TABLE}

@@ -29,7 +29,7 @@ def configuration(
     """Return keepalived's configuration. port: where HAProxy listens. Raises ValueError for a malformed address."""
     own = IPv4Address(source)
     members = sorted({own, *map(IPv4Address, peers)})
-    # VRRP staggers the standbys by priority (RFC 5798, Skew_Time). With equal ones, all would take over at once.
+    # VRRP staggers the standbys by priority (RFC 5798, Skew_Time). With equal ones, all would take over together.
     priority = 250 - members.index(own) * 240 // len(members)
     # Without a peer, keepalived uses multicast, and it drops the address when a reload changes that.
     others = "\n    ".join(["127.0.0.2", *(str(member) for member in members if member != own)])
@@ -104,7 +104,7 @@ class Keepalived:
             os.truncate(self._log, 0)
 
     async def stop(self) -> None:
-        """Release the address, which makes a standby take over at once."""
+        """Release the address, which makes a standby take over immediately."""
         if (process := self._process()) is not None:
             os.kill(process.pid, signal.SIGTERM)
             deadline_s = asyncio.get_running_loop().time() + _WAIT_S

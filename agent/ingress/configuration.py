@@ -257,7 +257,7 @@ class _Writer:
             yield f"http-request set-var(txn.site) str({ANY_HOST}) {unmatched}"
 
     def _readiness(self) -> Iterator[str]:
-        """HAProxy answers by itself, so that an outage of the servers or the agent does not fail the check."""
+        """HAProxy answers directly, so that an outage of the servers or the agent does not fail the check."""
         status, text = (503, "draining") if self._site.is_drained else (200, "ready")
         yield (
             f'http-request return status {status} content-type text/plain string "{text}\\n" '

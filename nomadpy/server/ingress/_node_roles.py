@@ -54,7 +54,7 @@ def floating_problems(reads: Reads) -> list[str]:
             problems.append(f"no responding node holds floating IP {address}")
         elif len(names) > 1:
             problems.append(
-                f"floating IP {address} is held by {', '.join(sorted(names))} at once; "
+                f"floating IP {address} has several holders ({', '.join(sorted(names))}); "
                 "allow VRRP (IP protocol 112) between these nodes"
             )
     return problems

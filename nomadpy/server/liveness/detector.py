@@ -1,6 +1,6 @@
 """Mark the nodes that no server can reach as suspect, long before their heartbeats expire.
 
-Clients connect to every server, and every server probes those connections, so a new leader learns at once which nodes are alive.
+Clients connect to every server, and every server probes those connections, so a new leader immediately learns which nodes are alive.
 Silence is counted in probe rounds instead of seconds, so a server that stalls does not blame its clients.
 """
 

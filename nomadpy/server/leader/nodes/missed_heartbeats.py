@@ -1,6 +1,6 @@
 """Mark nodes that miss heartbeats as down or disconnected, and reschedule their jobs.
 
-When many go silent at once (eviction_throttle.py), they are queued and marked one per interval. A
+When many go silent together (eviction_throttle.py), they are queued and marked one per interval. A
 queued node that sends a heartbeat leaves the queue and keeps its allocations.
 """
 
