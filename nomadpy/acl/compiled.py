@@ -12,7 +12,7 @@ from nomadpy.acl.permissions import Rights
 from nomadpy.acl.policy import DENY, LevelRules, Rules
 
 MAX_KNOWN = 10_000
-"""The size of the cache of decisions."""
+"""The size of the decision cache."""
 
 Granted = frozenset[str]
 
@@ -21,7 +21,7 @@ _DENIED: Granted = frozenset((DENY,))
 _IMPLIED_BY = {"list": ("read", "write"), "read": ("write",)}
 
 
-class _Places:
+class _ScopedRules:
     """Capabilities by name or glob."""
 
     def __init__(self) -> None:
@@ -29,13 +29,13 @@ class _Places:
         self._globs: dict[str, Granted] = {}
 
     def add(self, name: str, capabilities: Iterable[str]) -> None:
-        """Add what one rule grants."""
+        """Add a rule's capabilities."""
         rules = self._globs if "*" in name else self._exact
-        together = rules.get(name, _NOTHING) | frozenset(capabilities)
-        rules[name] = _DENIED if DENY in together else together
+        merged = rules.get(name, _NOTHING) | frozenset(capabilities)
+        rules[name] = _DENIED if DENY in merged else merged
 
     def find(self, name: str) -> Granted:
-        """What the best rule for a name grants."""
+        """Return the capabilities of the best-matching rule."""
         return self.match(name) or _NOTHING
 
     def match(self, name: str) -> Granted | None:
@@ -47,7 +47,6 @@ class _Places:
         return self._globs[min(matching, key=_most_specific_first)] if matching else None
 
     def rules(self) -> Iterator[tuple[str, Granted]]:
-        """All of them."""
         yield from self._exact.items()
         yield from self._globs.items()
 
@@ -78,20 +77,20 @@ class KeyRules:
     """Capabilities for KV keys. `default` applies to the keys that no rule matches."""
 
     def __init__(self) -> None:
-        self._places = _Places()
+        self._places = _ScopedRules()
 
     def add(self, namespace: str, path: str, capabilities: Iterable[str]) -> None:
-        """Add what one rule grants."""
-        self._places.add(_variable(namespace, path), capabilities)
+        """Add a rule's capabilities."""
+        self._places.add(_variable_scope(namespace, path), capabilities)
 
     def allows(self, namespace: str, key: str, capability: str, *, default: bool = False) -> bool:
         """See Rights.allows_key."""
-        granted = self._places.match(_variable(namespace, key))
+        granted = self._places.match(_variable_scope(namespace, key))
         return default if granted is None else capability in granted
 
     def allows_some(self, namespace: str, capability: str, *, default: bool = False) -> bool:
         """See Rights.allows_some_key."""
-        rules = self._in(namespace)
+        rules = self._namespace_rules(namespace)
         if any(capability in granted for _, _, granted in rules):
             return True
         return default and not any(path == "*" for _, path, _ in rules)
@@ -100,7 +99,7 @@ class KeyRules:
         self, namespace: str, prefix: str, capability: str, *, default: bool = False
     ) -> bool:
         """See Rights.allows_key_tree. A restrictive rule counts if it could match any such key."""
-        rules = self._in(namespace)
+        rules = self._namespace_rules(namespace)
         covering = [
             _most_specific_first(name)
             for name, path, granted in rules
@@ -116,14 +115,14 @@ class KeyRules:
                 return False
         return True
 
-    def _in(self, namespace: str) -> list[tuple[str, str, Granted]]:
+    def _namespace_rules(self, namespace: str) -> list[tuple[str, str, Granted]]:
         """Return the full name, the path and the capabilities of each rule for a namespace."""
-        found = []
+        matches = []
         for name, granted in self._places.rules():
             namespaces, _, path = name.partition(_SEPARATOR)
             if glob_matches(namespaces, namespace):
-                found.append((name, path, granted))
-        return found
+                matches.append((name, path, granted))
+        return matches
 
 
 class CompiledRights:
@@ -132,10 +131,14 @@ class CompiledRights:
     management = False
 
     def __init__(self, policies: Iterable[Rules]) -> None:
-        self._places = {"namespace": _Places(), "node_pool": _Places(), "host_volume": _Places()}
-        self._variables = _Places()
+        self._places = {
+            "namespace": _ScopedRules(),
+            "node_pool": _ScopedRules(),
+            "host_volume": _ScopedRules(),
+        }
+        self._variables = _ScopedRules()
         self.keys = KeyRules()
-        self._services = _Places()
+        self._services = _ScopedRules()
         self._levels: dict[str, Granted] = {}
         self._known: dict[tuple[str, str], bool] = {}
         for rules in policies:
@@ -145,33 +148,35 @@ class CompiledRights:
         for rule in rules.namespaces or ():
             self._places["namespace"].add(rule.name, rule.capabilities or ())
             for path in (rule.variables.paths or ()) if rule.variables else ():
-                self._variables.add(_variable(rule.name, path.path_spec), path.capabilities or ())
+                self._variables.add(
+                    _variable_scope(rule.name, path.path_spec), path.capabilities or ()
+                )
             for path in (rule.kv.paths or ()) if rule.kv else ():
                 self.keys.add(rule.name, path.path_spec, path.capabilities or ())
             for service in rule.services or ():
                 self._services.add(service_place(rule.name, service.name), (service.policy,))
-        for kind, places in (("node_pool", rules.node_pools), ("host_volume", rules.host_volumes)):
-            for place in places or ():
+        for kind, scopes in (("node_pool", rules.node_pools), ("host_volume", rules.host_volumes)):
+            for place in scopes or ():
                 self._places[kind].add(place.name, place.capabilities or ())
         for kind in ("agent", "node", "operator", "quota", "plugin"):
             level: LevelRules | None = getattr(rules, kind)
             if level is not None:
-                named = getattr(level, "capabilities", None) or ()
-                self._grant(kind, {level.policy, *named} - {""})
+                explicit = getattr(level, "capabilities", None) or ()
+                self._grant(kind, {level.policy, *explicit} - {""})
 
     def _grant(self, kind: str, levels: set[str]) -> None:
-        together = self._levels.get(kind, _NOTHING) | levels
-        self._levels[kind] = _DENIED if DENY in together else together
+        merged = self._levels.get(kind, _NOTHING) | levels
+        self._levels[kind] = _DENIED if DENY in merged else merged
 
     def allows(self, capability: str, place: str = "") -> bool:
         """See Rights."""
-        asked = (capability, place)
-        known = self._known.get(asked)
+        cache_key = (capability, place)
+        known = self._known.get(cache_key)
         if known is None:
             if len(self._known) >= MAX_KNOWN:
-                # Names come from requests.
+                # Bound the cache, because names come from requests.
                 self._known.clear()
-            known = self._known[asked] = self._decide(capability, place)
+            known = self._known[cache_key] = self._decide(capability, place)
         return known
 
     def _decide(self, capability: str, place: str) -> bool:
@@ -184,11 +189,13 @@ class CompiledRights:
                     for rule, granted in self._services.rules()
                 )
             return not denied and wanted in self._services.find(place)
-        places = self._places.get(kind)
-        if places is not None:
-            return wanted in places.find(place)
+        scopes = self._places.get(kind)
+        if scopes is not None:
+            return wanted in scopes.find(place)
         granted = self._levels.get(kind, _NOTHING)
-        return wanted in granted or any(more in granted for more in _IMPLIED_BY.get(wanted, ()))
+        return wanted in granted or any(
+            broader in granted for broader in _IMPLIED_BY.get(wanted, ())
+        )
 
     def sees_namespace(self, name: str) -> bool:
         """See Rights."""
@@ -196,7 +203,7 @@ class CompiledRights:
 
     def allows_variable(self, namespace: str, path: str, operation: str) -> bool:
         """See Rights."""
-        granted = self._variables.find(_variable(namespace, path))
+        granted = self._variables.find(_variable_scope(namespace, path))
         return operation in granted or (operation == "list" and "read" in granted)
 
     def lists_variables(self, namespace: str) -> bool:
@@ -219,13 +226,13 @@ class CompiledRights:
         return self.keys.allows_tree(namespace, prefix, capability)
 
 
-def _variable(namespace: str, path: str) -> str:
+def _variable_scope(namespace: str, path: str) -> str:
     """Namespace and path as one name, so that the most specific glob over both decides."""
     return f"{namespace}{_SEPARATOR}{path}"
 
 
 def service_place(namespace: str, name: str) -> str:
-    """Return the place to check the capability `service:write` in. Service names are case-insensitive."""
+    """Return the scope in which to check `service:write`. Service names are case-insensitive."""
     return f"{namespace}{_SEPARATOR}{name.lower()}"
 
 
@@ -233,5 +240,5 @@ _SEPARATOR = "\0"
 
 
 def compile_rights(policies: Iterable[Rules]) -> Rights:
-    """Return what somebody with all these policies may do."""
+    """Return the combined permissions of these policies."""
     return CompiledRights(policies)

@@ -18,7 +18,7 @@ HEADER = "X-Nomadpy-Reason"
 UNKNOWN, EXPIRED = "token unknown", "token expired"
 """Denial reasons that concern the token itself."""
 LACKS = "lacks "
-"""How all other reasons begin."""
+"""The prefix of all other reasons."""
 
 _PLACES = {
     "namespace": "in namespace",
@@ -31,19 +31,19 @@ _LEVELS = ("read", "write", "list")
 
 def refusal(needs: Sequence[str], place: str = "") -> PermissionDeniedError:
     """Return the error for a caller that has none of these capabilities (see rpc/authorization.py) in `place`."""
-    return PermissionDeniedError(reason=f"{LACKS}{_named(needs, place[:MAX_PLACE])}")
+    return PermissionDeniedError(reason=f"{LACKS}{_describe_capability(needs, place[:MAX_PLACE])}")
 
 
 def variable_refusal(operation: str, namespace: str, path: str) -> PermissionDeniedError:
-    """The error for a caller who may not do this with a variable's path."""
-    what = f"variable {path[:MAX_PLACE]} in namespace {namespace[:MAX_PLACE]}"
-    return PermissionDeniedError(reason=f"{LACKS}{operation} for {what}")
+    """Return the error for a denied operation on a variable."""
+    resource = f"variable {path[:MAX_PLACE]} in namespace {namespace[:MAX_PLACE]}"
+    return PermissionDeniedError(reason=f"{LACKS}{operation} for {resource}")
 
 
 def key_refusal(capability: str, namespace: str, key: str) -> PermissionDeniedError:
     """Return the error for a caller that lacks a capability for a KV key."""
-    what = f"key {key[:MAX_PLACE]} in namespace {namespace[:MAX_PLACE]}"
-    return PermissionDeniedError(reason=f"{LACKS}{capability} for {what}")
+    resource = f"key {key[:MAX_PLACE]} in namespace {namespace[:MAX_PLACE]}"
+    return PermissionDeniedError(reason=f"{LACKS}{capability} for {resource}")
 
 
 def service_refusal(namespace: str, name: str) -> PermissionDeniedError:
@@ -52,7 +52,7 @@ def service_refusal(namespace: str, name: str) -> PermissionDeniedError:
     return PermissionDeniedError(reason=f"{LACKS}{rule} in namespace {namespace[:MAX_PLACE]}")
 
 
-def _named(needs: Sequence[str], place: str) -> str:
+def _describe_capability(needs: Sequence[str], place: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":
         return "management permissions"

@@ -27,20 +27,20 @@ class SharedRights:
         self._compiled: OrderedDict[tuple[str, ...], Rights] = OrderedDict()
 
     def of(self, rules: Iterable[str]) -> Rights:
-        """What somebody may do whose policies have these texts."""
+        """Return the permissions that these policy texts grant."""
         key = tuple(sorted(set(rules)))
         if not key:
             return NOTHING
         known = self._compiled.get(key)
         if known is None:
-            known = compile_rights([_parsed(text) for text in key])
+            known = compile_rights([_parse_policy(text) for text in key])
             self._compiled[key] = known
             if len(self._compiled) > MAX_KEPT:
                 self._compiled.popitem(last=False)
         return known
 
 
-def _parsed(text: str) -> Rules:
+def _parse_policy(text: str) -> Rules:
     try:
         return parse_rules(text)
     except InvalidRequestError as error:

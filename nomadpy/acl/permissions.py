@@ -14,9 +14,9 @@ class Rights(Protocol):
         ...
 
     def allows(self, capability: str, place: str = "") -> bool:
-        """Whether one capability is granted.
+        """Whether a capability is granted.
 
-        place: the namespace, node pool or host volume that it is asked for; "" for capabilities of the whole cluster, such as
+        place: the namespace, node pool or host volume to check, or "" for cluster-wide capabilities such as
         `node:read`, `operator:snapshot-save` or `management`.
         """
         ...
@@ -30,7 +30,7 @@ class Rights(Protocol):
         ...
 
     def lists_variables(self, namespace: str) -> bool:
-        """Whether some path of a namespace may be listed."""
+        """Whether any path in a namespace can be listed."""
         ...
 
     def allows_key(self, namespace: str, key: str, capability: str) -> bool:
@@ -52,31 +52,24 @@ class Everything:
     management = True
 
     def allows(self, _capability: str, _place: str = "") -> bool:
-        """Yes."""
         return True
 
     def sees_namespace(self, _name: str) -> bool:
-        """Yes."""
         return True
 
     def allows_variable(self, _namespace: str, _path: str, _operation: str) -> bool:
-        """Yes."""
         return True
 
     def lists_variables(self, _namespace: str) -> bool:
-        """Yes."""
         return True
 
     def allows_key(self, _namespace: str, _key: str, _capability: str) -> bool:
-        """Yes."""
         return True
 
     def allows_some_key(self, _namespace: str, _capability: str) -> bool:
-        """Yes."""
         return True
 
     def allows_key_tree(self, _namespace: str, _prefix: str, _capability: str) -> bool:
-        """Yes."""
         return True
 
 
@@ -89,31 +82,24 @@ class Nothing:
     management = False
 
     def allows(self, _capability: str, _place: str = "") -> bool:
-        """No."""
         return False
 
     def sees_namespace(self, _name: str) -> bool:
-        """No."""
         return False
 
     def allows_variable(self, _namespace: str, _path: str, _operation: str) -> bool:
-        """No."""
         return False
 
     def lists_variables(self, _namespace: str) -> bool:
-        """No."""
         return False
 
     def allows_key(self, _namespace: str, _key: str, _capability: str) -> bool:
-        """No."""
         return False
 
     def allows_some_key(self, _namespace: str, _capability: str) -> bool:
-        """No."""
         return False
 
     def allows_key_tree(self, _namespace: str, _prefix: str, _capability: str) -> bool:
-        """No."""
         return False
 
 

@@ -21,7 +21,7 @@ from nomadpy.models.base import Wire
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_RULES = 256 * 1024
-"""Characters of one policy."""
+"""The maximum length of a policy, in characters."""
 
 DENY = "deny"
 
@@ -88,7 +88,7 @@ INSTEAD_OF_SUBMIT = frozenset(
 )
 """Parts of submit-job that can be granted alone."""
 
-_WITH: dict[str, tuple[str, ...]] = {
+_IMPLIES: dict[str, tuple[str, ...]] = {
     "host-volume-write": (
         "host-volume-register",
         "host-volume-create",
@@ -98,7 +98,7 @@ _WITH: dict[str, tuple[str, ...]] = {
     "host-volume-register": ("host-volume-create", "host-volume-read"),
     "host-volume-create": ("host-volume-read",),
 }
-"""What a capability of a namespace brings with it."""
+"""The capabilities that each namespace capability implies."""
 
 NAMESPACE_CAPABILITIES = frozenset(
     (
@@ -260,7 +260,7 @@ def check_rules(text: str, *, name: str = "rules") -> None:
     """
     reader = _read(text, name)
     if reader.problems or reader.unknown:
-        raise HclError(_in_order([*reader.problems, *reader.unknown]))
+        raise HclError(_sort_by_position([*reader.problems, *reader.unknown]))
 
 
 def _read(text: str, name: str) -> _Reader:
@@ -274,8 +274,8 @@ def _read(text: str, name: str) -> _Reader:
     return reader
 
 
-def _in_order(problems: list[Found]) -> list[Found]:
-    return sorted(problems, key=lambda found: found[1].start)
+def _sort_by_position(problems: list[Found]) -> list[Found]:
+    return sorted(problems, key=lambda problem: problem[1].start)
 
 
 @dataclass(slots=True)
@@ -307,28 +307,32 @@ class _Reader:
         self.passed_over: list[str] = []
 
     def read(self) -> None:
-        """Read all of it."""
-        places = {
+        """Parse the entire policy."""
+        scoped_blocks = {
             "namespace": ("namespaces", self._namespace),
             "node_pool": ("node_pools", self._node_pool),
             "host_volume": ("host_volumes", self._host_volume),
         }
         for entry in self._document.body.entries:
-            if entry.name in places:
-                field_name, read = places[entry.name]
-                for label, part in self._labelled(entry):
+            if entry.name in scoped_blocks:
+                field_name, read = scoped_blocks[entry.name]
+                for label, part in self._labeled_blocks(entry):
                     self.found.setdefault(field_name, []).append(read(label, part, entry))
                 continue
-            known = entry.name in _ONCE
+            known = entry.name in _SINGLETON_BLOCKS
             parts = self._blocks(entry) if known else []
             if parts is None:
                 continue
             if entry.name in self.found or len(parts) != 1 or entry.labels:
-                hint = did_you_mean(entry.name, (*places, *_ONCE)) if not known else ""
+                hint = (
+                    did_you_mean(entry.name, (*scoped_blocks, *_SINGLETON_BLOCKS))
+                    if not known
+                    else ""
+                )
                 self._problem(entry, f"{INVALID_KEYS}{entry.name}", hint)
                 continue
-            self.found[entry.name] = self._once(entry.name, parts[0])
-        self.problems = _in_order(self.problems)
+            self.found[entry.name] = self._singleton_rule(entry.name, parts[0])
+        self.problems = _sort_by_position(self.problems)
 
     def _namespace(self, name: str, part: Part, entry: Entry) -> NamespaceRules:
         self._check_name(_PLACE, name, entry, "namespace")
@@ -347,15 +351,19 @@ class _Reader:
 
     def _node_pool(self, name: str, part: Part, entry: Entry) -> PlaceRules:
         self._check_name(_POOL, name, entry, "node pool")
-        return self._place(name, part, "node pool", NODE_POOL_POLICIES, NODE_POOL_CAPABILITIES)
+        return self._scoped_rule(
+            name, part, "node pool", NODE_POOL_POLICIES, NODE_POOL_CAPABILITIES
+        )
 
     def _host_volume(self, name: str, part: Part, entry: Entry) -> PlaceRules:
         self._check_name(_PLACE, name, entry, "host volume")
-        return self._place(
+        return self._scoped_rule(
             name, part, "host volume", HOST_VOLUME_POLICIES, HOST_VOLUME_CAPABILITIES
         )
 
-    def _place(self, name: str, part: Part, what: str, levels: Levels, known: Known) -> PlaceRules:
+    def _scoped_rule(
+        self, name: str, part: Part, what: str, levels: Levels, known: Known
+    ) -> PlaceRules:
         fields = self._fields(part, ("policy", "capabilities"))
         return PlaceRules(
             name=name,
@@ -363,7 +371,7 @@ class _Reader:
             capabilities=self._capabilities(fields, what, levels, known),
         )
 
-    def _once(self, name: str, part: Part) -> LevelRules | OperatorRules:
+    def _singleton_rule(self, name: str, part: Part) -> LevelRules | OperatorRules:
         if name in _WITH_CAPABILITIES:
             fields = self._fields(part, ("policy", "capabilities"))
             return OperatorRules(
@@ -371,45 +379,45 @@ class _Reader:
                 capabilities=self._capabilities(fields, name, *_WITH_CAPABILITIES[name]),
             )
         fields = self._fields(part, ("policy",))
-        self._check_level(fields, name, _ONCE[name])
+        self._check_level(fields, name, _SINGLETON_BLOCKS[name])
         return LevelRules(policy=fields.policy)
 
-    def _check_level(self, fields: _Fields, what: str, levels: Iterable[str]) -> None:
+    def _check_level(self, fields: _Fields, label: str, levels: Iterable[str]) -> None:
         if fields.policy not in levels:
             place = fields.places.get("policy", fields.part)
             hint = did_you_mean(fields.policy, levels) or _one_of(levels)
-            self._problem(place, f'Invalid {what} policy: "{fields.policy}"', hint)
+            self._problem(place, f'Invalid {label} policy: "{fields.policy}"', hint)
 
     def _capabilities(
-        self, fields: _Fields, what: str, levels: Levels, known: Known
+        self, fields: _Fields, label: str, levels: Levels, known: Known
     ) -> list[str] | None:
         """Return the explicit capabilities, then those from the policy level, plus any that they imply."""
         if fields.policy:
-            self._check_level(fields, what, levels)
-        self._check_capabilities(fields, what, known)
-        named = fields.capabilities or []
-        brought = [more for one in named for more in _WITH.get(one, ())]
-        return [*named, *levels.get(fields.policy, ()), *brought] or None
+            self._check_level(fields, label, levels)
+        self._check_capabilities(fields, label, known)
+        explicit = fields.capabilities or []
+        implied = [extra for capability in explicit for extra in _IMPLIES.get(capability, ())]
+        return [*explicit, *levels.get(fields.policy, ()), *implied] or None
 
-    def _check_capabilities(self, fields: _Fields, what: str, known: Known) -> None:
+    def _check_capabilities(self, fields: _Fields, label: str, known: Known) -> None:
         for capability, place in zip(
             fields.capabilities or (), fields.capability_places, strict=True
         ):
             if capability not in known:
                 hint = did_you_mean(capability, known) or _one_of(known)
-                self._problem(place, f"Invalid {what} capability '{capability}'", hint)
+                self._problem(place, f"Invalid {label} capability '{capability}'", hint)
 
     def _paths(self, block: str, part: Part, namespace: str) -> Iterator[VariablePath]:
         noun, known, in_effect = _PATH_BLOCKS[block]
         for entry in part.entries:
             if entry.name != "path":
-                what = f"Invalid {block} rule: {entry.name}"
-                self._problem(entry, what, 'Write path "..." { ... }.')
+                message = f"Invalid {block} rule: {entry.name}"
+                self._problem(entry, message, 'Write path "..." { ... }.')
                 continue
-            for path, inner in self._labelled(entry):
+            for path, inner in self._labeled_blocks(entry):
                 if not path:
-                    what = f"Invalid missing {noun} path in namespace {namespace}"
-                    self._problem(entry, what)
+                    message = f"Invalid missing {noun} path in namespace {namespace}"
+                    self._problem(entry, message)
                 elif path.startswith("/"):
                     self._problem(
                         entry, f'Invalid {noun} path "{path}": it must not start with "/"'
@@ -420,17 +428,17 @@ class _Reader:
 
     def _services(self, entry: Entry) -> list[ServiceRules]:
         """Earlier releases ignored this key, so a mistake in it is treated as an unknown key, and stored policies still load."""
-        before, found = len(self.problems), []
-        for name, part in self._labelled(entry):
+        before, services = len(self.problems), []
+        for name, part in self._labeled_blocks(entry):
             fields = self._fields(part, ("policy",))
             # The catalog is not filtered by name, so reading is all or nothing.
             levels = (DENY, "read", "write") if name == "*" else (DENY, "write")
             self._check_level(fields, "service", levels)
-            found.append(ServiceRules(name=name, policy=fields.policy))
+            services.append(ServiceRules(name=name, policy=fields.policy))
         mistakes = self.problems[before:]
         del self.problems[before:]
         self.unknown += mistakes[: max(0, MAX_SHOWN - len(self.unknown))]
-        return [] if mistakes else found
+        return [] if mistakes else services
 
     def _fields(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Fields:
         fields = _Fields(part)
@@ -440,7 +448,7 @@ class _Reader:
                 self.passed_over.append(name)
                 if len(self.unknown) < MAX_SHOWN:
                     hint = did_you_mean(name, known) or f"Valid keys: {', '.join(known)}."
-                    self.unknown.append(self._found(entry, f"{INVALID_KEYS}{name}", hint))
+                    self.unknown.append(self._make_problem(entry, f"{INVALID_KEYS}{name}", hint))
             elif name == "service":
                 fields.services += self._services(entry)
             elif entry.labels:
@@ -452,8 +460,8 @@ class _Reader:
                     fields.paths[name] = VariableRules(paths=paths or None)
             elif name == "capabilities":
                 if isinstance(value, ast.Items):
-                    named = [self._text(one, DENY) for one in value.items]
-                    fields.capabilities = [*(fields.capabilities or ()), *named]
+                    names = [self._text(item, DENY) for item in value.items]
+                    fields.capabilities = [*(fields.capabilities or ()), *names]
                     fields.capability_places += value.items
                 else:
                     self._problem(value, "capabilities must be a list of strings")
@@ -462,60 +470,64 @@ class _Reader:
                 fields.places[name] = value
         return fields
 
-    def _text(self, value: ast.Node, otherwise: str) -> str:
-        """otherwise: taken for what is no text, which is a mistake."""
+    def _text(self, value: ast.Node, default: str) -> str:
+        """Record an error and return `default` if the value is not a string."""
         if isinstance(value, ast.Literal) and isinstance(value.value, str):
             return value.value
         self._problem(value, "the value must be a double-quoted string")
-        return otherwise
+        return default
 
-    def _check_name(self, allowed: re.Pattern[str], name: str, place: Place, what: str) -> None:
+    def _check_name(self, allowed: re.Pattern[str], name: str, place: Place, label: str) -> None:
         if allowed.fullmatch(name) is None:
             hint = f"It must match {allowed.pattern}; * is a wildcard."
-            self._problem(place, f'Invalid {what} name: "{name}"', hint)
+            self._problem(place, f'Invalid {label} name: "{name}"', hint)
 
     def _blocks(self, entry: Entry) -> list[Part] | None:
-        """None for what is no block, which is a mistake."""
+        """Record an error and return None if the entry is not a block."""
         try:
             return self._document.blocks(entry)
         except HclError as error:
             self.problems += error.problems
             return None
 
-    def _labelled(self, entry: Entry) -> list[tuple[str, Part]]:
+    def _labeled_blocks(self, entry: Entry) -> list[tuple[str, Part]]:
         try:
             return self._document.labelled_blocks(entry)
         except HclError as error:
             self.problems += error.problems
             return []
 
-    def _problem(self, place: Place, what: str, hint: str = "") -> None:
+    def _problem(self, place: Place, message: str, hint: str = "") -> None:
         """Record an error, raising HclError once there are too many to show so that bad input stays cheap."""
-        self.problems.append(self._found(place, what, hint))
+        self.problems.append(self._make_problem(place, message, hint))
         if len(self.problems) >= MAX_SHOWN:
-            raise HclError(_in_order(self.problems))
+            raise HclError(_sort_by_position(self.problems))
 
-    def _found(self, place: Place, what: str, hint: str) -> Found:
-        return self._document.text, Diagnostic(place.start, place.end, what, hint)
+    def _make_problem(self, place: Place, message: str, hint: str) -> Found:
+        return self._document.text, Diagnostic(place.start, place.end, message, hint)
 
 
-def _of_variables(named: list[str] | None) -> list[str] | None:
-    """The capabilities for variables in effect: deny cancels the others, and read includes list."""
-    if named and DENY in named:
+def _variable_capabilities(explicit: list[str] | None) -> list[str] | None:
+    """Return the effective capabilities: deny cancels the others, and read includes list."""
+    if explicit and DENY in explicit:
         return [DENY]
-    return [*named, "list"] if named and "read" in named and "list" not in named else named
+    return (
+        [*explicit, "list"]
+        if explicit and "read" in explicit and "list" not in explicit
+        else explicit
+    )
 
 
-def _of_keys(named: list[str] | None) -> list[str] | None:
-    """Like `_of_variables`, and write includes read, as it does in Consul."""
-    if named and "write" in named and "read" not in named:
-        named = [*named, "read"]
-    return _of_variables(named)
+def _key_capabilities(explicit: list[str] | None) -> list[str] | None:
+    """Like `_variable_capabilities`, and write includes read, as it does in Consul."""
+    if explicit and "write" in explicit and "read" not in explicit:
+        explicit = [*explicit, "read"]
+    return _variable_capabilities(explicit)
 
 
 _PATH_BLOCKS = {
-    "variables": ("variable", VARIABLE_CAPABILITIES, _of_variables),
-    "kv": ("key", KEY_CAPABILITIES, _of_keys),
+    "variables": ("variable", VARIABLE_CAPABILITIES, _variable_capabilities),
+    "kv": ("key", KEY_CAPABILITIES, _key_capabilities),
 }
 """For each block of path rules: its noun in errors, its capabilities, and what they imply."""
 
@@ -525,7 +537,7 @@ def _one_of(words: Iterable[str]) -> str:
 
 
 _LEVELS = (DENY, "read", "write")
-_ONCE: dict[str, tuple[str, ...]] = {
+_SINGLETON_BLOCKS: dict[str, tuple[str, ...]] = {
     "agent": _LEVELS,
     "node": _LEVELS,
     "operator": _LEVELS,
@@ -533,4 +545,4 @@ _ONCE: dict[str, tuple[str, ...]] = {
     "plugin": (*_LEVELS, "list"),
     "sentinel": _LEVELS,
 }
-"""Blocks that stand once, and their levels."""
+"""Blocks that can appear only once, and their policy levels."""

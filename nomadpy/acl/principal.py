@@ -30,4 +30,4 @@ class Principal(msgspec.Struct, frozen=True, kw_only=True):
 OPEN = Principal(kind="open", rights=EVERYTHING)
 
 NOBODY = Principal(kind="anonymous", rights=NOTHING, accessor_id=ANONYMOUS, name=ANONYMOUS)
-"""A caller without a token, where the policy `anonymous` does not exist."""
+"""A caller without a token, when there is no `anonymous` policy."""

@@ -45,11 +45,11 @@ class WorkloadRights:
     management = False
 
     def __init__(self, workload: Workload, policies: Rights) -> None:
-        """policies: what those bound to the task grant."""
+        """policies: the permissions of the policies that are bound to the task."""
         self.namespace = workload.namespace
         self._policies = policies
         self._keys = policies.keys if isinstance(policies, CompiledRights) else KeyRules()
-        # What all jobs share, then the job's own path, its group's and its task's.
+        # The path that all jobs share, then the job, group and task paths.
         job = f"{OF_JOBS}/{workload.job_id}"
         group = f"{job}/{workload.group}"
         self._group_path = group
@@ -66,8 +66,8 @@ class WorkloadRights:
     def allows_variable(self, namespace: str, path: str, operation: str) -> bool:
         """See Rights."""
         is_own_path = path in self._paths or RELEASE_SUFFIX.sub("", path) == self._group_path
-        own = namespace == self.namespace and is_own_path and operation in _OPERATIONS
-        return own or self._policies.allows_variable(namespace, path, operation)
+        is_implicit = namespace == self.namespace and is_own_path and operation in _OPERATIONS
+        return is_implicit or self._policies.allows_variable(namespace, path, operation)
 
     def lists_variables(self, namespace: str) -> bool:
         """See Rights."""
@@ -83,5 +83,5 @@ class WorkloadRights:
 
     def allows_key_tree(self, namespace: str, prefix: str, capability: str) -> bool:
         """See Rights."""
-        own = namespace == self.namespace
-        return self._keys.allows_tree(namespace, prefix, capability, default=own)
+        is_own_namespace = namespace == self.namespace
+        return self._keys.allows_tree(namespace, prefix, capability, default=is_own_namespace)

@@ -86,11 +86,11 @@ class Bucket:
             pages = client.get_paginator("list_objects_v2").paginate(
                 Bucket=self._settings.s3_bucket, Prefix=directory, Delimiter="/"
             )
-            keys = [one["Key"] for page in pages for one in page.get("Contents", [])]
+            keys = [entry["Key"] for page in pages for entry in page.get("Contents", [])]
         return sorted(filter(None, map(_parse, keys)))
 
     def upload(self, key: str, source: IO[bytes]) -> None:
-        """Store the whole of `source`, or nothing. The service checks its digest. Raises StorageError, OSError."""
+        """Upload `source` atomically. The service checks its digest. Raises StorageError, OSError."""
         source.seek(0)
         digest = hashlib.md5(usedforsecurity=False)
         while data := source.read(1 << 20):
@@ -164,14 +164,14 @@ class Bucket:
 
 
 def _parse(key: str) -> StoredBackup | None:
-    found = _NAME.fullmatch(key.rpartition("/")[2])
-    if found is None:
+    match = _NAME.fullmatch(key.rpartition("/")[2])
+    if match is None:
         return None
     try:
-        saved = datetime.strptime(found[2], _STAMP).replace(tzinfo=UTC)
+        saved = datetime.strptime(match[2], _STAMP).replace(tzinfo=UTC)
     except ValueError:
         return None
-    return StoredBackup(int(saved.timestamp()) * 1000 + int(found[3]), key, found[1], found[4])
+    return StoredBackup(int(saved.timestamp()) * 1000 + int(match[3]), key, match[1], match[4])
 
 
 def _reason(error: Exception) -> str:

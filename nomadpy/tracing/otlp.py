@@ -24,7 +24,7 @@ TIMEOUT_S = 10
 _PATH = "/v1/traces"
 
 
-class _GivenIds(IdGenerator):
+class _PresetIds(IdGenerator):
     """Returns the IDs of the span that is being created, instead of random ones."""
 
     trace_id = 0
@@ -44,7 +44,7 @@ class OtlpSender:
         self, endpoint: str, headers: Mapping[str, str], ca_file: str, resource: Attributes
     ) -> None:
         """`endpoint` is the collector's base URL, or the full URL of its traces route."""
-        self._ids = _GivenIds()
+        self._ids = _PresetIds()
         provider = TracerProvider(
             sampler=ALWAYS_ON,
             resource=Resource(resource),
@@ -65,7 +65,7 @@ class OtlpSender:
 
     def send(self, spans: Sequence[Span]) -> str:
         """Send spans, with the SDK's retries. Return why that failed, or "". Blocking."""
-        recorded = [one for one in map(self._record, spans) if isinstance(one, ReadableSpan)]
+        recorded = [span for span in map(self._record, spans) if isinstance(span, ReadableSpan)]
         if not recorded:
             return "OTEL_SDK_DISABLED is set"
         errors: list[str] = []

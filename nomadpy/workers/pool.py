@@ -43,7 +43,7 @@ class WorkerPool(Generic[R]):
         idle_s: float,
         max_bytes: int = 1 << 20,
     ) -> None:
-        """max_s: how long one request may take. idle_s: how long a process waits for the next. max_bytes: of a reply."""
+        """max_s: the request timeout. idle_s: a worker's idle timeout. max_bytes: the size limit of a reply."""
         self._module = module
         self._reply = reply
         self._max_s = max_s
@@ -56,25 +56,25 @@ class WorkerPool(Generic[R]):
         """Return the reply. Raises TimeoutError, WorkerEndedError, WorkerStartError."""
         async with self._places:
             if self._idle:
-                # It may have ended while it was idle.
+                # It may have exited while idle.
                 with contextlib.suppress(WorkerEndedError):
-                    return await self._ask(self._idle.pop(), request)
+                    return await self._send_request(self._idle.pop(), request)
             try:
-                worker = await _started(self._module)
+                worker = await _start_worker(self._module)
             except (OSError, EOFError, TimeoutError) as cause:
                 raise WorkerStartError(repr(cause)) from cause
-            return await self._ask(worker, request)
+            return await self._send_request(worker, request)
 
     async def close(self) -> None:
-        """End the idle processes."""
+        """Stop the idle workers."""
         while self._idle:
             await self._idle.pop().end()
 
-    async def _ask(self, worker: _Worker, request: object) -> R:
+    async def _send_request(self, worker: _Worker, request: object) -> R:
         worker.stay()
         try:
             async with asyncio.timeout(self._max_s):
-                answer = await worker.ask(request, self._max_bytes)
+                response = await worker.ask(request, self._max_bytes)
         except TimeoutError:
             await worker.end()
             raise
@@ -82,47 +82,45 @@ class WorkerPool(Generic[R]):
             await worker.end()
             raise WorkerEndedError from cause
         except BaseException:
-            # An answer that comes later would be taken for that of the next request.
+            # A late response would be mistaken for the next request's.
             worker.kill()
             raise
         self._idle.append(worker)
         worker.leave_after(self._idle_s, self._idle)
-        return msgspec.msgpack.decode(answer, type=self._reply)
+        return msgspec.msgpack.decode(response, type=self._reply)
 
 
 class _Worker:
-    """One process."""
-
     def __init__(self, process: Process) -> None:
         self._process = process
         self._leaving: asyncio.TimerHandle | None = None
 
     async def until_ready(self) -> None:
-        """Wait for its first message. Raises EOFError when it has ended."""
+        """Wait for the worker's first message. Raises EOFError if it has exited."""
         assert self._process.stdout is not None
         await self._process.stdout.readexactly(4)
 
     async def ask(self, request: object, max_bytes: int) -> bytes:
-        """Raises OSError, EOFError when it has ended."""
-        pipe, answers = self._process.stdin, self._process.stdout
+        """Raises OSError or EOFError if the worker has exited."""
+        pipe, responses = self._process.stdin, self._process.stdout
         assert pipe is not None
-        assert answers is not None
+        assert responses is not None
         data = msgspec.msgpack.encode(request)
         pipe.write(len(data).to_bytes(4, "big") + data)
         await pipe.drain()
-        size = int.from_bytes(await answers.readexactly(4), "big")
+        size = int.from_bytes(await responses.readexactly(4), "big")
         if size > max_bytes:
             raise EOFError("the response is too large")
-        return await answers.readexactly(size)
+        return await responses.readexactly(size)
 
     def stay(self) -> None:
-        """Do not end for want of work."""
+        """Cancel the idle timeout."""
         if self._leaving is not None:
             self._leaving.cancel()
             self._leaving = None
 
     def leave_after(self, idle_s: float, idle: list[_Worker]) -> None:
-        """End when there is no work for so long."""
+        """Start the idle timeout."""
 
         def leave() -> None:
             idle.remove(self)
@@ -137,13 +135,13 @@ class _Worker:
             self._process.kill()
 
     async def end(self) -> None:
-        """End, and wait until it has."""
+        """Stop the process and wait for it to exit."""
         self.kill()
         await self._process.wait()
 
 
-async def _started(module: str) -> _Worker:
-    """A process that is ready. Raises OSError, EOFError, TimeoutError."""
+async def _start_worker(module: str) -> _Worker:
+    """Start a worker and wait until it is ready. Raises OSError, EOFError, TimeoutError."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",

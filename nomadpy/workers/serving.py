@@ -20,8 +20,10 @@ R = TypeVar("R")
 
 
 def serve(request: type[Q], answer: Callable[[Q], R], *, max_memory: int, no_memory: R) -> None:
-    """Serve until standard input ends. max_memory: bytes beyond the present ones. no_memory: the last answer beyond those."""
-    # Also when the parent is killed while this computes, and nobody reads the answer.
+    """Serve until stdin closes. max_memory: the bytes allowed on top of current usage. no_memory: the final response if
+    they run out.
+    """
+    # Exit even if the parent is killed during a computation.
     libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
     _limit_memory(max_memory)
     read, decode = sys.stdin.buffer.read, msgspec.msgpack.Decoder(request).decode
@@ -42,8 +44,8 @@ def _send(data: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-def _limit_memory(more: int) -> None:
+def _limit_memory(extra_bytes: int) -> None:
     with open("/proc/self/statm") as file:
-        most = int(file.read().split()[0]) * resource.getpagesize() + more
-    resource.setrlimit(resource.RLIMIT_AS, (most, most))
+        limit_bytes = int(file.read().split()[0]) * resource.getpagesize() + extra_bytes
+    resource.setrlimit(resource.RLIMIT_AS, (limit_bytes, limit_bytes))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
