@@ -76,7 +76,7 @@ class StateMachine:
         *,
         reads: formats.Formats = formats.OWN,
     ) -> None:
-        """codec: the one that encodes what this server proposes. reads: the formats of the log that it takes part in."""
+        """codec: the codec that encodes this server's proposals. reads: the log formats that this server supports."""
         self.store = store
         self.on_checkpoint: Callable[[int, Generator[None, None, Sums]], None] | None = None
         self._reads = reads
@@ -88,11 +88,11 @@ class StateMachine:
         self.last_command: type[Command] | None = None  # read by fsm_timing.py
 
     def apply(self, index: int, data: bytes) -> Applied | NomadError:
-        """Apply one entry; an error is a returned value.
+        """Apply one entry. Command errors are returned, not raised.
 
-        Raises ValueError when the entry at this index was applied already: that is raft's error, not the entry's. Raises
-        LogFormatError when it is of a format that other servers read and this one does not, and what is in LOCAL_FAILURES: it
-        must go no further.
+        Raises ValueError if this index was already applied, which is a bug in Raft. Raises LogFormatError if the
+        entry's format is supported by other servers but not this one. That error and those in LOCAL_FAILURES must stop
+        the server.
         """
         try:
             entry = self._codec.decode(data)
@@ -118,7 +118,7 @@ class StateMachine:
         return result
 
     def _requests_kept(self) -> int:
-        """How many requests are remembered: servers of two versions must forget the same ones."""
+        """Return the size limit of the deduplication table. Servers of different versions must evict the same requests."""
         metadata = self.store.snapshot().cluster_metadata()
         # Without metadata the cluster has just been formed, and its log is shorter than either bound.
         if metadata is None or metadata.log_format >= dedup.MAX_REQUESTS_FORMAT:
@@ -135,7 +135,7 @@ class StateMachine:
             formats.check_readable(version, self._reads, f"the log at entry {index}")
 
     def snapshot(self) -> Callable[[], Iterator[bytes]]:
-        """Capture the state of this moment; calling what is returned encodes it, in any thread."""
+        """Capture the current state, and return a function that encodes it in any thread."""
         state = self.store.snapshot()
         requests = self._requests.capture()
         restoring = self._restoring.capture()
@@ -148,11 +148,11 @@ class StateMachine:
         return chunks
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace everything by a snapshot's. Raises CorruptionError or LogFormatError, and then nothing was replaced."""
+        """Replace the state with a snapshot. Raises CorruptionError or LogFormatError without changing anything."""
         self.prepare_restore(chunks)()
 
     def prepare_restore(self, chunks: Iterable[bytes]) -> Callable[[], None]:
-        """Decode a snapshot, in any thread, and return what replaces everything by it. Raises as `restore` does."""
+        """Decode a snapshot in any thread, and return a function that installs it. Raises the same errors as `restore`."""
         restored = persist.read(chunks, self.store.snapshot)
         formats.check_readable(restored.snapshot.log_format(), self._reads, "the raft snapshot")
         requests = dedup.Requests()
@@ -169,7 +169,7 @@ class StateMachine:
         return replace
 
     def checksum(self) -> str:
-        """A digest of the state and of the requests that are remembered."""
+        """Return a digest of the state and the deduplication table."""
         digest = hashlib.blake2b(self.store.checksum().encode(), digest_size=16)
         for piece in dedup.encode(self._requests.capture()):
             digest.update(piece)
@@ -181,9 +181,9 @@ class StateMachine:
         error: NomadError
         self.last_command = type(entry.command)
         command = entry.command
-        whole = _WHOLE_STATE.get(type(command))
-        if whole is not None:
-            return whole(self, index, command)
+        state_handler = _WHOLE_STATE.get(type(command))
+        if state_handler is not None:
+            return state_handler(self, index, command)
         tx = self.store.transaction(index, entry.now_ns, type(command).__name__)
         try:
             with tx:
@@ -201,29 +201,29 @@ class StateMachine:
         self.store.advance(index)
         return error
 
-    def _set_aside(self, index: int, part: commands.RestorePart) -> Applied | NomadError:
+    def _stage_restore_part(self, index: int, part: commands.RestorePart) -> Applied | NomadError:
         self.store.advance(index)
         error = self._restoring.take(part)
         return Applied(index=index) if error is None else error
 
     def _replace(self, index: int, command: commands.Restore) -> Applied | NomadError:
-        found = self._restoring.finish(command)
-        if isinstance(found, Snapshot) and found.index >= index:
-            found = InvalidRequestError(
-                f"the snapshot is of index {found.index}, and this would be {index}: indexes never fall"
+        snapshot = self._restoring.finish(command)
+        if isinstance(snapshot, Snapshot) and snapshot.index >= index:
+            snapshot = InvalidRequestError(
+                f"the snapshot is of index {snapshot.index}, and this would be {index}: indexes never fall"
             )
-        if isinstance(found, NomadError):
+        if isinstance(snapshot, NomadError):
             self.store.advance(index)
-            return found
-        formats.check_readable(found.log_format(), self._reads, "the snapshot that is restored")
+            return snapshot
+        formats.check_readable(snapshot.log_format(), self._reads, "the snapshot that is restored")
         # Mark every table as written, so that all blocking queries return.
-        indexes = dict.fromkeys(found.table_indexes, index)
+        indexes = dict.fromkeys(snapshot.table_indexes, index)
         before = self.store.snapshot()
         indexes |= held_indexes(before)
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
         self.store.replace(
-            Snapshot(index, _restored(before, found), indexes), type(command).__name__
+            Snapshot(index, _restored_tables(before, snapshot), indexes), type(command).__name__
         )
         return Applied(index=index)
 
@@ -242,10 +242,11 @@ class StateMachine:
         return Applied(index=index)
 
 
-def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
-    """The tables after a restore: the snapshot's, but for what belongs to the machines that run now.
+def _restored_tables(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
+    """Return the snapshot's tables, except for those that belong to the running agents.
 
-    Their certificates are from the current CA, and neither a deleted join token nor a revoked certificate may come back.
+    Their certificates come from the current CA, and a restore must not revive deleted join tokens or revoked
+    certificates.
     """
     kept = {
         spec.name: before.tables[spec.name]
@@ -255,18 +256,22 @@ def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     kept |= _unchecked_plugins.restored_tables(before, found)
     kept |= _leases.restored_tables(before, found)
     kept |= restored_attachments(before, found)
-    return {**_not_below(before, found), **kept, **trust.restored_tables(before, found)}
+    return {**_keep_log_format(before, found), **kept, **trust.restored_tables(before, found)}
 
 
-def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
-    """The restored tables, with a log format that does not fall: the log still holds what it holds."""
-    was, then = before.cluster_metadata(), found.cluster_metadata()
-    if was is None or found.log_format() >= was.log_format:
-        return found.tables
-    kept = was if then is None else msgspec.structs.replace(then, log_format=was.log_format)
-    writer = found.tables[CLUSTER.name].writer()
+def _keep_log_format(before: Snapshot, restored: Snapshot) -> dict[str, Table[Any, Any]]:
+    """Return the restored tables without lowering the log format, because the log still holds newer entries."""
+    current_metadata, restored_metadata = before.cluster_metadata(), restored.cluster_metadata()
+    if current_metadata is None or restored.log_format() >= current_metadata.log_format:
+        return restored.tables
+    kept = (
+        current_metadata
+        if restored_metadata is None
+        else msgspec.structs.replace(restored_metadata, log_format=current_metadata.log_format)
+    )
+    writer = restored.tables[CLUSTER.name].writer()
     writer.put(ONLY, kept)
-    return {**found.tables, CLUSTER.name: writer.commit()}
+    return {**restored.tables, CLUSTER.name: writer.commit()}
 
 
 _HANDLERS = handlers_of(
@@ -274,8 +279,8 @@ _HANDLERS = handlers_of(
 )
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {
-    commands.RestorePart: StateMachine._set_aside,
+    commands.RestorePart: StateMachine._stage_restore_part,
     commands.Restore: StateMachine._replace,
     commands.Checkpoint: StateMachine._checkpoint,
 }
-"""Commands that are no transaction on a state, but are about all of it."""
+"""Commands that operate on the whole state instead of running in a transaction."""

@@ -15,15 +15,15 @@ _decoder = msgspec.msgpack.Decoder(Entry)
 _LAST_TAG = max(int(str(kind.__struct_config__.tag)) for kind in get_args(Command))
 
 COMPRESS_ABOVE = 4096
-"""Bytes. A plan of a thousand placements shrinks from 900 KiB to 65 in 2 ms; disk and network then carry less."""
+"""In bytes. A plan with 1,000 placements shrinks from 900 KiB to 65 KiB in 2 ms, which saves disk and network I/O."""
 
 MAX_DECODED = 256 << 20
 _ZLIB = b"\x78"
-"""The first byte of zlib's format; an entry that is not compressed begins with a msgpack map, which never is that."""
+"""The first byte of a zlib stream. An uncompressed entry is a msgpack map, which never starts with this byte."""
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """The bytes that go into the log: msgpack, or zlib of it when that is long."""
+    """Encode an entry as msgpack, and compress it if it is large."""
     return compress(serialize(entry))
 
 
@@ -33,7 +33,7 @@ def serialize(entry: Entry) -> bytes:
 
 
 def compress(data: bytes) -> bytes:
-    """The second half, which takes far longer and lets other threads run."""
+    """The second half of `encode_entry`. It takes much longer and releases the GIL."""
     return data if len(data) <= COMPRESS_ABOVE else zlib.compress(data, 1)
 
 
@@ -44,10 +44,10 @@ class EntryCodec:
     """
 
     def __init__(self) -> None:
-        self._made: dict[bytes, Entry] = {}
+        self._cache: dict[bytes, Entry] = {}
 
     def encode(self, entry: Entry, *, packed: bool = False) -> bytes:
-        """As `encode_entry`; packed: plans in the form that came with format 3 of the log."""
+        """Like `encode_entry`. packed: use the compact plan encoding of log format 3."""
         if not isinstance(entry.command, PlanResults):
             return encode_entry(entry)
         written = entry
@@ -55,20 +55,20 @@ class EntryCodec:
             plans = PackedPlans(plans=[pack(plan) for plan in entry.command.plans])
             written = msgspec.structs.replace(entry, command=plans)
         data = encode_entry(written)
-        self._made[data] = entry
-        if len(self._made) > _REMEMBERED_PLANS:
-            del self._made[next(iter(self._made))]
+        self._cache[data] = entry
+        if len(self._cache) > _REMEMBERED_PLANS:
+            del self._cache[next(iter(self._cache))]
         return data
 
     def decode(self, data: bytes) -> Entry:
-        """As `decode_entry`."""
-        made = self._made.pop(data, None) if self._made else None
-        return decode_entry(data) if made is None else made
+        """Like `decode_entry`, but uses the cache."""
+        cached = self._cache.pop(data, None) if self._cache else None
+        return decode_entry(data) if cached is None else cached
 
 
 _REMEMBERED_PLANS = 16
 _ZLIB_NO_MEMORY = "Error -4 "
-"""How zlib says Z_MEM_ERROR, which is no error of the entry."""
+"""zlib's message for Z_MEM_ERROR, which does not mean that the entry is invalid."""
 
 
 class _Tagged(msgspec.Struct, frozen=True):
@@ -80,21 +80,21 @@ class _Unknown(msgspec.Struct, frozen=True):
 
 
 def unknown_tag(data: bytes) -> int | None:
-    """The tag of a command that is not known here, of an entry that `decode_entry` refused; None when that is not why."""
+    """Return the unknown command tag that made `decode_entry` fail, or None if it failed for another reason."""
     try:
-        tag = msgspec.msgpack.decode(_inflated(data), type=_Unknown).command.type
+        tag = msgspec.msgpack.decode(_decompress(data), type=_Unknown).command.type
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     return tag if tag > _LAST_TAG else None
 
 
 def decode_entry(data: bytes) -> Entry:
-    """What `encode_entry` was given. Raises msgspec.DecodeError (ValidationError is one)."""
-    data = _inflated(data)
+    """The inverse of `encode_entry`. Raises msgspec.DecodeError, which includes ValidationError."""
+    data = _decompress(data)
     try:
         return _decoder.decode(data)
     except (UnicodeDecodeError, RecursionError) as error:
-        # Text that is not UTF-8, or nesting without end, is no ValidationError to msgspec.
+        # msgspec does not raise ValidationError for invalid UTF-8 or excessive nesting.
         raise msgspec.DecodeError(f"entry is damaged: {error}") from error
 
 
@@ -103,7 +103,7 @@ def is_compressed(data: bytes) -> bool:
     return data.startswith(_ZLIB)
 
 
-def _inflated(data: bytes) -> bytes:
+def _decompress(data: bytes) -> bytes:
     if not is_compressed(data):
         return data
     inflater = zlib.decompressobj()

@@ -17,7 +17,7 @@ from nomadpy.fsm.commands import Applied
 from nomadpy.runtime.errors import NomadError
 
 EARLY_FORMAT_MAX_REQUESTS = 16_384
-"""In logs before format MAX_REQUESTS_FORMAT. On a busy cluster that was less than a minute of writes."""
+"""The limit for logs older than MAX_REQUESTS_FORMAT. It covers less than a minute of writes on a busy cluster."""
 MAX_REQUESTS = 131_072
 MAX_REQUESTS_FORMAT = 4
 MAX_AGE_NS = 15 * 60 * 1_000_000_000
@@ -41,7 +41,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     error: dict[str, Any] | None = None
 
     def result(self) -> Applied | NomadError:
-        """What it gave."""
+        """Return the recorded result."""
         if self.error is not None:
             return NomadError.from_wire(self.error)
         return Applied(index=self.index, value=self.value)
@@ -60,7 +60,7 @@ class Requests:
         return len(self._by_id)
 
     def find(self, request_id: str) -> Request | None:
-        """The request with this id; None for an empty one."""
+        """Return the request with this ID, if any. An empty ID never matches."""
         return self._by_id.get(request_id) if request_id else None
 
     def remember(
@@ -72,7 +72,7 @@ class Requests:
         *,
         most: int | None = None,
     ) -> None:
-        """Keep a result, and forget what is beyond the bounds. most: how many are kept, None for EARLY_FORMAT_MAX_REQUESTS."""
+        """Record a result and evict old ones. most: the size limit, or None for EARLY_FORMAT_MAX_REQUESTS."""
         most = EARLY_FORMAT_MAX_REQUESTS if most is None else most
         self._latest_ns = max(self._latest_ns, now_ns)
         if request_id:
@@ -92,11 +92,11 @@ class Requests:
             del self._by_id[oldest.request_id]
 
     def capture(self) -> tuple[int, list[Request]]:
-        """The table as it is now; not touched by what comes later."""
+        """Return a point-in-time copy of the table."""
         return self._latest_ns, list(self._by_id.values())
 
     def restore(self, pieces: Iterable[bytes]) -> None:
-        """Take over what `encode` wrote. Raises msgspec.DecodeError."""
+        """Load the output of `encode`. Raises msgspec.DecodeError."""
         self._by_id = OrderedDict()
         self._latest_ns = 0
         for piece in pieces:
@@ -106,7 +106,7 @@ class Requests:
 
 
 def encode(captured: tuple[int, list[Request]]) -> Iterator[bytes]:
-    """A captured table in pieces, for a snapshot."""
+    """Encode a captured table in chunks, for a snapshot."""
     latest_ns, requests = captured
     for start in range(0, max(1, len(requests)), _PIECE):
         yield msgspec.msgpack.encode((latest_ns, requests[start : start + _PIECE]))
@@ -120,7 +120,9 @@ def comparable(captured: tuple[int, list[Request]]) -> Iterator[bytes]:
     latest_ns, requests = captured
     for start in range(0, max(1, len(requests)), _PIECE):
         piece = [
-            msgspec.structs.replace(one, error=one.error | {"message": ""}) if one.error else one
-            for one in requests[start : start + _PIECE]
+            msgspec.structs.replace(request, error=request.error | {"message": ""})
+            if request.error
+            else request
+            for request in requests[start : start + _PIECE]
         ]
         yield msgspec.msgpack.encode((latest_ns, piece))

@@ -62,15 +62,15 @@ class PackedPlan(msgspec.Struct, frozen=True, array_like=True):
 
 
 def pack(plan: Plan) -> PackedPlan:
-    """Return the plan as it is written."""
+    """Return the compact form of a plan."""
     return PackedPlan(
         msgspec.structs.replace(plan, placements=[]),
-        [_placed(like, allocs) for like, allocs in _runs(plan.placements)],
+        [_pack_run(like, allocs) for like, allocs in _runs(plan.placements)],
     )
 
 
 def unpack(packed: PackedPlan) -> Plan:
-    """Return the plan that was packed. Raises InvalidRequestError when columns do not belong together."""
+    """Rebuild a packed plan. Raises InvalidRequestError if its columns are inconsistent."""
     placements: list[Allocation] = []
     try:
         for placed in packed.placed:
@@ -81,7 +81,7 @@ def unpack(packed: PackedPlan) -> Plan:
 
 
 def _runs(allocs: Iterable[Allocation]) -> Iterator[tuple[Allocation, list[Allocation]]]:
-    """Neighbours that are equal but for what the columns tell."""
+    """Group adjacent allocations that differ only in the column fields."""
     replace = msgspec.structs.replace
     like: Allocation | None = None
     run: list[Allocation] = []
@@ -96,7 +96,7 @@ def _runs(allocs: Iterable[Allocation]) -> Iterator[tuple[Allocation, list[Alloc
         yield like, run
 
 
-def _placed(like: Allocation, allocs: list[Allocation]) -> Placed:
+def _pack_run(like: Allocation, allocs: list[Allocation]) -> Placed:
     nodes: dict[tuple[str, str], int] = {}
     metrics: list[AllocationMetric] = []
     metric_at: list[int] = []
@@ -115,46 +115,46 @@ def _placed(like: Allocation, allocs: list[Allocation]) -> Placed:
         else:
             score_counts.append(len(scores))
             scored += scores
-        plain = msgspec.structs.replace(metric, score_meta_data=None)
-        if plain != newest:
-            newest = plain
-            metrics.append(plain)
+        unscored = msgspec.structs.replace(metric, score_meta_data=None)
+        if unscored != newest:
+            newest = unscored
+            metrics.append(unscored)
         metric_at.append(len(metrics) - 1)
     # Key by identity, because many allocations share one score object. Holding every object here keeps its ID from being reused.
     identities = list(map(id, scored))
-    once = dict(zip(identities, scored, strict=True))
-    places = dict(zip(once, range(len(once)), strict=True))
+    distinct = dict(zip(identities, scored, strict=True))
+    positions = dict(zip(distinct, range(len(distinct)), strict=True))
     return Placed(
         like,
         at=[nodes.setdefault((alloc.node_id, alloc.node_name), len(nodes)) for alloc in allocs],
         nodes=list(nodes),
         metrics=metrics,
-        scores=_columns(list(once.values())),
+        scores=_columns(list(distinct.values())),
         ids=[alloc.id for alloc in allocs],
         names=[alloc.name for alloc in allocs],
         metric_at=metric_at,
         score_counts=score_counts,
-        scored=[places[one] for one in identities],
+        scored=[positions[identity] for identity in identities],
     )
 
 
 def _columns(scores: list[NodeScoreMeta]) -> Scores:
     nodes: dict[str, int] = {}
     names: dict[tuple[str, ...], int] = {}
-    named: list[int] = []
+    name_indexes: list[int] = []
     parts: list[float] = []
-    for one in scores:
-        if one.scores is None:
-            named.append(-1)
+    for score in scores:
+        if score.scores is None:
+            name_indexes.append(-1)
         else:
-            named.append(names.setdefault(tuple(one.scores), len(names)))
-            parts += one.scores.values()
+            name_indexes.append(names.setdefault(tuple(score.scores), len(names)))
+            parts += score.scores.values()
     return Scores(
-        at=[nodes.setdefault(one.node_id, len(nodes)) for one in scores],
+        at=[nodes.setdefault(score.node_id, len(nodes)) for score in scores],
         nodes=list(nodes),
-        names=[list(one) for one in names],
-        norm_scores=[one.norm_score for one in scores],
-        named=named,
+        names=[list(components) for components in names],
+        norm_scores=[score.norm_score for score in scores],
+        named=name_indexes,
         parts=parts,
     )
 
@@ -170,10 +170,10 @@ def _scores(columns: Scores) -> list[NodeScoreMeta]:
 
 
 def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
-    """The parts of each score. Nodes of one kind have the same, and share them."""
+    """Yield the components of each score. Nodes with equal components share one dict."""
     # Bytes are compared, since 0.0 equals -0.0 and is encoded differently.
     exact = array.array("d", columns.parts)
-    made: dict[tuple[int, bytes], dict[str, float]] = {}
+    cache: dict[tuple[int, bytes], dict[str, float]] = {}
     end = 0
     for place in columns.named:
         if place < 0:
@@ -182,9 +182,9 @@ def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
         names = columns.names[place]
         start, end = end, end + len(names)
         key = (place, exact[start:end].tobytes())
-        if key not in made:
-            made[key] = dict(zip(names, columns.parts[start:end], strict=True))
-        yield made[key]
+        if key not in cache:
+            cache[key] = dict(zip(names, columns.parts[start:end], strict=True))
+        yield cache[key]
     if end != len(exact):
         raise ValueError("the number of score components does not match the number of names")
 
@@ -202,11 +202,11 @@ def _allocations(placed: Placed) -> Iterator[Allocation]:
     for alloc_id, name, at, metric_at, score_counts in zip(*columns, strict=True):
         metric = None
         if metric_at >= 0:
-            shown = None
+            node_scores = None
             if score_counts >= 0:
-                shown = scored[read : read + score_counts]
+                node_scores = scored[read : read + score_counts]
                 read += score_counts
-            metric = replace(metrics[metric_at], score_meta_data=shown)
+            metric = replace(metrics[metric_at], score_meta_data=node_scores)
         node_id, node_name = nodes[at]
         yield replace(
             like, id=alloc_id, name=name, node_id=node_id, node_name=node_name, metrics=metric

@@ -33,7 +33,7 @@ class Restoring:
 
     @classmethod
     def captured(cls, pieces: list[bytes], present: Present) -> Restoring:
-        """Take over what `capture` gave. Raises msgspec.DecodeError."""
+        """Load the output of `capture`. Raises msgspec.DecodeError."""
         restoring = cls(present)
         for number, piece in enumerate(pieces[1:]):
             name = msgspec.msgpack.decode(pieces[0], type=str)
@@ -41,11 +41,11 @@ class Restoring:
         return restoring
 
     def capture(self) -> list[bytes]:
-        """All of it, for a raft snapshot."""
+        """Return the staged restore, for a Raft snapshot."""
         return [msgspec.msgpack.encode(self._id), *self._parts] if self._parts else []
 
     def take(self, part: commands.RestorePart) -> NomadError | None:
-        """Set a piece aside; an error is returned."""
+        """Stage a chunk. Errors are returned, not raised."""
         if part.number == 0:
             self._clear()
             self._id = part.restore_id
@@ -63,7 +63,7 @@ class Restoring:
         return None
 
     def finish(self, command: commands.Restore) -> Snapshot | NomadError:
-        """What the pieces hold; they are dropped. An error is returned."""
+        """Return the decoded snapshot or an error, and discard the staged chunks."""
         parts, reader, failure, name = self._parts, self._reader, self._failure, self._id
         digest = self._digest
         if command.restore_id != name or command.parts != len(parts):

@@ -24,12 +24,12 @@ class _BodyParser(ExpressionParser):
 
     def __init__(self, text: str, found: list[Diagnostic] | None) -> None:
         super().__init__(text)
-        self._found = found
+        self._errors = found
         self._gave_up = False
 
     def body(self, opening: Token | None, depth: int) -> ast.Body:
-        """Items up to the closing brace, or to the end of the file when nothing opened the body."""
-        found = ast.Body()
+        """Parse items up to the closing brace, or to the end of the file if there is no opening brace."""
+        body = ast.Body()
         if depth > MAX_NESTING:
             raise self.problem(
                 self.peek(), "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
@@ -39,11 +39,11 @@ class _BodyParser(ExpressionParser):
             if token.kind == NEWLINE:
                 continue
             if token.kind == END and (opening is None or self._gave_up):
-                found.closed = token.start
-                return found
+                body.closed = token.start
+                return body
             if token.kind == "}" and opening is not None:
-                found.closed = token.start
-                return found
+                body.closed = token.start
+                return body
             if token.kind == END and opening is not None:
                 raise self.problem(
                     opening,
@@ -51,22 +51,22 @@ class _BodyParser(ExpressionParser):
                     "There is no closing brace for this block before the end of the file. "
                     "This may be caused by incorrect brace nesting elsewhere in this file.",
                 )
-            self._item_or_next(token, found, depth)
+            self._item_with_recovery(token, body, depth)
 
-    def _item_or_next(self, token: Token, into: ast.Body, depth: int) -> None:
-        """Read an item; after a mistake go on behind it."""
+    def _item_with_recovery(self, token: Token, into: ast.Body, depth: int) -> None:
+        """Parse an item, skipping past it after an error."""
         first, levels = self.at - 1, self._depth
         try:
             self._item(token, into, depth)
         except DiagnosticError as error:
-            if self._found is None:
+            if self._errors is None:
                 raise
-            self._found.append(error.problem)
+            self._errors.append(error.problem)
             self._depth = levels
             self.over_lines(False)
-            self._go_on(first)
+            self._recover(first)
 
-    def _go_on(self, first: int) -> None:
+    def _recover(self, first: int) -> None:
         """Skip to the end of the line where all brackets opened since token `first` are closed, or to the end of the body."""
         reached = self.at - 1
         opened: list[str] = []
@@ -159,7 +159,7 @@ class _BodyParser(ExpressionParser):
 
     def _single_line(self) -> ast.Body:
         """`{}` or `{ name = value }`."""
-        found = ast.Body()
+        body = ast.Body()
         token = self.next()
         if token.kind == NAME:
             following = self.next()
@@ -173,7 +173,7 @@ class _BodyParser(ExpressionParser):
                     f'If you meant to define argument "{word}", use an equals sign to assign it a value. '
                     "To define a nested block, place it on a line of its own within its parent block.",
                 )
-            self._add(self._attribute(token), found)
+            self._add(self._attribute(token), body)
             token = self.next()
         if token.kind != "}":
             raise self.problem(
@@ -181,13 +181,13 @@ class _BodyParser(ExpressionParser):
                 "Invalid single-argument block definition",
                 "A single-line block definition must end with a closing brace immediately after its single argument definition.",
             )
-        found.closed = token.start
-        return found
+        body.closed = token.start
+        return body
 
-    def _line_end(self, what: str) -> None:
+    def _line_end(self, construct: str) -> None:
         token = self.peek()
         if token.kind not in (NEWLINE, END):
-            if what == "argument":
+            if construct == "argument":
                 raise self.problem(
                     token,
                     "Missing newline after argument",
@@ -202,13 +202,13 @@ class _BodyParser(ExpressionParser):
 
 def json_body(value: ast.Fields) -> ast.Body:
     """Convert a JSON object to a body of attributes. The schema decides which are blocks (`json_blocks`)."""
-    found = ast.Body(closed=value.end - 1)
+    body = ast.Body(closed=value.end - 1)
     for key, item in value.entries:
         name = str(key.value) if isinstance(key, ast.Literal) else ""
         if name == "//":
             continue
-        found.attributes[name] = ast.Attribute(name, key.start, key.end, item)
-    return found
+        body.attributes[name] = ast.Attribute(name, key.start, key.end, item)
+    return body
 
 
 def json_blocks(attribute: ast.Attribute, labels: int) -> list[ast.Block]:

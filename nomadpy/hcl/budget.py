@@ -8,9 +8,9 @@ from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.diagnostics import DiagnosticError
 
 MAX_STEPS = 200_000
-"""Evaluated nodes and made elements of one file."""
+"""The limit on evaluated nodes and created elements per file."""
 _PER_STEP = 64
-"""Characters of made text that count as one step."""
+"""The number of generated characters that count as one step."""
 
 
 class Budget:
@@ -20,7 +20,7 @@ class Budget:
         self._left = steps
 
     def spend(self, steps: int, node: ast.Node) -> None:
-        """Raises DiagnosticError at `node` when the file needs too much."""
+        """Raises DiagnosticError at `node` if the budget is exceeded."""
         self._left -= steps
         if self._left < 0:
             raise DiagnosticError(
@@ -32,7 +32,7 @@ class Budget:
 
     @property
     def text_left(self) -> int:
-        """Characters that may still be made."""
+        """The number of characters that can still be generated."""
         return max(0, self._left) * _PER_STEP
 
     def made(self, value: Any, node: ast.Node) -> Any:

@@ -60,21 +60,21 @@ class Document:
         return self.text.text[node.start : node.end]
 
     def error(self, place: Place, what: str, suggestion: str = "") -> HclError:
-        """An error that shows the place. suggestion: what to write instead."""
+        """Return an error that shows the source position. suggestion: what to write instead."""
         return HclError([(self.text, Diagnostic(place.start, place.end, what, suggestion))])
 
     def blocks(self, entry: Entry) -> list[Part]:
-        """The blocks of an entry: itself, or a list of them. Raises HclError for a value."""
+        """Return an entry's block or list of blocks. Raises HclError for any other value."""
         return self._parts(entry, entry.value)
 
     def labelled_blocks(self, entry: Entry) -> list[tuple[str, Part]]:
-        """The blocks of an entry that have one label each. In JSON the labels are names one level further in."""
+        """Return an entry's blocks, each with its single label. In JSON, labels are the keys one level deeper."""
         if len(entry.labels) > 1:
             raise self.error(entry, f"block {entry.name!r} takes exactly one label")
         parts = self.blocks(entry)
         if entry.labels:
             return [(entry.labels[0], part) for part in parts]
-        found: list[tuple[str, Part]] = []
+        labeled: list[tuple[str, Part]] = []
         is_block = isinstance(entry.value, Part) and entry.value.is_block
         for inner in (inner for part in parts for inner in part.entries):
             if is_block or inner.labels or not isinstance(inner.value, Part | ast.Items):
@@ -83,8 +83,8 @@ class Document:
                     f"block {entry.name!r} requires a label",
                     f'Write {entry.name} "name" {{ ... }}.',
                 )
-            found += [(inner.name, part) for part in self.blocks(inner)]
-        return found
+            labeled += [(inner.name, part) for part in self.blocks(inner)]
+        return labeled
 
     def _parts(self, entry: Entry, value: ast.Node) -> list[Part]:
         if isinstance(value, Part):
@@ -97,28 +97,28 @@ class Document:
 
 
 def read(text: str, *, name: str = "input.hcl") -> Document:
-    """Read a text. name: what errors call it. Raises HclError."""
+    """Parse HCL. name: the filename to show in errors. Raises HclError."""
     return _read(text, name, as_json=False)
 
 
 def read_json(text: str, *, name: str = "input.json") -> Document:
-    """Read a text that is one JSON object. Raises HclError."""
+    """Parse a single JSON object. Raises HclError."""
     return _read(text, name, as_json=True)
 
 
 def read_either(text: str, *, name: str) -> Document:
-    """Read JSON when the name ends so or the text begins with a brace, else HCL."""
+    """Parse as JSON if the name has a JSON extension or the text starts with a brace, and as HCL otherwise."""
     as_json = name.endswith(".json") or text.lstrip("\ufeff \t\r\n").startswith("{")
     return read_json(text, name=name) if as_json else read(text, name=name)
 
 
 def _read(text: str, name: str, *, as_json: bool) -> Document:
-    named = NamedText(name, text)
+    source = NamedText(name, text)
     try:
         parser = _Parser(text)
-        return Document(named, parser.one_object() if as_json else parser.body(None))
+        return Document(source, parser.one_object() if as_json else parser.body(None))
     except DiagnosticError as error:
-        raise HclError([(named, error.problem)]) from error
+        raise HclError([(source, error.problem)]) from error
 
 
 class _Parser(ExpressionParser):
@@ -128,19 +128,19 @@ class _Parser(ExpressionParser):
         super().__init__(text, lenient=True)
 
     def one_object(self) -> Part:
-        """The whole text as one object."""
+        """Parse the whole text as one object."""
         self.over_lines(True)
         token = self.peek()
         value = self._value()
         if not isinstance(value, Part):
             raise self.problem(token, "the configuration must be an object: { ... }", "")
         if self.peek().kind != END:
-            found = self._called(self.peek())
-            raise self.problem(self.peek(), f"expected the end of the file, found {found}", "")
+            actual = self._describe_token(self.peek())
+            raise self.problem(self.peek(), f"expected the end of the file, found {actual}", "")
         return value
 
     def body(self, opening: Token | None, *, is_block: bool = True) -> Part:
-        """Entries up to the closing brace, or to the end of the file when nothing opened the body."""
+        """Parse entries up to the closing brace, or to the end of the file if there is no opening brace."""
         self._depth += 1
         if self._depth > MAX_NESTING:
             raise self.problem(self.peek(), f"nested more than {MAX_NESTING} levels deep", "")
@@ -153,13 +153,15 @@ class _Parser(ExpressionParser):
             if token.kind == END:
                 if opening is not None:
                     kind = "block" if is_block else "object"
-                    what = f"this {kind} has no closing brace"
-                    raise self.problem(opening, what, 'Close it with "}".')
+                    message = f"this {kind} has no closing brace"
+                    raise self.problem(opening, message, 'Close it with "}".')
                 break
             if token.kind == "}":
                 if opening is None:
-                    what = "unexpected closing brace"
-                    raise self.problem(token, what, "Remove it, or add the matching opening brace.")
+                    message = "unexpected closing brace"
+                    raise self.problem(
+                        token, message, "Remove it, or add the matching opening brace."
+                    )
                 break
             part.entries.append(self._entry(token))
         part.end = token.end
@@ -169,15 +171,15 @@ class _Parser(ExpressionParser):
 
     def _entry(self, name: Token) -> Entry:
         if name.kind not in (NAME, QUOTE, NUMBER):
-            found = self._called(name)
-            raise self.problem(name, f"expected the name of a setting or block, found {found}", "")
+            actual = self._describe_token(name)
+            raise self.problem(name, f"expected the name of a setting or block, found {actual}", "")
         text = self._text(name)
         end, token, labels = self._last_end(), self._next_or_opening(), []
         if token.kind in ("=", ":"):
             if self.peek().kind in (NEWLINE, END) and not self._skip_lines_before(_VALUE_STARTS):
-                found = self._called(self.peek())
+                actual = self._describe_token(self.peek())
                 raise self.problem(
-                    token, f'expected a value after "{token.kind}", found {found}', ""
+                    token, f'expected a value after "{token.kind}", found {actual}', ""
                 )
             return Entry(text, name.start, end, (), self._value())
         while token.kind in (NAME, QUOTE):
@@ -186,7 +188,7 @@ class _Parser(ExpressionParser):
         if token.kind != "{":
             raise self.problem(
                 token,
-                f'expected "=" or "{{" after "{text}", found {self._called(token)}',
+                f'expected "=" or "{{" after "{text}", found {self._describe_token(token)}',
                 f"Write a setting as {text} = value, or a block as {text} {{ ... }}.",
             )
         return Entry(text, name.start, end, tuple(labels), self.body(token))
@@ -197,7 +199,7 @@ class _Parser(ExpressionParser):
         return self.next()
 
     def _skip_lines_before(self, kinds: tuple[str, ...]) -> bool:
-        """Move past line ends if a token of one of these kinds follows them; return whether one does."""
+        """Skip newlines if a token of one of these kinds follows them, and return whether one does."""
         at = self.at
         while self.tokens[at].kind == NEWLINE:
             at += 1
@@ -217,15 +219,15 @@ class _Parser(ExpressionParser):
             return self._bare_word(token)
         number = self.next() if token.kind == "-" and self.peek().kind == NUMBER else token
         if number.kind != NUMBER:
-            raise self.problem(token, f"expected a value, found {self._called(token)}", "")
+            raise self.problem(token, f"expected a value, found {self._describe_token(token)}", "")
         following = self.tokens[self.at]
         if following.kind == NAME and following.start == number.end:
-            unit, whole = self.word(following), self.text[number.start : following.end]
+            unit, quantity = self.word(following), self.text[number.start : following.end]
             raise DiagnosticError(
                 number.start,
                 following.end,
                 f"a number cannot be followed by {unit!r}",
-                f'Put values with units in quotes: "{whole}".',
+                f'Put values with units in quotes: "{quantity}".',
             )
         value = _number(self.word(number))
         return ast.Literal(token.start, number.end, value if number is token else -value)
@@ -244,14 +246,16 @@ class _Parser(ExpressionParser):
         items: list[ast.Node] = []
         while self.peek().kind != "]":
             if self.peek().kind == END:
-                what = "this list has no closing bracket"
-                raise self.problem(opening, what, 'Close it with "]".')
+                message = "this list has no closing bracket"
+                raise self.problem(opening, message, 'Close it with "]".')
             items.append(self._value())
             if self.peek().kind == ",":
                 self.next()
             elif self.peek().kind not in ("]", END):
-                found = self._called(self.peek())
-                raise self.problem(self.peek(), f'expected "," or "]" in a list, found {found}', "")
+                actual = self._describe_token(self.peek())
+                raise self.problem(
+                    self.peek(), f'expected "," or "]" in a list, found {actual}', ""
+                )
         closing = self.next()
         self.over_lines(before)
         self._depth -= 1
@@ -267,7 +271,7 @@ class _Parser(ExpressionParser):
     def _last_end(self) -> int:
         return self.tokens[max(0, self.at - 1)].end
 
-    def _called(self, token: Token) -> str:
+    def _describe_token(self, token: Token) -> str:
         names = {
             NEWLINE: "the end of the line",
             END: "the end of the file",

@@ -10,9 +10,9 @@ from typing import NamedTuple
 from nomadpy.runtime.errors import DefiniteError
 
 MAX_SHOWN = 50
-"""Most mistakes that one message lists."""
+"""The maximum number of errors in one message."""
 MAX_WIDTH = 200
-"""Characters of a source line that are shown; a longer one is cut around the mistake."""
+"""The maximum number of characters shown from a source line. Longer lines are cropped around the error."""
 
 
 class Diagnostic(NamedTuple):
@@ -41,31 +41,31 @@ class NamedText:
         return starts
 
     def place(self, offset: int) -> tuple[int, int]:
-        """Line and column of an offset, counted from 1."""
+        """Return the 1-based line and column of an offset."""
         line = bisect_right(self._line_starts, offset)
         return line, offset - self._line_starts[line - 1] + 1
 
     def line(self, number: int) -> str:
-        """The line with that number, without its end."""
+        """Return a line without its line ending."""
         start = self._line_starts[number - 1]
         end = self.text.find("\n", start)
         return self.text[start : end if end >= 0 else len(self.text)].rstrip("\r")
 
     def brief(self, problem: Diagnostic) -> str:
-        """The mistake in one line, as Nomad's API writes it: `input.hcl:4,7-12: Summary; Detail`."""
-        what = f"{problem.summary}; {problem.detail}"
+        """Format an error on one line, as Nomad's API does: `input.hcl:4,7-12: Summary; Detail`."""
+        message = f"{problem.summary}; {problem.detail}"
         if problem.start < 0:
-            return f"<nil>: {what}"
+            return f"<nil>: {message}"
         line, column = self.place(problem.start)
         end_line, end_column = self.place(problem.end)
         until = str(end_column) if end_line == line else f"{end_line},{end_column}"
-        return f"{self.name}:{line},{column}-{until}: {what}"
+        return f"{self.name}:{line},{column}-{until}: {message}"
 
     def shown(self, problem: Diagnostic) -> str:
-        """The mistake with its source line and a caret below the place."""
-        what = f"{problem.summary}: {problem.detail}" if problem.detail else problem.summary
+        """Format an error with its source line and a caret under the position."""
+        message = f"{problem.summary}: {problem.detail}" if problem.detail else problem.summary
         if problem.start < 0:
-            return f"{self.name}: {what}"
+            return f"{self.name}: {message}"
         line, column = self.place(problem.start)
         end_line, end_column = self.place(problem.end)
         text = self.line(line)
@@ -77,7 +77,7 @@ class NamedText:
         # Keep tabs in the caret line so that the caret stays aligned.
         lead = "".join("\t" if char == "\t" else " " for char in text[:at])
         return (
-            f"{self.name}:{line},{column}: {what}\n"
+            f"{self.name}:{line},{column}: {message}\n"
             f"  {number} | {text}\n"
             f"  {' ' * len(number)} | {lead}{'^' * max(1, min(last, MAX_WIDTH) - at)}"
         )
@@ -90,15 +90,15 @@ class HclError(DefiniteError):
     status = 400
 
     def __init__(self, found: Iterable[tuple[NamedText, Diagnostic]]) -> None:
-        every = list(dict.fromkeys(found))
-        shown = [text.shown(problem) for text, problem in every[:MAX_SHOWN]]
-        if len(every) > MAX_SHOWN:
-            shown.append(f"{len(every) - MAX_SHOWN} more errors are not shown.")
-        super().__init__("\n".join(shown))
-        self.problems = every
+        distinct = list(dict.fromkeys(found))
+        messages = [text.shown(problem) for text, problem in distinct[:MAX_SHOWN]]
+        if len(distinct) > MAX_SHOWN:
+            messages.append(f"{len(distinct) - MAX_SHOWN} more errors are not shown.")
+        super().__init__("\n".join(messages))
+        self.problems = distinct
 
     def brief(self) -> str:
-        """One line for each mistake, as Nomad's API answers."""
+        """Return one line per error, as Nomad's API does."""
         return "\n".join(text.brief(problem) for text, problem in self.problems[:MAX_SHOWN])
 
 

@@ -29,9 +29,9 @@ _PART = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 
 
 def parse_duration(text: str) -> int:
-    """Return the nanoseconds that a Go duration such as `-1.5h`, `300ms` or `2h45m` stands for.
+    """Convert a Go duration such as `-1.5h`, `300ms` or `2h45m` to nanoseconds.
 
-    Raises ValueError with the words of Go's time.ParseDuration.
+    Raises ValueError with the same messages as Go's time.ParseDuration.
     """
     quoted = go_quote(text)
     rest = text
@@ -68,7 +68,7 @@ def parse_duration(text: str) -> int:
 
 
 def format_duration(ns: int) -> str:
-    """Return Go's text of a duration: `1h30m0s`, `1.5s`, `300ms`, `0s`."""
+    """Format a duration as Go does: `1h30m0s`, `1.5s`, `300ms`, `0s`."""
     if ns == 0:
         return "0s"
     sign = "-" if ns < 0 else ""

@@ -12,7 +12,7 @@ from nomadpy.hcl.values import NUMBER, ConversionError, MapOf, SetOf, convert, k
 
 
 def pairs(collection: Any) -> Iterator[tuple[Any, Any]]:
-    """Keys and values of a collection in the order of the language: by key; a set's elements are their own keys."""
+    """Yield a collection's keys and values in HCL order, which is by key. A set's elements are their own keys."""
     if isinstance(collection, dict):
         return iter([(key, collection[key]) for key in sorted(collection)])
     if isinstance(collection, SetOf):
@@ -25,7 +25,7 @@ def no_index(start: int, end: int) -> DiagnosticError:
 
 
 def element_at(value: Any, key: Any, step: ast.Step) -> Any:
-    """The element of a value at one step."""
+    """Return the element that one traversal step selects."""
     start, end = step.start, step.end
     if value is None:
         summary = (
@@ -68,7 +68,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
                 f"The given key does not identify an element in this collection value: {cause}.",
             ) from cause
         if number is None or number != number.to_integral_value() or not 0 <= number < len(value):
-            why = (
+            reason = (
                 ": a negative number is not a valid index for a sequence"
                 if number is not None and number < 0
                 else ""
@@ -77,7 +77,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
                 start,
                 end,
                 "Invalid index",
-                f"The given key does not identify an element in this collection value{why}.",
+                f"The given key does not identify an element in this collection value{reason}.",
             )
         return value[int(number)]
     if step.is_attribute:
@@ -91,7 +91,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
 
 
 def unsupported_attribute(name: str, start: int, end: int) -> DiagnosticError:
-    """The error of a name that an object does not have."""
+    """Return the error for an attribute that an object does not have."""
     return DiagnosticError(
         start,
         end,

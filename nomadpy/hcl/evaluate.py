@@ -42,7 +42,7 @@ class Evaluator:
     ) -> None:
         """names: the roots that have values. A reference with any other root is kept as text for the runtime.
 
-        look_up: returns the value of `var.NAME` and `local.NAME`, which are found when they are needed.
+        look_up: resolves `var.NAME` and `local.NAME` lazily.
         """
         self.budget = budget or Budget()
         self._text = text
@@ -51,20 +51,20 @@ class Evaluator:
         self._look_up = look_up
 
     def scoped(self, names: Mapping[str, Any]) -> Evaluator:
-        """The same with more names."""
+        """Return an evaluator with additional names in scope."""
         return Evaluator(
             self._text, self._functions, {**self._names, **names}, self.budget, self._look_up
         )
 
     def value(self, node: ast.Node) -> Any:
-        """The value of an expression. Raises DiagnosticError."""
+        """Evaluate an expression. Raises DiagnosticError."""
         self.budget.spend(1, node)
         return _EVALUATE[type(node)](self, node)
 
     # -- names
 
     def traversal(self, node: ast.Traversal) -> Any:
-        """A name with its steps."""
+        """Resolve a name and apply its traversal steps."""
         steps = node.steps
         if node.root in self._names:
             value = self._names[node.root]
@@ -84,17 +84,17 @@ class Evaluator:
         return value
 
     def access(self, node: ast.Access) -> Any:
-        """`.name` of any value."""
+        """Evaluate `value.name`."""
         return element_at(self.value(node.source), node.step.key, node.step)
 
     def index(self, node: ast.Index) -> Any:
-        """`[key]` of any value."""
+        """Evaluate `value[key]`."""
         return element_at(
             self.value(node.source), self.value(node.key), ast.Step(None, node.at, node.end, False)
         )
 
     def splat(self, node: ast.Splat) -> Any:
-        """`[*]`: every element; a single value is a list of one, null an empty one."""
+        """Evaluate `[*]`. A single value is treated as a one-element list, and null as an empty list."""
         source = self.value(node.source)
         if source is None:
             return ()
@@ -104,24 +104,24 @@ class Evaluator:
         )
 
     def item(self, _node: ast.Item) -> Any:
-        """The element that a splat looks at."""
+        """Return the current element of a splat."""
         return self._names["*"]
 
     # -- operators
 
     def unary(self, node: ast.Unary) -> Any:
-        """Minus and not."""
+        """Evaluate `-x` or `!x`."""
         value = self._operand(node.operand, BOOL if node.operator == "!" else NUMBER, "unary", node)
         return not value if node.operator == "!" else NUMBERS.minus(value)
 
     def binary(self, node: ast.Binary) -> Any:
-        """Both sides are evaluated always."""
+        """Evaluate both operands, without short-circuiting."""
         sign = node.operator
         if sign in ("==", "!="):
             a, b = self.value(node.left), self.value(node.right)
             self.budget.made((a, b), node)
-            same = equal(a, b)
-            return same if sign == "==" else not same
+            is_equal = equal(a, b)
+            return is_equal if sign == "==" else not is_equal
         kind = BOOL if sign in ("&&", "||") else NUMBER
         left = self._operand(node.left, kind, "left", node)
         right = self._operand(node.right, kind, "right", node)
@@ -135,12 +135,12 @@ class Evaluator:
                 "Error during operation: the result is not a number.",
             ) from cause
 
-    def _operand(self, node: ast.Node, kind: Any, side: str, whole: ast.Node) -> Any:
+    def _operand(self, node: ast.Node, kind: Any, side: str, parent: ast.Node) -> Any:
         value = self.value(node)
         if value is None:
             raise DiagnosticError(
-                whole.start,
-                whole.end,
+                parent.start,
+                parent.end,
                 "Operation failed",
                 "Error during operation: argument must not be null.",
             )
@@ -175,7 +175,7 @@ class Evaluator:
         return convert(yes if condition else no, common)
 
     def flag(self, node: ast.Node, summary: str, detail: str) -> bool:
-        """A condition: true or false."""
+        """Evaluate a Boolean condition."""
         value = self.value(node)
         if value is None:
             raise DiagnosticError(
@@ -192,7 +192,7 @@ class Evaluator:
     # -- text
 
     def template(self, node: ast.Template) -> str:
-        """The parts as one text."""
+        """Concatenate the parts of a template."""
         text = "".join(self._part(part) for part in node.parts)
         return str(self.budget.made(text, node))
 
@@ -232,7 +232,7 @@ class Evaluator:
             self.scoped(
                 {node.key: key, node.value: item} if node.key else {node.value: item}
             ).template(node.body)
-            for key, item in self._each(collection, node.collection)
+            for key, item in self._iterate(collection, node.collection)
         )
         return str(self.budget.made(text, node))
 
@@ -243,12 +243,12 @@ class Evaluator:
         return self.budget.made(tuple(self.value(item) for item in node.items), node)
 
     def fields(self, node: ast.Fields) -> Any:
-        """`{ a = b }`; the last of equal keys counts."""
-        found = {self.key(key): self.value(value) for key, value in node.entries}
-        return self.budget.made(found, node)
+        """Evaluate `{ a = b }`. The last duplicate key wins."""
+        attributes = {self.key(key): self.value(value) for key, value in node.entries}
+        return self.budget.made(attributes, node)
 
     def key(self, node: ast.Node) -> str:
-        """A key of an object: a bare name is text."""
+        """Evaluate an object key. A bare name is a string."""
         if isinstance(node, ast.Traversal) and not node.steps:
             return node.root
         if isinstance(node, ast.Traversal):
@@ -280,7 +280,7 @@ class Evaluator:
         items: list[Any] = []
         fields: dict[str, Any] = {}
         collection = self.value(node.collection)
-        for key, item in self._each(collection, node.collection):
+        for key, item in self._iterate(collection, node.collection):
             inner = self.scoped(
                 {node.key: key, node.value: item} if node.key else {node.value: item}
             )
@@ -313,7 +313,7 @@ class Evaluator:
             fields = {name: tuple(group) for name, group in fields.items()}
         return self.budget.made(fields, node)
 
-    def _each(self, collection: Any, node: ast.Node) -> Iterator[tuple[Any, Any]]:
+    def _iterate(self, collection: Any, node: ast.Node) -> Iterator[tuple[Any, Any]]:
         if collection is None:
             raise DiagnosticError(
                 node.start,
@@ -333,7 +333,7 @@ class Evaluator:
     # -- functions
 
     def call(self, node: ast.Call) -> Any:
-        """A function; `try` and `can` look at the failures of their arguments."""
+        """Call a function. `try` and `can` catch errors in their arguments."""
         if node.name in ("try", "can"):
             return self._attempt(node)
         if node.name == "convert" and len(node.arguments) == 2:
@@ -345,7 +345,7 @@ class Evaluator:
                 node.start,
                 name_end,
                 "Call to unknown function",
-                f'There is no function named "{node.name}".{_near(node.name, self._functions)}',
+                f'There is no function named "{node.name}".{_suggestion(node.name, self._functions)}',
             )
         values = [self.value(argument) for argument in node.arguments]
         if node.expands:
@@ -383,7 +383,7 @@ class Evaluator:
         raise DiagnosticError(start, end, cause.summary, str(cause)) from cause
 
     def _convert(self, node: ast.Call) -> Any:
-        """`convert(value, type)`: the second argument is no value."""
+        """Evaluate `convert(value, type)`, whose second argument is a type expression."""
         wanted = type_of_expression(node.arguments[1])
         try:
             return self.budget.made(convert(self.value(node.arguments[0]), wanted), node)
@@ -418,7 +418,7 @@ class Evaluator:
         )
 
 
-def _near(name: str, known: Mapping[str, Any]) -> str:
+def _suggestion(name: str, known: Mapping[str, Any]) -> str:
     import difflib
 
     close = difflib.get_close_matches(name, known, n=1, cutoff=0.6)

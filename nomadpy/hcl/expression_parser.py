@@ -41,7 +41,7 @@ class ExpressionParser:
         self.text = text
         self.is_json = is_json
         self.letters = HCL1_LETTERS if lenient else JSON_LETTERS if is_json else LETTERS
-        self.tokens = [one for one in scan(text, lenient=lenient) if one.kind != COMMENT]
+        self.tokens = [token for token in scan(text, lenient=lenient) if token.kind != COMMENT]
         self.at = 0
         self._depth = 0
         self._skips = False
@@ -50,14 +50,14 @@ class ExpressionParser:
     # -- tokens
 
     def peek(self) -> Token:
-        """The next token that has a meaning."""
+        """Return the next significant token."""
         if self._skips:
             while self.tokens[self.at].kind == NEWLINE:
                 self.at += 1
         return self.tokens[self.at]
 
     def next(self) -> Token:
-        """Take that token; the end stays."""
+        """Consume the next token. The end token is never consumed."""
         token = self.peek()
         if token.kind != END:
             self.at += 1
@@ -72,32 +72,32 @@ class ExpressionParser:
         return token.kind == NAME and self.word(token) == word
 
     def over_lines(self, skips: bool) -> bool:
-        """Set whether line ends are skipped; returns what was set before."""
+        """Set whether newlines are skipped, and return the previous setting."""
         before, self._skips = self._skips, skips
         return before
 
     def expect(self, kind: str, summary: str, detail: str) -> Token:
-        """Take a token of that kind."""
+        """Consume a token of the given kind."""
         token = self.next()
         if token.kind != kind:
             raise self.problem(token, summary, detail)
         return token
 
     def problem(self, token: Token, summary: str, detail: str) -> DiagnosticError:
-        """A mistake at a token."""
+        """Return an error at a token."""
         end = token.end if token.kind != END else token.start
         return DiagnosticError(token.start, end, summary, detail)
 
     # -- expressions
 
     def expression(self) -> ast.Node:
-        """The next expression, a conditional included."""
+        """Parse an expression, which may be a conditional."""
         self._depth += 1
         if self._depth > MAX_NESTING:
             raise self.problem(
                 self.peek(), "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
-        found = self._binary(0)
+        node = self._binary(0)
         if self.peek().kind == "?":
             self.next()
             yes = self.expression()
@@ -107,9 +107,9 @@ class ExpressionParser:
                 "The conditional operator (...?...:...) requires a false expression, delimited by a colon.",
             )
             no = self.expression()
-            found = ast.Conditional(found.start, no.end, found, yes, no)
+            node = ast.Conditional(node.start, no.end, node, yes, no)
         self._depth -= 1
-        return found
+        return node
 
     def _binary(self, level: int) -> ast.Node:
         left = self._unary()
@@ -202,9 +202,9 @@ class ExpressionParser:
     def _items(self, opening: Token) -> ast.Node:
         before = self.over_lines(True)
         if self.is_word(self.peek(), "for"):
-            found = self._for(opening, "]")
+            for_node = self._for(opening, "]")
             self.over_lines(before)
-            return found
+            return for_node
         items: list[ast.Node] = []
         while self.peek().kind != "]":
             items.append(self.expression())
@@ -224,12 +224,12 @@ class ExpressionParser:
     def _fields(self, opening: Token) -> ast.Node:
         before = self.over_lines(True)
         if self.is_word(self.peek(), "for"):
-            found = self._for(opening, "}")
+            for_node = self._for(opening, "}")
             self.over_lines(before)
-            return found
+            return for_node
         entries: list[tuple[ast.Node, ast.Node]] = []
         while self.peek().kind != "}":
-            # An entry ends with its line, so that the next line can be another one. JSON has no such rule.
+            # A newline ends an entry, except in JSON.
             self.over_lines(self.is_json)
             key = self.expression()
             token = self.next()
@@ -310,23 +310,23 @@ class ExpressionParser:
             )
         return key, value, self.expression()
 
-    # -- what follows a term
+    # -- postfix operators
 
-    def _steps(self, found: ast.Node) -> ast.Node:
+    def _steps(self, node: ast.Node) -> ast.Node:
         while True:
             token = self.peek()
             if token.kind == ".":
-                found = self._after_dot(found)
+                node = self._after_dot(node)
             elif token.kind == "[":
-                found = self._bracket(found)
+                node = self._bracket(node)
             else:
-                return found
+                return node
 
-    def _after_dot(self, found: ast.Node) -> ast.Node:
+    def _after_dot(self, node: ast.Node) -> ast.Node:
         dot = self.next()
         token = self.next()
         if token.kind == NAME:
-            return _stepped(found, ast.Step(self.word(token), dot.start, token.end, True))
+            return _add_step(node, ast.Step(self.word(token), dot.start, token.end, True))
         if token.kind == NUMBER:
             # `a.0.1` is scanned as the number 0.1.
             at = token.start
@@ -334,24 +334,24 @@ class ExpressionParser:
                 if not part.isdigit():
                     break
                 step = ast.Step(Decimal(part), at - 1, at + len(part), False)
-                found = _stepped(found, step)
+                node = _add_step(node, step)
                 at += len(part) + 1
             else:
-                return found
+                return node
         if token.kind == "*":
-            return self._splat(found, token, attributes_only=True)
+            return self._splat(node, token, attributes_only=True)
         raise self.problem(
             token, "Invalid attribute name", "An attribute name is required after a dot."
         )
 
-    def _bracket(self, found: ast.Node) -> ast.Node:
+    def _bracket(self, node: ast.Node) -> ast.Node:
         opening = self.next()
         before = self.over_lines(True)
         if self.peek().kind == "*" and self.tokens[self.at + 1].kind == "]":
             self.next()
             closing = self.next()
             self.over_lines(before)
-            return self._splat(found, closing, attributes_only=False)
+            return self._splat(node, closing, attributes_only=False)
         key = self.expression()
         closing = self.expect(
             "]",
@@ -360,37 +360,37 @@ class ExpressionParser:
         )
         self.over_lines(before)
         if isinstance(key, ast.Literal) and isinstance(key.value, (str, Decimal)):
-            return _stepped(found, ast.Step(key.value, opening.start, closing.end, False))
-        return ast.Index(found.start, closing.end, found, key, opening.start)
+            return _add_step(node, ast.Step(key.value, opening.start, closing.end, False))
+        return ast.Index(node.start, closing.end, node, key, opening.start)
 
     def _splat(self, source: ast.Node, last: Token, *, attributes_only: bool) -> ast.Node:
-        each: ast.Node = ast.Item(last.start, last.end)
+        element: ast.Node = ast.Item(last.start, last.end)
         while True:
             token = self.peek()
             if token.kind == "." and self.tokens[self.at + 1].kind in (NAME, NUMBER):
-                each = self._after_dot(each)
+                element = self._after_dot(element)
             elif token.kind == "[" and not attributes_only:
-                each = self._bracket(each)
+                element = self._bracket(element)
             else:
-                return ast.Splat(source.start, each.end, source, each)
+                return ast.Splat(source.start, element.end, source, element)
 
 
-def _stepped(found: ast.Node, step: ast.Step) -> ast.Node:
-    if isinstance(found, ast.Traversal):
-        found.steps.append(step)
-        found.end = step.end
-        return found
-    return ast.Access(found.start, step.end, found, step)
+def _add_step(node: ast.Node, step: ast.Step) -> ast.Node:
+    if isinstance(node, ast.Traversal):
+        node.steps.append(step)
+        node.end = step.end
+        return node
+    return ast.Access(node.start, step.end, node, step)
 
 
 def parse_expression(text: str, *, is_json: bool = False) -> ast.Node:
-    """Parse a text that is one expression, such as the value of -var. Raises DiagnosticError.
+    """Parse a single expression, such as the value of -var. Raises DiagnosticError.
 
-    is_json: the text is HCL's JSON form, which has more escapes.
+    is_json: the text uses HCL's JSON syntax, which has more escapes.
     """
     parser = ExpressionParser(text, is_json=is_json)
     parser.over_lines(True)
-    found = parser.expression()
+    node = parser.expression()
     token = parser.peek()
     if token.kind != END:
         raise parser.problem(
@@ -398,4 +398,4 @@ def parse_expression(text: str, *, is_json: bool = False) -> ast.Node:
             "Extra characters after expression",
             "An expression was successfully parsed, but extra characters were found after it.",
         )
-    return found
+    return node

@@ -48,16 +48,16 @@ class _Line:
 
 
 def format_text(text: str) -> str:
-    """Return the text in the usual layout. Raises DiagnosticError when it is not HCL."""
+    """Return the text in canonical format. Raises DiagnosticError if it is not valid HCL."""
     parse_body(text)
     lines = list(_lines(scan(text)))
     _indent(lines)
     for line in lines:
         _split(line, text)
     _align(lines)
-    shown = "\n".join(_shown(line) for line in lines)
+    formatted = "\n".join(_render(line) for line in lines)
     # Trailing whitespace after the last newline is not a line, so keep it.
-    return shown + text[len(text.rstrip(" \t")) :]
+    return formatted + text[len(text.rstrip(" \t")) :]
 
 
 def _lines(tokens: list[Token]) -> Iterator[_Line]:
@@ -71,7 +71,7 @@ def _lines(tokens: list[Token]) -> Iterator[_Line]:
 
 
 def _indent(lines: list[_Line]) -> None:
-    """One step deeper after a line that leaves brackets open, however many."""
+    """Indent by one level after a line that leaves any number of brackets open."""
     opened: list[int] = []
     for line in lines:
         kinds = [token.kind for token in line.tokens]
@@ -109,7 +109,7 @@ def _spaced(tokens: list[Token], text: str) -> str:
         kind, word = token.kind, text[token.start : token.end]
         of_directive = bool(sequences) and sequences[-1] == DIRECTIVE
         if before == DIRECTIVE or (kind == SEQUENCE_END and of_directive):
-            # `%{ if x }` and `%{if x}` are both usual.
+            # Both `%{ if x }` and `%{if x}` are common.
             out.append(" " if token.start > end else "")
         elif out and _is_spaced(earlier, before, kind):
             out.append(" ")
@@ -121,7 +121,7 @@ def _spaced(tokens: list[Token], text: str) -> str:
         end = token.end
         earlier, before = before, _KEYWORD if word in ("for", "if", "in") else kind
         if before == "-" and earlier not in _TERM_ENDS:
-            before = "!"  # a sign, not a difference
+            before = "!"  # a sign, not a subtraction
         elif before == "*" and earlier in (".", "["):
             before = "."  # a splat, not a product
     return "".join(out)
@@ -143,7 +143,7 @@ def _is_spaced(earlier: str, before: str, kind: str) -> bool:
 
 
 def _align(lines: list[_Line]) -> None:
-    """Put `=` in one column for neighbours of one block, then comments."""
+    """Align the `=` signs of adjacent lines in a block, then the comments."""
     for group in _groups(lines, lambda line: bool(line.name) and not line.spans):
         width = max(len(line.name) for line in group)
         for line in group:
@@ -173,5 +173,5 @@ def _code(line: _Line) -> str:
     return "  " * line.indent + name + line.rest
 
 
-def _shown(line: _Line) -> str:
+def _render(line: _Line) -> str:
     return (_code(line) + line.comment) if line.tokens else ""

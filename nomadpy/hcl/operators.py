@@ -10,7 +10,7 @@ from typing import Any
 from nomadpy.hcl.values import NUMBERS
 
 
-def _divided(left: Decimal, right: Decimal) -> Decimal:
+def _divide(left: Decimal, right: Decimal) -> Decimal:
     if right == 0:
         if left == 0:
             raise decimal.InvalidOperation
@@ -22,8 +22,8 @@ def _rest(left: Decimal, right: Decimal) -> Decimal:
     """Return the remainder. As in Nomad, modulo zero returns the dividend."""
     if right == 0:
         return left
-    whole = NUMBERS.divide(left, right).to_integral_value(decimal.ROUND_DOWN)
-    return NUMBERS.subtract(left, NUMBERS.multiply(right, whole))
+    quotient = NUMBERS.divide(left, right).to_integral_value(decimal.ROUND_DOWN)
+    return NUMBERS.subtract(left, NUMBERS.multiply(right, quotient))
 
 
 OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
@@ -32,7 +32,7 @@ OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "+": NUMBERS.add,
     "-": NUMBERS.subtract,
     "*": NUMBERS.multiply,
-    "/": _divided,
+    "/": _divide,
     "%": _rest,
     "<": lambda a, b: a < b,
     "<=": lambda a, b: a <= b,

@@ -13,9 +13,9 @@ from typing import NamedTuple
 from nomadpy.hcl.diagnostics import DiagnosticError
 
 MAX_NESTING = 100
-"""Deepest nesting of templates, brackets and blocks."""
+"""The maximum nesting depth of templates, brackets and blocks."""
 
-# Kinds of tokens that are not their own text.
+# Named token kinds. Any other token's kind is its text.
 NAME, NUMBER, NEWLINE, COMMENT, END = "name", "number", "newline", "comment", "end"
 QUOTE, UNQUOTE, HEREDOC, HEREDOC_END, TEXT = "quote", "unquote", "heredoc", "heredoc end", "text"
 INTERPOLATION, DIRECTIVE, SEQUENCE_END = "${", "%{", "}$"
@@ -55,7 +55,7 @@ _LENIENT = _tokens(
     rf"0[xX][0-9a-fA-F]+|[0-9]+\.(?![\w.])|{_NUMBER}|\.[0-9]+(?:[eE][+-]?[0-9]+)?",
 )
 _INSIDE = re.compile(r'"(?:[^"\\\n]|\\.)*"|[{}]|[^"{}]+')
-"""What a `${` may hold: text in quotes, a brace, or anything else."""
+"""The contents of a `${`: a quoted string, a brace, or anything else."""
 _QUOTED = re.compile(r'(?:[^"\\\n$%]|\\[^\n]|\$\$\{|%%\{|[$%](?!\{))+')
 _HEREDOC_LINE = re.compile(r"(?:[^\n$%]|\$\$\{|%%\{|[$%](?!\{))+")
 
@@ -78,7 +78,7 @@ class _Scanner:
         self._lenient = lenient
 
     def code(self, at: int, *, in_template: bool) -> int:
-        """Everything outside of templates; inside one, up to the brace that closes the expression."""
+        """Scan code outside templates, or an interpolation up to its closing brace."""
         text, add, match = (
             self._text,
             self.tokens.append,
@@ -86,14 +86,14 @@ class _Scanner:
         )
         length, braces = len(text), 0
         while at < length:
-            found = match(text, at)
-            if found is None:
+            matched = match(text, at)
+            if matched is None:
                 raise self._unexpected(at)
-            kind, end = str(found.lastgroup), found.end()
+            kind, end = str(matched.lastgroup), matched.end()
             if kind == "blank":
                 pass
             elif kind == "sign":
-                add(Token(found.group(), at, end))
+                add(Token(matched.group(), at, end))
             elif kind == "quote":
                 add(Token(QUOTE, at, end))
                 end = self._quoted(end)
@@ -119,10 +119,10 @@ class _Scanner:
     def _quoted(self, at: int) -> int:
         text = self._text
         while True:
-            found = _QUOTED.match(text, at)
-            if found:
-                self.tokens.append(Token(TEXT, at, found.end()))
-                at = found.end()
+            match = _QUOTED.match(text, at)
+            if match:
+                self.tokens.append(Token(TEXT, at, match.end()))
+                at = match.end()
             char = text[at : at + 1]
             if char == '"':
                 self.tokens.append(Token(UNQUOTE, at, at + 1))
@@ -161,8 +161,8 @@ class _Scanner:
             self.tokens.append(Token(VERBATIM, at, end))
             return end
         while at < len(text):
-            found = _HEREDOC_LINE.match(text, at)
-            end = found.end() if found else at
+            match = _HEREDOC_LINE.match(text, at)
+            end = match.end() if match else at
             if text.startswith("\n", end):
                 self.tokens.append(Token(TEXT, at, end + 1))
                 return end + 1
@@ -174,7 +174,7 @@ class _Scanner:
         return at
 
     def _sequence(self, at: int) -> int:
-        """A `${` or `%{`, up to and with its closing brace."""
+        """Scan a `${` or `%{` through its closing brace."""
         if self._lenient:
             return self._verbatim(at)
         end = at + (3 if self._text.startswith("~", at + 2) else 2)
@@ -194,10 +194,10 @@ class _Scanner:
 
     def _verbatim(self, at: int) -> int:
         end, depth = at + 1, 0
-        while found := _INSIDE.match(self._text, end):
-            end = found.end()
-            if found.group() in ("{", "}"):
-                depth += 1 if found.group() == "{" else -1
+        while match := _INSIDE.match(self._text, end):
+            end = match.end()
+            if match.group() in ("{", "}"):
+                depth += 1 if match.group() == "{" else -1
             if depth == 0:
                 self.tokens.append(Token(VERBATIM, at, end))
                 return end

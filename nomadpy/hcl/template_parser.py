@@ -69,7 +69,7 @@ _Part = ast.Node | _Directive
 
 
 def template(parser: Parser, opening: Token) -> ast.Node:
-    """The text that begins with `opening`, which is taken already. Raises DiagnosticError."""
+    """Parse the template that starts with `opening`, which is already consumed. Raises DiagnosticError."""
     heredoc = opening.kind == HEREDOC
     parts: list[_Part] = []
     line_starts: list[ast.Literal] = []
@@ -160,8 +160,8 @@ class _Tree:
         self._end = end
 
     def all(self) -> list[ast.Node]:
-        """All parts."""
-        found, stop = self._until()
+        """Build the tree from all parts."""
+        nodes, stop = self._until()
         if stop is not None:
             raise DiagnosticError(
                 stop.start,
@@ -169,7 +169,7 @@ class _Tree:
                 "Unexpected template directive",
                 f'"{stop.word}" has no matching opening directive.',
             )
-        return found
+        return nodes
 
     def _until(self) -> tuple[list[ast.Node], _Directive | None]:
         out: list[ast.Node] = []
@@ -182,7 +182,7 @@ class _Tree:
                 out.append(self._if(part))
             elif part.word == "for":
                 body, _ = self._body(part, ("endfor",))
-                assert part.subject is not None  # made with one
+                assert part.subject is not None  # set by the parser
                 out.append(
                     ast.TemplateFor(part.start, part.end, part.key, part.value, part.subject, body)
                 )
@@ -195,11 +195,11 @@ class _Tree:
         no = ast.Template(last.end, last.end, [])
         if last.word == "else":
             no, _ = self._body(opening, ("endif",))
-        assert opening.subject is not None  # made with one
+        assert opening.subject is not None  # set by the parser
         return ast.TemplateIf(opening.start, opening.end, opening.subject, yes, no)
 
     def _body(self, opening: _Directive, words: tuple[str, ...]) -> tuple[ast.Template, _Directive]:
-        found, stop = self._until()
+        nodes, stop = self._until()
         if stop is None:
             raise DiagnosticError(
                 self._end - 1,
@@ -214,16 +214,16 @@ class _Tree:
                 "Unexpected template directive",
                 f'Expected "{words[-1]}", found "{stop.word}".',
             )
-        return ast.Template(opening.start, stop.end, found), stop
+        return ast.Template(opening.start, stop.end, nodes), stop
 
 
 def _remove_indent(lines: list[ast.Literal]) -> None:
     """Remove the indent that all lines share; blank lines do not count, and stay as they are."""
     counted = [line for line in lines if line.value.strip() or not line.value.endswith("\n")]
     indents = [len(line.value) - len(line.value.lstrip(" \t")) for line in counted]
-    least = min(indents, default=0)
+    common_indent = min(indents, default=0)
     for line in counted:
-        line.value = line.value[least:]
+        line.value = line.value[common_indent:]
 
 
 def _plain(text: str) -> str:
@@ -231,7 +231,7 @@ def _plain(text: str) -> str:
 
 
 def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
-    """The text that a quoted one stands for. start: its offset, for errors. Raises DiagnosticError."""
+    """Resolve the escapes in a quoted string. start: its offset, for errors. Raises DiagnosticError."""
     if "\\" not in text:
         return _plain(text) if "{" in text else text
 
@@ -241,7 +241,7 @@ def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
             return found.group()[1:]
         if len(code) > 3:
             number = int(code[1:], 16)
-            # Halves of a pair are joined below.
+            # Surrogate pairs are joined below.
             return chr(number) if number <= 0x10FFFF else "\ufffd"
         known = letters.get(code)
         if known is None:
@@ -254,7 +254,7 @@ def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
             )
         return known
 
-    found = _ESCAPE.sub(one, text)
-    if any("\ud800" <= char <= "\udfff" for char in found):
-        found = found.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-    return found
+    result = _ESCAPE.sub(one, text)
+    if any("\ud800" <= char <= "\udfff" for char in result):
+        result = result.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+    return result

@@ -54,5 +54,5 @@ def _undecodable(data: bytes, cause: UnicodeDecodeError) -> str:
     line = data.count(b"\n", 0, cause.start) + 1
     # Report only the position, because the content may be a secret.
     column = len(data[data.rfind(b"\n", 0, cause.start) + 1 : cause.start].decode()) + 1
-    found = f"byte 0x{data[cause.start]:02x} at line {line}, column {column}"
-    return f"is not valid UTF-8: found {found}; save it as UTF-8"
+    location = f"byte 0x{data[cause.start]:02x} at line {line}, column {column}"
+    return f"is not valid UTF-8: found {location}; save it as UTF-8"

@@ -61,7 +61,7 @@ class ConversionError(ValueError):
 
 
 def kind_of(value: Any) -> str:
-    """What errors call the type of a value."""
+    """Return the name of a value's type, for error messages."""
     if value is None:
         return "dynamic"
     if isinstance(value, bool):
@@ -82,7 +82,7 @@ def kind_of(value: Any) -> str:
 
 
 def type_of(value: Any) -> Type:
-    """The type of a value; null has any."""
+    """Return the type of a value. Null has the type `any`."""
     if value is None:
         return ANY
     if isinstance(value, (bool, Decimal, str)):
@@ -98,26 +98,28 @@ def type_of(value: Any) -> Type:
 
 
 def unified(types: list[Type]) -> Type | None:
-    """The type that all of them convert to; None when there is none."""
-    known = list(dict.fromkeys(one for one in types if one != ANY))
+    """Return the type that all the given types convert to, or None."""
+    known = list(dict.fromkeys(type_ for type_ in types if type_ != ANY))
     if not known:
         return ANY
     if len(known) == 1:
         return known[0]
-    kinds = {one.kind for one in known}
+    kinds = {type_.kind for type_ in known}
     if kinds <= {"string", "number", "bool"}:
         return STRING if "string" in kinds else None
     if kinds <= {"list", "tuple", "set"}:
         inner: list[Type] = []
-        for one in known:
-            inner.extend(one.items if one.kind == "tuple" else [one.element or ANY])
+        for type_ in known:
+            inner.extend(type_.items if type_.kind == "tuple" else [type_.element or ANY])
         element = unified(inner)
         return Type("set" if kinds == {"set"} else "list", element) if element else None
     if kinds <= {"map", "object"}:
         inner = []
-        for one in known:
+        for type_ in known:
             inner.extend(
-                [each for _, each in one.fields] if one.kind == "object" else [one.element or ANY]
+                [field_type for _, field_type in type_.fields]
+                if type_.kind == "object"
+                else [type_.element or ANY]
             )
         element = unified(inner)
         return Type("map", element) if element else None
@@ -168,15 +170,17 @@ def _sequence(value: tuple[Any, ...], wanted: Type) -> Any:
     if wanted.kind == "tuple":
         if len(value) != len(wanted.items):
             raise ConversionError("tuple required")
-        return tuple(convert(item, each) for item, each in zip(value, wanted.items, strict=True))
+        return tuple(
+            convert(item, item_type) for item, item_type in zip(value, wanted.items, strict=True)
+        )
     if wanted.kind not in ("list", "set"):
         raise ConversionError(f"{_ARTICLES.get(wanted.kind, wanted.kind)} is required")
     element = wanted.element or ANY
     if element == ANY:
-        found = unified([type_of(item) for item in value])
-        if found is None:
+        common_type = unified([type_of(item) for item in value])
+        if common_type is None:
             raise ConversionError("all elements must have the same type")
-        element = found
+        element = common_type
     items = [convert(item, element) for item in value]
     return ListOf(items) if wanted.kind == "list" else set_of(items)
 
@@ -184,9 +188,9 @@ def _sequence(value: tuple[Any, ...], wanted: Type) -> Any:
 def _mapping(value: dict[str, Any], wanted: Type) -> Any:
     if wanted.kind == "object":
         out = {}
-        for name, each in wanted.fields:
+        for name, field_type in wanted.fields:
             if name in value:
-                out[name] = convert(value[name], each)
+                out[name] = convert(value[name], field_type)
             elif name in wanted.optional:
                 out[name] = None
             else:
@@ -196,15 +200,15 @@ def _mapping(value: dict[str, Any], wanted: Type) -> Any:
         raise ConversionError(f"{_ARTICLES.get(wanted.kind, wanted.kind)} is required")
     element = wanted.element or ANY
     if element == ANY:
-        found = unified([type_of(item) for item in value.values()])
-        if found is None:
+        common_type = unified([type_of(item) for item in value.values()])
+        if common_type is None:
             raise ConversionError("all map elements must have the same type")
-        element = found
+        element = common_type
     return MapOf({key: convert(item, element) for key, item in value.items()})
 
 
 def to_text(value: bool | Decimal | str) -> str:
-    """A flag, number or text as text."""
+    """Convert a bool, number or string to a string."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
@@ -227,12 +231,12 @@ def frozen(value: Any) -> Any:
 
 
 def equal(left: Any, right: Any) -> bool:
-    """The operator ==: values of other types are never equal."""
+    """Implement `==`. Values of different types are never equal."""
     return bool(frozen(left) == frozen(right))
 
 
 def set_of(items: list[Any]) -> SetOf:
-    """The set of these items, in the order in which the language lists them."""
+    """Return a set of these items, in HCL order."""
     unique = {frozen(item): item for item in items}
     return SetOf(unique[key] for key in sorted(unique, key=_rank))
 
@@ -245,12 +249,12 @@ def _rank(key: Any) -> Any:
 
 
 def plain(value: Any) -> Any:
-    """The value as JSON has it. Raises ValueError for an infinite number."""
+    """Convert a value to JSON types. Raises ValueError for an infinite number."""
     if isinstance(value, Decimal):
         if not value.is_finite():
             raise ValueError("cannot serialize infinity as JSON")
-        whole = value.to_integral_value()
-        return int(whole) if whole == value else float(value)
+        integral = value.to_integral_value()
+        return int(integral) if integral == value else float(value)
     if isinstance(value, tuple):
         return [plain(item) for item in value]
     if isinstance(value, dict):
@@ -259,7 +263,7 @@ def plain(value: Any) -> Any:
 
 
 def from_plain(value: Any) -> Any:
-    """A value of JSON or YAML, with numbers as Decimal or int, as a value of the language."""
+    """Convert a JSON or YAML value, with Decimal or int numbers, to an HCL value."""
     if isinstance(value, bool) or value is None or isinstance(value, (str, Decimal)):
         return value
     if isinstance(value, int):

@@ -48,7 +48,7 @@ CASigner = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
 """The supported CA key types. Generated CAs use EC, but users can bring their own."""
 
 PublicKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
-"""The kinds of key that get a certificate."""
+"""The key types that certificates can be issued for."""
 
 
 def create_ca(
@@ -70,14 +70,16 @@ def create_ca(
     key = ec.generate_private_key(ec.SECP256R1())
     try:
         parts = [(SUBJECT_PARTS[part], value) for part, value in (subject or {}).items()]
-        whole = x509.Name(
+        subject_name = x509.Name(
             [x509.NameAttribute(oid, text) for oid, text in (*parts, (NameOID.COMMON_NAME, name))]
         )
         permitted = [x509.DNSName(domain) for domain in domains]
     except ValueError as cause:
         raise ConfigError(f"invalid CA name: {cause}") from cause
     builder = (
-        certificate_builder(whole, whole, key.public_key(), now_ns, timedelta(days=days))
+        certificate_builder(
+            subject_name, subject_name, key.public_key(), now_ns, timedelta(days=days)
+        )
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(key_usage(authority=True), critical=True)
     )
@@ -122,7 +124,7 @@ def certificate_builder(
     now_ns: int,
     lifetime: timedelta,
 ) -> x509.CertificateBuilder:
-    """What every certificate has: names, key, a random serial number, validity, the key's identifier."""
+    """Return a builder with the common fields: names, key, random serial number, validity and key identifier."""
     now = moment(now_ns)
     # An expired certificate (negative lifetime) still begins before it ends.
     begins = min(now, now + lifetime) - min(BACKDATE, abs(lifetime) / 4)
@@ -156,12 +158,12 @@ def key_usage(*, authority: bool, encipher: bool = False) -> x509.KeyUsage:
 
 
 def signature_hash(signer: CASigner) -> hashes.SHA256 | None:
-    """The hash that a signature with this key takes; Ed25519 has its own."""
+    """Return the signature hash for this key, or None for Ed25519, which has a built-in one."""
     return None if isinstance(signer, ed25519.Ed25519PrivateKey) else hashes.SHA256()
 
 
 def authority_identifier(authority: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    """The extension that says which key signed, so that two CAs of one name can be told apart."""
+    """Return the extension that identifies the signing key, which distinguishes CAs with the same name."""
     try:
         subject = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
@@ -186,7 +188,7 @@ def private_key_pem(key: CASigner) -> bytes:
 
 
 def moment(now_ns: int) -> datetime:
-    """Nanoseconds since 1970 as the datetime that certificates take (whole seconds)."""
+    """Convert Unix nanoseconds to a datetime in whole seconds, as certificates require."""
     return datetime.fromtimestamp(now_ns // 1_000_000_000, UTC)
 
 

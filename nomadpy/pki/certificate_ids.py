@@ -49,18 +49,21 @@ def describe_leaf(pem: bytes) -> tuple[CertificateIds, str]:
     try:
         certificate = x509.load_pem_x509_certificate(plain_pem(pem))
         is_ca = any(
-            isinstance(one.value, x509.BasicConstraints) and one.value.ca
-            for one in certificate.extensions
+            isinstance(extension.value, x509.BasicConstraints) and extension.value.ca
+            for extension in certificate.extensions
         )
-        found = ids_of(certificate), certificate.subject.rfc4514_string().removeprefix("CN=")[:128]
+        description = (
+            ids_of(certificate),
+            certificate.subject.rfc4514_string().removeprefix("CN=")[:128],
+        )
     except UNREADABLE as cause:
         raise InvalidRequestError(f"not a PEM certificate: {cause}") from cause
     if is_ca:
         raise InvalidRequestError(
-            f'"{found[1]}" is a CA certificate, which cannot be revoked. To replace the CA, run '
+            f'"{description[1]}" is a CA certificate, which cannot be revoked. To replace the CA, run '
             "`nomadpy cluster rotate-ca`"
         )
-    return found
+    return description
 
 
 def parse_serial(text: str) -> str:

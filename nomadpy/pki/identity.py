@@ -49,7 +49,7 @@ class SigningKey:
     def load(cls, key_id: str, pem: bytes) -> SigningKey:
         """Load a RootKey's PEM. Raises ConfigError if it is not an RSA key."""
         try:
-            # The key comes out of our own state; its full check costs 50 ms and proves nothing new.
+            # The key comes from our own state, so skip the 50 ms validation.
             private = serialization.load_pem_private_key(
                 pem, password=None, unsafe_skip_rsa_key_validation=True
             )
@@ -61,7 +61,7 @@ class SigningKey:
 
     @classmethod
     def create(cls, key_id: str) -> SigningKey:
-        """A new key; takes some hundred milliseconds of CPU, so a server calls it in a thread."""
+        """Generate a key. This takes a few hundred milliseconds of CPU time, so servers call it in a thread."""
         return cls(key_id, rsa.generate_private_key(public_exponent=65537, key_size=KEY_BITS))
 
     def pem(self) -> bytes:
@@ -79,7 +79,7 @@ class SigningKey:
         )
 
     def public(self) -> rsa.RSAPublicKey:
-        """What checks its signatures."""
+        """The public key that verifies signatures."""
         return self._private.public_key()
 
     def public_jwk(self) -> dict[str, str]:
@@ -96,12 +96,12 @@ class SigningKey:
 
 
 def signing_key(root: RootKey) -> SigningKey:
-    """The key of a root key, parsed once."""
-    return _parsed(root.key_id, root.signing_key_pem)
+    """Return a root key's signing key. The parsed key is cached."""
+    return _load_cached(root.key_id, root.signing_key_pem)
 
 
 @functools.lru_cache(maxsize=16)
-def _parsed(key_id: str, pem: bytes) -> SigningKey:
+def _load_cached(key_id: str, pem: bytes) -> SigningKey:
     return SigningKey.load(key_id, pem)
 
 
@@ -117,10 +117,10 @@ def sign_identity(
     issuer: str = "",
     extra: Mapping[str, Any] | None = None,
 ) -> SignedIdentity:
-    """The token of one identity of a task of an allocation.
+    """Sign the token for one of a task's identities.
 
-    token_id: a new UUID (`jti`). A ttl of 0 never expires. An identity without audience gets Nomad's own. One
-    audience is written as a string, several as a list. extra: claims that never replace ours.
+    token_id: a new UUID (`jti`). A TTL of 0 never expires. The audience defaults to Nomad's. A single audience is
+    encoded as a string, and several as a list. extra: additional claims, which never override the built-in ones.
     """
     name = identity.name or DEFAULT_IDENTITY
     audience = identity.audience or [DEFAULT_AUDIENCE]
@@ -177,7 +177,7 @@ def sign_introduction(
     now_ns: int,
     token_id: str,
 ) -> str:
-    """The token with which a new node may register, under this name ("" any) and in this pool."""
+    """Sign a token that lets a new node register in this pool under this name, or any name if it is ""."""
     subject = (INTRODUCTION, region, node_pool, node_name, DEFAULT_IDENTITY)
     facts = {"nomad_node_name": node_name, "nomad_node_pool": node_pool}
     return _sign(key, subject, facts, ttl_ns=ttl_ns, now_ns=now_ns, token_id=token_id)

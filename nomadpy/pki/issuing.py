@@ -58,10 +58,10 @@ def issue_certificate(
     days: float = CERTIFICATE_DAYS,
     now_ns: int,
 ) -> tuple[bytes, bytes]:
-    """Return (certificate, private key), PEM, for a server, client or cli of a region.
+    """Return the PEM (certificate, private key) for a server, client or CLI in a region.
 
-    names, ips: what else it answers to besides its common name, localhost and 127.0.0.1. days may be
-    negative: tests need expired certificates. Raises ConfigError when any input cannot be used.
+    names, ips: alternative names in addition to the common name, localhost and 127.0.0.1. `days` can be negative,
+    because tests need expired certificates. Raises ConfigError for invalid input.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = certify(
@@ -96,17 +96,17 @@ def certify(
     It never outlives the CA.
     """
     name = common_name(role, region)
-    authority, signer = load_ca(ca_cert, ca_key)
-    life = min(timedelta(days=min(days, MAX_DAYS)), authority.not_valid_after_utc - moment(now_ns))
+    ca, signer = load_ca(ca_cert, ca_key)
+    life = min(timedelta(days=min(days, MAX_DAYS)), ca.not_valid_after_utc - moment(now_ns))
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     alternatives = x509.SubjectAlternativeName(_alternative_names(name, names, ips))
     usage = key_usage(authority=False, encipher=isinstance(public, rsa.RSAPublicKey))
     builder = (
-        certificate_builder(subject, authority.subject, public, now_ns, life)
+        certificate_builder(subject, ca.subject, public, now_ns, life)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.ExtendedKeyUsage(_EXTENDED_USES[role]), critical=False)
-        .add_extension(authority_identifier(authority), critical=False)
+        .add_extension(authority_identifier(ca), critical=False)
         .add_extension(alternatives, critical=False)
     )
     return certificate_pem(builder.sign(signer, signature_hash(signer)))
@@ -128,7 +128,7 @@ def write_ca(
     """
     certificate_file = folder / f"{domain}-agent-ca.pem"
     key_file = folder / f"{domain}-agent-ca-key.pem"
-    _refuse_existing(certificate_file, key_file)
+    _reject_existing(certificate_file, key_file)
     certificate, key = create_ca(name, days, now_ns=now_ns, subject=subject, domains=domains)
     _write_pair(certificate_file, certificate, key_file, key)
     return certificate_file, key_file
@@ -153,7 +153,7 @@ def write_certificate(
     stem = f"{region}-{role}-{DOMAIN}"
     certificate_file, key_file = folder / f"{stem}.pem", folder / f"{stem}-key.pem"
     common_name(role, region)
-    _refuse_existing(certificate_file, key_file)
+    _reject_existing(certificate_file, key_file)
     certificate, key = issue_certificate(
         read_pem(ca_cert_file),
         read_pem(ca_key_file),
@@ -169,7 +169,7 @@ def write_certificate(
 
 
 def read_pem(path: Path) -> bytes:
-    """The PEM blocks of a file. Raises ConfigError that says which file and why."""
+    """Return the PEM blocks of a file. Raises ConfigError with the filename and reason."""
     try:
         return plain_pem(path.read_bytes())
     except OSError as cause:
@@ -179,21 +179,21 @@ def read_pem(path: Path) -> bytes:
 def _alternative_names(
     name: str, names: Sequence[str], ips: Sequence[str]
 ) -> list[x509.GeneralName]:
-    found: list[x509.GeneralName] = []
+    general_names: list[x509.GeneralName] = []
     for dns in dict.fromkeys((name, "localhost", *names)):
         try:
-            found.append(x509.DNSName(dns))
+            general_names.append(x509.DNSName(dns))
         except ValueError as cause:
             raise ConfigError(f"{dns!r} is not a DNS name: {cause}") from cause
     for address in dict.fromkeys(("127.0.0.1", *ips)):
         try:
-            found.append(x509.IPAddress(ipaddress.ip_address(address)))
+            general_names.append(x509.IPAddress(ipaddress.ip_address(address)))
         except ValueError as cause:
             raise ConfigError(f"{address!r} is not an IP address") from cause
-    return found
+    return general_names
 
 
-def _refuse_existing(*paths: Path) -> None:
+def _reject_existing(*paths: Path) -> None:
     for path in paths:
         if path.exists():
             raise ConflictError(f"{path} already exists and will not be overwritten")

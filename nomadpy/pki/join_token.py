@@ -35,12 +35,12 @@ class JoinText(msgspec.Struct, frozen=True, array_like=True):
     servers: list[str]
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret, so that the result is safe to log."""
         return f"JoinText(id={self.id!r}, role={self.role!r}, servers={self.servers!r})"
 
 
 def encode(contents: JoinText) -> str:
-    """The token as users paste it."""
+    """Encode a token as the string that users paste."""
     data = msgspec.msgpack.encode(contents)
     return PREFIX + base64.urlsafe_b64encode(_sum(data) + data).decode().rstrip("=")
 

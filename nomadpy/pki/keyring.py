@@ -62,10 +62,10 @@ class Keyring:
         transit_keys: Sequence[bytes] = (),
         wrap_with_transit: bool = False,
     ) -> None:
-        """file_key: the key of the provider `file`, 32 bytes, None without it.
+        """file_key: the `file` provider's 32-byte key, or None.
 
-        wrap_with_file: new keys are wrapped with it; False only opens what it wrapped (on the way back to `aead`).
-        transit_keys: the keys of the provider `transit`. wrap_with_transit: new keys are wrapped with the first of them.
+        wrap_with_file: wrap new keys with it. If False, it only unwraps existing keys, for a migration back to `aead`.
+        transit_keys: the `transit` provider's keys. wrap_with_transit: wrap new keys with the first of them.
         """
         if file_key is not None and len(file_key) != KEY_BYTES:
             raise ConfigError(
@@ -87,7 +87,7 @@ class Keyring:
     # -- root keys --------------------------------------------------------------------------------
 
     def is_current(self, key: RootKey) -> bool:
-        """Whether the key is wrapped as new ones are."""
+        """Whether the key is wrapped the same way as new keys."""
         if key.wrapped is None or key.wrapped.provider != self.provider:
             return False
         return not self._wrapping_key or key.wrapped.kek_id in ("", kek_id(self._wrapping_key))
@@ -100,7 +100,7 @@ class Keyring:
         )
         nonce = entropy.token_bytes(NONCE_BYTES)
         data = AESGCM(kek).encrypt(
-            nonce, msgspec.msgpack.encode(secrets), _bound(_ROOT_KEY, key.key_id)
+            nonce, msgspec.msgpack.encode(secrets), _associated_data(_ROOT_KEY, key.key_id)
         )
         wrapped = WrappedSecrets(
             provider=self.provider,
@@ -128,7 +128,7 @@ class Keyring:
             while len(self._opened) >= CACHED_KEYS:
                 del self._opened[next(iter(self._opened))]
             self._opened[(key.key_id, wrapped.nonce)] = known
-        # State and indexes are those of the row that was given.
+        # Keep the state and indexes of the given row.
         return msgspec.structs.replace(
             key,
             data_key=known.data_key,
@@ -140,7 +140,9 @@ class Keyring:
     def _open(self, key: RootKey, wrapped: WrappedSecrets) -> RootKey:
         kek = wrapped.kek or self._kek(key, wrapped)
         try:
-            data = AESGCM(kek).decrypt(wrapped.nonce, wrapped.data, _bound(_ROOT_KEY, key.key_id))
+            data = AESGCM(kek).decrypt(
+                wrapped.nonce, wrapped.data, _associated_data(_ROOT_KEY, key.key_id)
+            )
             secrets = msgspec.msgpack.decode(data, type=_Secrets)
         except (InvalidTag, ValueError, msgspec.DecodeError) as cause:
             raise CorruptionError(
@@ -187,17 +189,19 @@ class Keyring:
         """Encrypt the items of a variable with the data key of an opened root key."""
         nonce = entropy.token_bytes(NONCE_BYTES)
         data = self._cipher(key).encrypt(
-            nonce, msgspec.msgpack.encode(items), _bound(_VARIABLE, key.key_id, namespace, path)
+            nonce,
+            msgspec.msgpack.encode(items),
+            _associated_data(_VARIABLE, key.key_id, namespace, path),
         )
         return Sealed(key.key_id, nonce, data)
 
     def decrypt(self, key: RootKey, namespace: str, path: str, sealed: Sealed) -> Items:
-        """The items of a variable. Raises CorruptionError when anything about it was changed."""
+        """Decrypt a variable's items. Raises CorruptionError if it was tampered with."""
         if key.key_id != sealed.key_id:
             raise CorruptionError(f"the variable at {path} was not encrypted with key {key.key_id}")
         try:
             data = self._cipher(key).decrypt(
-                sealed.nonce, sealed.data, _bound(_VARIABLE, key.key_id, namespace, path)
+                sealed.nonce, sealed.data, _associated_data(_VARIABLE, key.key_id, namespace, path)
             )
             items: Items = msgspec.msgpack.decode(data, type=Items)
         except (InvalidTag, ValueError, msgspec.DecodeError) as cause:
@@ -211,12 +215,12 @@ class Keyring:
     ) -> Sealed:
         """Encrypt the value of the KV entry `name` with the data key of an opened root key."""
         nonce = entropy.token_bytes(NONCE_BYTES)
-        bound = _bound(_KV_VALUE, key.key_id, namespace, name)
+        bound = _associated_data(_KV_VALUE, key.key_id, namespace, name)
         return Sealed(key.key_id, nonce, self._cipher(key).encrypt(nonce, value, bound))
 
     def decrypt_value(self, key: RootKey, namespace: str, name: str, sealed: Sealed) -> bytes:
         """Decrypt the value of a KV entry. Raises CorruptionError."""
-        bound = _bound(_KV_VALUE, key.key_id, namespace, name)
+        bound = _associated_data(_KV_VALUE, key.key_id, namespace, name)
         try:
             return self._cipher(key).decrypt(sealed.nonce, sealed.data, bound)
         except (InvalidTag, ValueError) as cause:
@@ -243,9 +247,9 @@ def kek_id(kek: bytes) -> str:
 def load_key_file(path: Path) -> bytes:
     """Read a key-encryption key: 32 bytes in base64, in a file that only its owner can read.
 
-    Raises ConfigError that says what is wrong and how such a file is made.
+    Raises ConfigError with the problem and instructions for creating the file.
     """
-    how = (
+    hint = (
         f"create one with (umask 077; openssl rand -base64 32 > {path}) and copy it to every server"
     )
     try:
@@ -255,7 +259,7 @@ def load_key_file(path: Path) -> bytes:
     except FileNotFoundError as cause:
         raise ConfigError(
             f"the key-encryption key {path} does not exist; if the cluster already has one, copy "
-            f"it here; otherwise {how}"
+            f"it here; otherwise {hint}"
         ) from cause
     except OSError as cause:
         raise ConfigError(f"cannot read the key-encryption key {path}: {cause.strerror}") from cause
@@ -269,10 +273,10 @@ def load_key_file(path: Path) -> bytes:
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise ConfigError(f"{path} must contain {KEY_BYTES} base64-encoded bytes; {how}")
+        raise ConfigError(f"{path} must contain {KEY_BYTES} base64-encoded bytes; {hint}")
     return key
 
 
-def _bound(*parts: str | bytes) -> bytes:
-    """What a ciphertext is bound to; the encoding keeps ("a", "bc") and ("ab", "c") apart."""
+def _associated_data(*parts: str | bytes) -> bytes:
+    """Encode a ciphertext's associated data, so that ("a", "bc") and ("ab", "c") differ."""
     return msgspec.msgpack.encode(parts)

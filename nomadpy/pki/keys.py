@@ -12,7 +12,7 @@ from nomadpy.runtime.entropy import Entropy
 
 
 def create_root_key(region: str, entropy: Entropy, clock: Clock) -> RootKey:
-    """A new active key for a region. Takes some hundred milliseconds of CPU: call it in a thread.
+    """Generate an active key for a region. Call it in a thread: it takes a few hundred milliseconds of CPU time.
 
     Its key material comes from the operating system even when `entropy` is seeded; only the ID follows the seed.
     """
@@ -30,5 +30,5 @@ def create_root_key(region: str, entropy: Entropy, clock: Clock) -> RootKey:
 
 
 def with_new_id(key: RootKey, entropy: Entropy) -> RootKey:
-    """The same material under another ID; for simulations, where making keys would cost more than the run."""
+    """Copy the key material under a new ID, for simulations, where key generation would dominate the run time."""
     return msgspec.structs.replace(key, key_id=entropy.uuid())

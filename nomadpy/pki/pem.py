@@ -31,7 +31,7 @@ def plain_pem(data: bytes) -> bytes:
 
 def _lines(body: bytes) -> list[bytes]:
     if b":" in body:
-        # An encrypted key of the traditional form has headers, which an empty line ends.
+        # A legacy encrypted key has headers, followed by an empty line.
         return [line.strip() for line in body.strip().splitlines()]
     joined = b"".join(body.split())
     return [joined[at : at + _LINE_LENGTH] for at in range(0, len(joined), _LINE_LENGTH)]
@@ -103,13 +103,13 @@ def _for_openssl(path: str | Path) -> Iterator[str | Path]:
     """Yield a path with the file's plain form. A copy exists in memory only, because it may hold a key."""
     # A pipe can be read only once, so it is left to OpenSSL.
     data = Path(path).read_bytes() if Path(path).is_file() else b""
-    plain = plain_pem(data)
-    if plain == data or sys.platform != "linux":
+    normalized = plain_pem(data)
+    if normalized == data or sys.platform != "linux":
         yield path
         return
     from nomadpy.runtime import libc  # ctypes would slow down every CLI command
 
     with open(libc.memfd_create("pem"), "wb") as copy:
-        copy.write(plain)
+        copy.write(normalized)
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"

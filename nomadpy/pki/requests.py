@@ -38,7 +38,7 @@ class Names(NamedTuple):
 
 
 def new_key() -> bytes:
-    """A private key for a node, PEM."""
+    """Generate a PEM private key for a node."""
     return private_key_pem(ec.generate_private_key(ec.SECP256R1()))
 
 
@@ -54,7 +54,7 @@ def signing_request(key_pem: bytes, names: Names) -> bytes:
     if names != Names():
         try:
             general: list[x509.GeneralName] = [x509.DNSName(name) for name in names.dns]
-            general += [x509.IPAddress(ipaddress.ip_address(one)) for one in names.ips]
+            general += [x509.IPAddress(ipaddress.ip_address(ip)) for ip in names.ips]
         except ValueError as cause:
             raise ConfigError(f"invalid name for a certificate: {cause}") from cause
         builder = builder.add_extension(x509.SubjectAlternativeName(general), critical=False)
@@ -63,7 +63,7 @@ def signing_request(key_pem: bytes, names: Names) -> bytes:
 
 
 def names_of_request(csr_pem: bytes) -> Names:
-    """The names and addresses that a request states. Raises InvalidRequestError."""
+    """Return the names and addresses in a request. Raises InvalidRequestError."""
     request = _request(csr_pem)
     try:
         stated = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -80,10 +80,10 @@ def names_of_request(csr_pem: bytes) -> Names:
 
 
 def names_of_certificate(certificate_pem: bytes) -> Names:
-    """What a node's certificate says besides its common name, localhost and 127.0.0.1. Raises ConfigError."""
+    """Return a certificate's names other than its common name, localhost and 127.0.0.1. Raises ConfigError."""
     try:
-        found = x509.load_pem_x509_certificate(certificate_pem)
-        stated = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        certificate = x509.load_pem_x509_certificate(certificate_pem)
+        stated = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return Names()
     except UNREADABLE as cause:

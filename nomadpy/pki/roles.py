@@ -16,7 +16,7 @@ from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 ROLES = ("server", "client", "cli")
 DOMAIN = "nomad"
 FEDERATED = "federated server"
-"""The role that a server of a federated region has here. No certificate can state it."""
+"""The local role of a server from a federated region. No certificate can claim it."""
 
 # An X.509 common name has at most 64 characters: role, region and domain with their dots must fit.
 _REGION = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,49}[A-Za-z0-9])?")
@@ -67,9 +67,9 @@ def parse_common_name(name: str, *, fingerprint: str = "") -> Identity:
 
 
 def admitted(peer: Identity, region: str, federated: Collection[str]) -> Identity:
-    """Return a peer as a node of `region` sees it. Raises PermissionDeniedError for one that may not connect.
+    """Return a peer's effective identity in `region`. Raises PermissionDeniedError if it may not connect.
 
-    A server of a federated region loses the role "server", so every check for that role refuses it, Raft's included.
+    A server from a federated region loses the role "server", so every check for that role rejects it, including Raft's.
     """
     if peer.region == region:
         return peer

@@ -42,7 +42,7 @@ class CaChanges(NamedTuple):
         """Return the current CAs, then the entries of `trusted` that the cluster does not manage."""
         current = [x509.load_pem_x509_certificate(pem) for pem in self.current]
         managed = [*current, *map(x509.load_pem_x509_certificate, self.retired)]
-        return [*current, *(one for one in trusted if one not in managed)]
+        return [*current, *(ca for ca in trusted if ca not in managed)]
 
 
 def create_successor(ca_cert: bytes, ca_key: bytes, *, label: str, now_ns: int) -> Successor:
@@ -93,7 +93,7 @@ def succeeds(ca_cert: bytes, chain: bytes, earlier_cas: bytes) -> bool:
     if not links or links[0].public_key() != ca.public_key():
         return False
     for link, following in zip(links, [*links[1:], None], strict=True):
-        if any(issued_by(link, one) for one in earlier):
+        if any(issued_by(link, earlier_ca) for earlier_ca in earlier):
             return True
         if following is None or not issued_by(link, following):
             break

@@ -58,7 +58,7 @@ class TLSMaterial(msgspec.Struct, frozen=True, kw_only=True):
     ca_changes: CaChanges = _UNCHANGED
 
     def read_again(self, *, now_ns: int | None = None) -> TLSMaterial:
-        """The same files as they are now. Raises ConfigError as load_material does."""
+        """Reload the files. Raises ConfigError like `load_material`."""
         return load_material(
             self.ca_file,
             self.certificate_file,
@@ -80,11 +80,11 @@ def load_material(
 
     If `now_ns` is given, a certificate that has expired or is not valid yet is also an error.
     """
-    authorities = ca_changes.apply(_certificates(ca_file, read_pem(ca_file)))
+    cas = ca_changes.apply(_certificates(ca_file, read_pem(ca_file)))
     chain = _certificates(certificate_file, read_pem(certificate_file))
     leaf = chain[0]
     _check_key(leaf, certificate_file, key_file)
-    issuer = _check_chain(chain, authorities, certificate_file, ca_file)
+    issuer = _check_chain(chain, cas, certificate_file, ca_file)
     if now_ns is not None:
         _check_validity(leaf, certificate_file, now_ns)
     try:
@@ -95,12 +95,12 @@ def load_material(
         ca_file=ca_file,
         certificate_file=certificate_file,
         key_file=key_file,
-        ca_pem="".join(certificate_pem(one).decode("ascii") for one in authorities),
+        ca_pem="".join(certificate_pem(ca).decode("ascii") for ca in cas),
         identity=identity,
-        not_after_ns=_ends_ns(leaf),
+        not_after_ns=_expiry_ns(leaf),
         not_before_ns=int(leaf.not_valid_before_utc.timestamp()) * 1_000_000_000,
-        ca_not_after_ns=max(map(_ends_ns, authorities)),
-        trusted=tuple(map(_fingerprint, authorities)),
+        ca_not_after_ns=max(map(_expiry_ns, cas)),
+        trusted=tuple(map(_fingerprint, cas)),
         issuer=_fingerprint(issuer),
         ca_changes=ca_changes,
     )
@@ -109,9 +109,9 @@ def load_material(
 def rpc_server_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl.SSLContext:
     """Accept only peers with a certificate from our CA. `minimum` is tls12 or tls13."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _arm(context, material, minimum)
+    _configure_context(context, material, minimum)
     context.verify_mode = ssl.CERT_REQUIRED
-    # No resumption: a resumed session would not look at the certificate again.
+    # Disable resumption, because a resumed session would not verify the certificate again.
     context.num_tickets = 0
     context.options |= ssl.OP_NO_TICKET
     return context
@@ -122,7 +122,7 @@ def rpc_client_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl
     peer's role.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    _arm(context, material, minimum)
+    _configure_context(context, material, minimum)
     context.check_hostname = True
     context.hostname_checks_common_name = False
     return context
@@ -131,12 +131,12 @@ def rpc_client_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl
 def https_server_context(
     material: TLSMaterial, *, verify_client: bool, minimum: str = HTTPS_MINIMUM
 ) -> ssl.SSLContext:
-    """For the HTTP API. verify_client: browsers without a certificate of our CA are refused."""
+    """Return the HTTP API's context. verify_client: reject clients without a certificate from our CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _arm(context, material, minimum)
+    _configure_context(context, material, minimum)
     context.verify_mode = ssl.CERT_REQUIRED if verify_client else ssl.CERT_NONE
     if verify_client:
-        # As for rpc: a resumed session would outlive the trust in its client's CA.
+        # As with RPC, a resumed session would outlive the trust in its client's CA.
         context.num_tickets = 0
         context.options |= ssl.OP_NO_TICKET
     context.set_alpn_protocols(["http/1.1"])
@@ -160,12 +160,12 @@ def renew_https(context: ssl.SSLContext, material: TLSMaterial) -> None:
     def hand_on(connection: ssl.SSLObject, _server_name: str | None, _: ssl.SSLContext) -> None:
         connection.context = renewed
 
-    # OpenSSL asks in every handshake, also when the client names no server.
+    # OpenSSL calls this in every handshake, even without SNI.
     context.sni_callback = hand_on
 
 
 def identity_of(certificate: Mapping[str, Any] | bytes) -> Identity:
-    """Who a verified peer is, from `getpeercert()` or the DER bytes (which alone give a fingerprint).
+    """Return a verified peer's identity, from `getpeercert()` or DER bytes. Only DER provides a fingerprint.
 
     Raises PermissionDeniedError unless there is exactly one common name, and it is `<role>.<region>.nomad`.
     """
@@ -181,11 +181,11 @@ def identity_of(certificate: Mapping[str, Any] | bytes) -> Identity:
         for key, value in relative
         if key == "commonName"
     ]
-    return parse_common_name(_the_only(names))
+    return parse_common_name(_single_name(names))
 
 
 def peer_identity(connection: ssl.SSLObject | ssl.SSLSocket) -> Identity:
-    """Who is at the other end of an established mutual TLS connection. Raises PermissionDeniedError."""
+    """Return the peer's identity on an established mutual TLS connection. Raises PermissionDeniedError."""
     encoded = connection.getpeercert(binary_form=True)
     if not encoded or not connection.getpeercert():
         raise PermissionDeniedError("the peer did not present a certificate")
@@ -202,7 +202,7 @@ def _identify(certificate: x509.Certificate) -> Identity:
 
 
 def minimum_version(name: str) -> ssl.TLSVersion:
-    """tls12 or tls13 as OpenSSL has it. Raises ConfigError: older versions are not offered."""
+    """Convert tls12 or tls13 to a TLS version. Raises ConfigError for older versions."""
     version = _VERSIONS.get(name)
     if version is None:
         raise ConfigError(f"tls_min_version {name!r} is not supported; use tls12 or tls13")
@@ -213,7 +213,7 @@ def _name_of(version: int) -> str:
     return next(name for name, known in _VERSIONS.items() if known == version)
 
 
-def _arm(context: ssl.SSLContext, material: TLSMaterial, minimum: str) -> None:
+def _configure_context(context: ssl.SSLContext, material: TLSMaterial, minimum: str) -> None:
     context.minimum_version = minimum_version(minimum)
     context.set_ciphers(_CIPHERS)
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
@@ -236,11 +236,11 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
         return x509.load_pem_x509_certificates(pem)
     except UNREADABLE as cause:
         raise ConfigError(
-            f"{path}: no usable PEM certificate: {_what_it_is(pem) or cause}"
+            f"{path}: no usable PEM certificate: {_format_hint(pem) or cause}"
         ) from cause
 
 
-def _what_it_is(data: bytes) -> str:
+def _format_hint(data: bytes) -> str:
     """Identify a non-PEM file and explain how to convert it. Returns "" if the format is unknown."""
     if not data.strip():
         return "the file is empty"
@@ -257,8 +257,8 @@ def _check_key(leaf: x509.Certificate, certificate_file: Path, key_file: Path) -
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as cause:
-        why = _what_it_is(pem) or cause
-        raise ConfigError(f"{key_file}: not an unencrypted PEM private key: {why}") from cause
+        reason = _format_hint(pem) or cause
+        raise ConfigError(f"{key_file}: not an unencrypted PEM private key: {reason}") from cause
     form = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     if key.public_key().public_bytes(*form) != leaf.public_key().public_bytes(*form):
         raise ConfigError(f"{key_file}: the key does not match {certificate_file}")
@@ -266,14 +266,18 @@ def _check_key(leaf: x509.Certificate, certificate_file: Path, key_file: Path) -
 
 def _check_chain(
     chain: list[x509.Certificate],
-    authorities: list[x509.Certificate],
+    cas: list[x509.Certificate],
     certificate_file: Path,
     ca_file: Path,
 ) -> x509.Certificate:
     """Return the trusted CA that the leaf chains to, through the certificates sent with it. Raises ConfigError."""
-    current, between = chain[0], chain[1:]
-    while (ca := next((one for one in authorities if issued_by(current, one)), None)) is None:
-        issuer = next((one for one in between if issued_by(current, one)), None)
+    current, intermediates = chain[0], chain[1:]
+    while (
+        ca := next((candidate for candidate in cas if issued_by(current, candidate)), None)
+    ) is None:
+        issuer = next(
+            (candidate for candidate in intermediates if issued_by(current, candidate)), None
+        )
         if issuer is None:
             raise ConfigError(
                 f"{certificate_file}: not issued by the CA in {ca_file}; the issuer of "
@@ -281,7 +285,7 @@ def _check_chain(
                 f"certificate to {ca_file} or, if it is an intermediate CA, append it to "
                 f"{certificate_file}"
             )
-        between.remove(issuer)
+        intermediates.remove(issuer)
         current = issuer
     return ca
 
@@ -305,10 +309,10 @@ def _check_validity(leaf: x509.Certificate, path: Path, now_ns: int) -> None:
 
 def _only_common_name(certificate: x509.Certificate) -> str:
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return _the_only([str(name.value) for name in names])
+    return _single_name([str(name.value) for name in names])
 
 
-def _the_only(names: list[str]) -> str:
+def _single_name(names: list[str]) -> str:
     if len(names) != 1:
         raise PermissionDeniedError(
             f"the certificate must have exactly one common name, but has {len(names)}"
@@ -316,7 +320,7 @@ def _the_only(names: list[str]) -> str:
     return names[0]
 
 
-def _ends_ns(certificate: x509.Certificate) -> int:
+def _expiry_ns(certificate: x509.Certificate) -> int:
     return int(certificate.not_valid_after_utc.timestamp()) * 1_000_000_000
 
 

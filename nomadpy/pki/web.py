@@ -70,15 +70,15 @@ def issue_from_ca(ca_cert: bytes, ca_key: bytes, host_name: str, *, now_ns: int)
     """Issue a server certificate. Raises InvalidRequestError for a name that identifies agents, and ConfigError for a bad CA."""
     if host_name.rpartition(".")[2] in (DOMAIN, "localhost"):
         raise InvalidRequestError(f"names under .{DOMAIN} and localhost are reserved for agents")
-    authority, signer = load_ca(ca_cert, ca_key)
+    ca, signer = load_ca(ca_cert, ca_key)
     key = ec.generate_private_key(ec.SECP256R1())
-    life = min(timedelta(days=CLUSTER_DAYS), authority.not_valid_after_utc - moment(now_ns))
+    life = min(timedelta(days=CLUSTER_DAYS), ca.not_valid_after_utc - moment(now_ns))
     certificate = (
-        certificate_builder(x509.Name([]), authority.subject, key.public_key(), now_ns, life)
+        certificate_builder(x509.Name([]), ca.subject, key.public_key(), now_ns, life)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(key_usage(authority=False, encipher=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(authority_identifier(authority), critical=False)
+        .add_extension(authority_identifier(ca), critical=False)
         # Critical, because the subject is empty.
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(host_name)]), critical=True)
         .sign(signer, signature_hash(signer))

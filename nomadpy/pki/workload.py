@@ -49,12 +49,12 @@ _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*")
 
 
 def trust_domain(region: str) -> str:
-    """`REGION.nomad`, in lower case as SPIFFE wants its trust domains."""
+    """Return `REGION.nomad` in lowercase, as SPIFFE requires."""
     return f"{_segment(region).lower()}.{DOMAIN}"
 
 
 def spiffe_id(region: str, namespace: str, job: str, group: str, task: str) -> str:
-    """The URI that names a task. Names are encoded so that none can pose as another."""
+    """Return a task's URI. Names are escaped so that one task cannot impersonate another."""
     parts = {"ns": namespace, "job": job, "group": group, "task": task}
     segments = {kind: _segment(name) for kind, name in parts.items()}
     uri = _uri(region, segments)
@@ -102,10 +102,10 @@ def sign_task_certificate(
     ConfigError for an invalid CA or name.
     """
     public = key_of_request(csr_pem)
-    authority, signer = load_ca(ca_cert, ca_key)
+    ca, signer = load_ca(ca_cert, ca_key)
     now = moment(now_ns)
-    ends = min(now + timedelta(seconds=ttl_s), authority.not_valid_after_utc)
-    if ends <= now:
+    expiry = min(now + timedelta(seconds=ttl_s), ca.not_valid_after_utc)
+    if expiry <= now:
         raise ConfigError("the workload CA has expired, or the TTL is not greater than zero")
     try:
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(spiffe_id)]
@@ -115,12 +115,12 @@ def sign_task_certificate(
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
     usage = key_usage(authority=False, encipher=isinstance(public, rsa.RSAPublicKey))
     certificate = (
-        certificate_builder(x509.Name([]), authority.subject, public, now_ns, ends - now)
+        certificate_builder(x509.Name([]), ca.subject, public, now_ns, expiry - now)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(authority_identifier(authority), critical=False)
-        # Critical, because the subject is empty: the names are all there is.
+        .add_extension(authority_identifier(ca), critical=False)
+        # Critical, because the subject is empty.
         .add_extension(x509.SubjectAlternativeName(names), critical=True)
         .sign(signer, signature_hash(signer))
     )
@@ -129,9 +129,9 @@ def sign_task_certificate(
 
 def _segment(name: str) -> str:
     if name.strip(".") == "":
-        # A path segment of dots would be taken for a step up.
+        # A segment of dots would be read as a relative path.
         return _hexadecimal(name)
-    return _ENCODED.sub(lambda found: _hexadecimal(found[0]), name)
+    return _ENCODED.sub(lambda match: _hexadecimal(match[0]), name)
 
 
 def _hexadecimal(text: str) -> str:
@@ -139,7 +139,7 @@ def _hexadecimal(text: str) -> str:
 
 
 def _shortened(segment: str) -> str:
-    """A segment of at most MAX_SEGMENT characters; a longer one ends in the digest of the whole."""
+    """Limit a segment to MAX_SEGMENT characters. A truncated segment ends with a digest of the original."""
     if len(segment) <= MAX_SEGMENT:
         return segment
     end = f"_xSHA256_{hashlib.sha256(segment.encode()).hexdigest()}"

@@ -56,7 +56,7 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
 
     @property
     def peer(self) -> PeerSpec:
-        """This server as the others know it."""
+        """This server's entry in the Raft configuration."""
         return PeerSpec(self.server_id, self.name, self.address)
 
     def check(self) -> None:
@@ -79,9 +79,9 @@ class StateMachine(Protocol):
     """The state machine that the log is applied to. It is called only on the event loop."""
 
     def apply(self, index: int, data: bytes) -> object:
-        """Apply one command. Total and deterministic: an error is a returned value.
+        """Apply one command deterministically. Command errors are returned, not raised.
 
-        LogFormatError and what is in errors.LOCAL_FAILURES stop the server.
+        LogFormatError and the exceptions in errors.LOCAL_FAILURES stop the server.
         """
         ...
 
@@ -90,7 +90,7 @@ class StateMachine(Protocol):
         ...
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace the whole state by a snapshot's chunks. An exception stops the server."""
+        """Replace the state with a snapshot. An exception stops the server."""
         ...
 
 
@@ -99,8 +99,8 @@ class PreparesRestore(Protocol):
     """A state machine whose snapshots take too long to decode on the event loop."""
 
     def prepare_restore(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """Decode a snapshot's chunks, in a thread while nothing is applied; the state stays as it is.
+        """Decode a snapshot without changing the state. Runs in a thread while no entries are applied.
 
-        Returns what replaces the whole state by them, which may never be called. An exception stops the server.
+        Returns a function that installs the snapshot, which might never be called. An exception stops the server.
         """
         ...

@@ -33,8 +33,8 @@ from nomadpy.runtime.entropy import Entropy
 
 _MAX_APPLIED_A_ROUND = 2000
 _APPLYING_S = 0.01
-_APPLIED_BYTES_A_ROUND = 32 << 10
-"""A round applies no further entry after this time or these bytes: one entry can hold thousands of changes."""
+_APPLIED_BYTES_PER_ROUND = 32 << 10
+"""A round stops applying entries at these time and size limits, because one entry can hold thousands of changes."""
 _COMMIT_SPREAD_S = 0.002
 """After a commit, the next append informs the followers; if there is none, a heartbeat does after this time."""
 
@@ -42,7 +42,7 @@ log = logs.get(__name__)
 
 
 class RaftCore(Replica):
-    """The consensus of one server. Synchronous: `receive` and `tick` change memory and queue messages, nothing else."""
+    """One server's consensus state. `receive` and `tick` are synchronous, and only update memory and queue messages."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class RaftCore(Replica):
         entropy: Entropy,
         override: conf.Override | None = None,
     ) -> None:
-        """override: see recovery.py. Raises CorruptionError when snapshot and log do not fit together."""
+        """override: see recovery.py. Raises CorruptionError if the snapshot and log are inconsistent."""
         self.reads = ReadQueue()
         self.receiver: Receiver | None = None
         self.leader_contact: float | None = None
@@ -87,14 +87,14 @@ class RaftCore(Replica):
         if self._alone():
             self.campaign_at_next_tick()
 
-    # ---- what the node asks
+    # ---- queries
 
     def is_ready_leader(self) -> bool:
-        """Leader whose no-op is applied: its state holds all that was ever committed."""
+        """Whether this is a leader that has applied its no-op, and therefore all previously committed entries."""
         return self.is_leader() and self.applied_index() >= self._noop_index > 0
 
     def next_deadline(self) -> float:
-        """When `tick` has something to do, on the clock's monotonic scale."""
+        """Return the monotonic time at which `tick` next has work to do."""
         if self.is_leader():
             if not self.followers():
                 return self.clock.monotonic() + 1.0
@@ -102,7 +102,7 @@ class RaftCore(Replica):
             return due if self._spread_at is None else min(due, self._spread_at)
         return self.election_deadline()
 
-    # ---- what the node does
+    # ---- actions
 
     def propose(self, command: bytes, completion: Completion) -> None:
         """Queue a command for the next tick."""
@@ -127,7 +127,7 @@ class RaftCore(Replica):
             self.campaign_at_next_tick()
 
     def hand_over(self, server_id: str) -> bool:
-        """Tell a follower that holds the whole log to take over; False when it does not, or is not connected."""
+        """Tell a follower to take over leadership. Return False if it is lagging or disconnected."""
         self.enter()
         progress = self.progress.get(server_id)
         if not self.is_leader() or progress is None or not self.outbox.is_connected(server_id):
@@ -140,7 +140,7 @@ class RaftCore(Replica):
         return True
 
     def link_changed(self, peer: PeerSpec, connected: bool) -> None:
-        """A stream to a peer came or went."""
+        """Handle a peer connecting or disconnecting."""
         progress = self.progress.get(peer.id)
         if connected and progress is not None:
             progress.reconnected()
@@ -165,7 +165,7 @@ class RaftCore(Replica):
         self._abandon(header.index)
         self._refresh_members()
         if leader is not None:
-            self._agree(leader, header.index)
+            self._accept_append(leader, header.index)
         self.on_applied(header.index)
         log.info("snapshot installed", index=header.index, term=header.term)
         return True
@@ -183,7 +183,7 @@ class RaftCore(Replica):
         self.outbox.send(server_id, wire.VoteReply(term))
 
     def on_state_changed(self, before: int, after: int) -> None:
-        """Begin or end what only a leader does."""
+        """Set up or tear down leader state."""
         if after == LEADER:
             self._noop_index = self.journal.last_index + 1
             self.replicator.start()
@@ -196,7 +196,7 @@ class RaftCore(Replica):
                 self._announced_term = 0
 
     def may_campaign(self) -> bool:
-        """The election deadline has passed; a campaign needs a transfer or won pre-votes (M5)."""
+        """Whether to campaign after an election timeout, which requires a transfer or a successful pre-vote (M5)."""
         self._voters = set()
         self._campaign_by_transfer = False
         if self.is_voter():
@@ -208,12 +208,12 @@ class RaftCore(Replica):
             if self._pre_vote_won:
                 self._pre_vote_won, self._pre_votes = False, None
                 return True
-            self._ask_for_pre_votes()
+            self._request_pre_votes()
         self.forget_leader()
         self.postpone_election()
         return False
 
-    def _ask_for_pre_votes(self) -> None:
+    def _request_pre_votes(self) -> None:
         self._pre_vote_attempt += 1
         self._pre_votes = set()
         request = wire.PreVoteRequest(
@@ -228,7 +228,7 @@ class RaftCore(Replica):
     # ---- apply
 
     def apply_committed(self) -> None:
-        """Apply what is committed, at most so much that the loop is free again soon."""
+        """Apply a limited batch of committed entries, so that the event loop stays responsive."""
         if self.is_leader() and self.commit_index() > self.durable_index:
             # The leader counts itself, and its newest entry (the no-op of an election in this very round) is not
             # on disk before the round ends.
@@ -243,7 +243,7 @@ class RaftCore(Replica):
             for entry in self.journal.slice(applied + 1, last):
                 self._apply(entry)
                 size += len(entry[0])
-                if size >= _APPLIED_BYTES_A_ROUND or self.clock.monotonic() >= until_s:
+                if size >= _APPLIED_BYTES_PER_ROUND or self.clock.monotonic() >= until_s:
                     break
             self.on_applied(self.applied_index())
         self.more_to_do = commit > self.applied_index()
@@ -255,7 +255,7 @@ class RaftCore(Replica):
     # ---- proposals and replication
 
     def finish_tick(self) -> None:
-        """Take the waiting proposals into the log and send what the followers lack."""
+        """Append the queued proposals, and replicate to the followers."""
         if not self.is_leader():
             while self._proposals:
                 completion = self._proposals.popleft()[1]
@@ -264,7 +264,7 @@ class RaftCore(Replica):
             self._heartbeat_due = False
             return
         if not self.holding_proposals:
-            self._take_proposals()
+            self._append_proposals()
         if self.reads.start_round(self.commit_index()):
             self._heartbeat_due = True
         now = self.clock.monotonic()
@@ -273,12 +273,12 @@ class RaftCore(Replica):
         self._replicate(now)
         self._finish_reads()
 
-    def _take_proposals(self) -> None:
+    def _append_proposals(self) -> None:
         count = size = 0
         term = self.term()
         unstated = self.history.unstated
         if unstated is not None:
-            # Those who join later know nothing of the override: the log must say it, before anything else changes.
+            # Servers that join later do not have the override, so record it in the log before any other change.
             change = conf.encode_change(conf.Replace(unstated))
             self._append(bytes([MEMBERSHIP]) + change, term)
             self._refresh_members()
@@ -303,17 +303,17 @@ class RaftCore(Replica):
             self.more_to_do = True
 
     def _may_change_members(self) -> bool:
-        """M8; and a leader of a new term changes nothing before an entry of its own is committed."""
+        """Enforce M8. A new leader must also commit an entry in its own term first."""
         return self.is_ready_leader() and self.history.last_change_index <= self.commit_index()
 
     def heartbeat_is_due(self) -> None:
-        """It goes out at the end of the tick."""
+        """Schedule a heartbeat for the end of the tick."""
         self._heartbeat_due = True
 
     def _replicate(self, now: float) -> None:
         heartbeat, self._heartbeat_due = self._heartbeat_due, False
         if heartbeat:
-            # Nothing under way: four heartbeats in the shortest election timeout are enough, and the machine may rest.
+            # When idle, four heartbeats per minimum election timeout are enough, which saves CPU time.
             idle = self.commit_index() == self.journal.last_index and not self.reads.is_waiting
             rest_s = self.settings.election_min_s / 4 if idle else 0.0
             self.postpone_heartbeat(now + max(self.settings.heartbeat_s, rest_s))
@@ -325,7 +325,7 @@ class RaftCore(Replica):
     # ---- reads
 
     def read_index(self, waiter: Waiter) -> None:
-        """Ask for an index that no acknowledged write is above; answered by a later tick."""
+        """Request an index that covers every acknowledged write. A later tick resolves the waiter."""
         if self.is_ready_leader():
             self.reads.add(waiter)
         else:
@@ -342,9 +342,9 @@ class RaftCore(Replica):
     # ---- messages
 
     def can_wait(self, message: wire.Message) -> bool:
-        """Whether a message may wait for the next round: a follower's answer to a heartbeat that changes nothing.
+        """Whether a message is a heartbeat response that changes nothing, and can wait for the next round.
 
-        Without this an idle leader would be woken by every answer.
+        Otherwise, every response would wake an idle leader.
         """
         return (
             type(message) is wire.AppendReply
@@ -356,7 +356,7 @@ class RaftCore(Replica):
         )
 
     def receive(self, peer: PeerSpec, message: wire.Message) -> None:
-        """Take one message of a server whose certificate was checked."""
+        """Handle one message from an authenticated server."""
         self.enter()
         handler = _HANDLERS.get(type(message))
         if handler is None:
@@ -366,7 +366,7 @@ class RaftCore(Replica):
         handler(self, peer, message)
 
     def _leader_is_fresh(self) -> bool:
-        """Whether there is a live leader, so that votes are refused. Check-quorum ends one without a majority."""
+        """Whether there is a live leader, in which case votes are denied. Check-quorum deposes a leader without a majority."""
         if self.is_leader():
             return True
         contact = self.leader_contact
@@ -375,7 +375,7 @@ class RaftCore(Replica):
         )
 
     def _note_leader_contact(self, peer: PeerSpec, term: int, leader_round: int) -> bool:
-        """Follow the sender of an append or a snapshot; return False when its term is over (M3)."""
+        """Follow the sender of an append or snapshot. Return False if its term is stale (M3)."""
         if term < self.term():
             self.outbox.send(peer.id, wire.TermHint(self.term()))
             return False
@@ -395,23 +395,23 @@ class RaftCore(Replica):
         entries = message.entries
         first = journal.first_index
         if prev_index < first:
-            # The log begins later, behind a snapshot of committed entries: those the leader holds as well.
+            # These entries are covered by a snapshot. They are committed, so the leader has them too.
             skipped = first - prev_index
             if skipped > len(entries):
-                self._agree(peer, first)
+                self._accept_append(peer, first)
                 return
             prev_index, prev_term = first, entries[skipped - 1][0]
             entries = entries[skipped:]
         known_term = journal.term_at(prev_index)
         if known_term is None:
-            self._refuse(peer, journal.last_index + 1)
+            self._reject_append(peer, journal.last_index + 1)
             return
         if known_term != prev_term:
             if prev_index <= self.commit_index():
                 raise SafetyError(
                     f"entry {prev_index} is committed with term {known_term}, {peer.id} leads with {prev_term}"
                 )
-            self._refuse(peer, self._start_of_term(prev_index, known_term))
+            self._reject_append(peer, self._start_of_term(prev_index, known_term))
             return
         last = prev_index + len(entries)
         conflict = self._first_difference(prev_index, entries)
@@ -426,16 +426,16 @@ class RaftCore(Replica):
             if changed:
                 self._refresh_members()
         self._commit_to(min(message.commit, last))
-        self._agree(peer, last)
+        self._accept_append(peer, last)
 
-    def _agree(self, peer: PeerSpec, index: int) -> None:
+    def _accept_append(self, peer: PeerSpec, index: int) -> None:
         self.outbox.send(peer.id, wire.AppendReply(self.term(), self._echo_round, True, index))
 
-    def _refuse(self, peer: PeerSpec, wanted: int) -> None:
+    def _reject_append(self, peer: PeerSpec, wanted: int) -> None:
         self.outbox.send(peer.id, wire.AppendReply(self.term(), self._echo_round, False, wanted))
 
     def _on_append_reply(self, peer: PeerSpec, message: wire.AppendReply) -> None:
-        progress = self._answered(peer, message.term, message.round)
+        progress = self._check_reply(peer, message.term, message.round)
         if progress is None:
             return
         if not message.ok:
@@ -446,15 +446,15 @@ class RaftCore(Replica):
                 self.note_match(peer, progress.match)
         self._finish_reads()
 
-    def _answered(self, peer: PeerSpec, term: int, answered_round: int) -> Progress | None:
-        """Check an answer to the leader; None when it belongs to another leadership (M4)."""
+    def _check_reply(self, peer: PeerSpec, term: int, reply_round: int) -> Progress | None:
+        """Validate a response to the leader. Return None if it is from another term (M4)."""
         if term > self.term():
             self.adopt_term(term)
             return None
         progress = self.progress.get(peer.id)
         if not self.is_leader() or term != self.term() or progress is None:
             return None
-        progress.round = max(progress.round, answered_round)
+        progress.round = max(progress.round, reply_round)
         progress.answered_at = self.clock.monotonic()
         if self._votes(peer):
             self.note_answer(peer)
@@ -464,7 +464,7 @@ class RaftCore(Replica):
         if not self._note_leader_contact(peer, message.term, message.round):
             return
         if self._holds(message.index, message.snapshot_term):
-            self._agree(peer, message.index)
+            self._accept_append(peer, message.index)
             return
         receiver = self.receiver
         wanted = (message.index, message.snapshot_term)
@@ -472,7 +472,7 @@ class RaftCore(Replica):
             if receiver is not None:
                 receiver.discard()
             receiver = self.receiver = self.snapshots.receiver(*wanted)
-        taken = receiver.take(message.offset, message.data, last=message.last)
+        accepted = receiver.take(message.offset, message.data, last=message.last)
         self.outbox.send(
             peer.id,
             wire.SnapshotReply(
@@ -480,13 +480,13 @@ class RaftCore(Replica):
                 round=self._echo_round,
                 index=receiver.index,
                 attempt=message.attempt,
-                ok=taken,
+                ok=accepted,
                 offset=receiver.expected,
             ),
         )
 
     def _on_snapshot_reply(self, peer: PeerSpec, message: wire.SnapshotReply) -> None:
-        progress = self._answered(peer, message.term, message.round)
+        progress = self._check_reply(peer, message.term, message.round)
         transfer = progress.transfer if progress is not None else None
         if transfer is None or (transfer.index, transfer.attempt) != (
             message.index,
@@ -510,10 +510,10 @@ class RaftCore(Replica):
             self.handle_vote(peer, message.term)
 
     def _on_pre_vote_request(self, peer: PeerSpec, message: wire.PreVoteRequest) -> None:
-        mine = (self.journal.last_term, self.journal.last_index)
+        local_position = (self.journal.last_term, self.journal.last_index)
         granted = (
             message.term > self.term()
-            and (message.last_term, message.last_index) >= mine
+            and (message.last_term, message.last_index) >= local_position
             and not self._leader_is_fresh()
         )
         self.outbox.send(peer.id, wire.PreVoteReply(self.term(), granted, message.attempt))

@@ -57,7 +57,7 @@ def _finish(done: asyncio.Future[None], error: Exception | None) -> None:
     if error is None:
         done.set_result(None)
     elif isinstance(error, StopIteration):
-        # A future cannot hold this one, and would never complete.
+        # A future cannot hold this exception, and would never complete.
         done.set_exception(RuntimeError("disk work raised StopIteration"))
     else:
         done.set_exception(error)

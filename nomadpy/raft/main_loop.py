@@ -45,7 +45,7 @@ def exit_process(reason: str) -> None:
     try:
         log.error("raft is stopping the process", reason=reason)
     finally:
-        # Also when there is no memory left to say why.
+        # Exit even if there is no memory left to log the reason.
         os._exit(EXIT_CODE)
 
 
@@ -149,7 +149,7 @@ class RoundLoop:
         )
 
     def _check_fit(self, damaged: list[str]) -> None:
-        """A damaged snapshot may be done without only when an older one and the log reach beyond it."""
+        """A corrupt snapshot can be skipped only if an older snapshot and the log cover it."""
         latest = self.snapshots.latest
         reach = latest.index if latest is not None else 0
         if self.journal.entries and self.journal.first_index > reach + 1:
@@ -171,7 +171,7 @@ class RoundLoop:
         self._listeners.append(listener)
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what broke a round, after `fatal` has returned (it does in tests only)."""
+        """Run until canceled. If a round fails and `fatal` returns, which happens only in tests, the error is raised."""
         self._running = True
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -198,7 +198,7 @@ class RoundLoop:
                 if not self._wake.is_set():
                     self._set_timer()
                 elif self.journal.syncs == syncs:
-                    # A long log to apply, and nothing to sync in between: let the others run.
+                    # Yield to other tasks while applying a long log with no syncs in between.
                     await asyncio.sleep(0)
         except OSError as cause:
             log.error(
@@ -243,7 +243,7 @@ class RoundLoop:
             self._wake.set()
 
     async def persist_and_promise(self, installed: SnapshotHeader | None) -> None:
-        """Second half of a round: make everything durable, then let the promises out."""
+        """Finish a round: make everything durable, then send the acknowledgments and votes."""
         receiver = self.core.receiver
         if installed is not None or self.journal.dirty or (receiver is not None and receiver.dirty):
             started_s = self._clock.monotonic()
@@ -258,7 +258,7 @@ class RoundLoop:
         self.transport.flush_late()
 
     def _persist(self, installed: SnapshotHeader | None = None) -> None:
-        """In a thread. A snapshot gets its name before the log is replaced by it; a start in between knows both."""
+        """Runs in a thread. The snapshot is renamed before the log is reset, so that a restart in between finds both."""
         if installed is not None:
             self.snapshots.install(installed)
         self.journal.sync()
@@ -270,7 +270,7 @@ class RoundLoop:
                 log.error("received snapshot is damaged, requesting it again", reason=cause.message)
 
     async def _decode_received(self) -> None:
-        """Decode a snapshot that has arrived whole. That takes seconds, in which this server still forwards requests."""
+        """Decode a fully received snapshot. This takes seconds, during which the server still forwards requests."""
         receiver, machine = self.core.receiver, self._state_machine
         if receiver is None or receiver.header is None or not isinstance(machine, PreparesRestore):
             return
@@ -311,15 +311,15 @@ class RoundLoop:
                 loop.call_soon(listener, leads, term)
 
     def _set_timer(self) -> None:
-        """Wake when the core next has something to do; an earlier timer that is still set will do as well."""
+        """Schedule a wakeup for the core's next deadline, unless an earlier one is pending."""
         loop = asyncio.get_running_loop()
         delay = max(0.0, self.core.next_deadline() - self._clock.monotonic()) + 0.0005
-        when = loop.time() + delay
+        wake_at = loop.time() + delay
         if self._timer is not None and not self._timer.cancelled():
-            if loop.time() < self._timer.when() <= when:
+            if loop.time() < self._timer.when() <= wake_at:
                 return
             self._timer.cancel()
-        self._timer = loop.call_at(when, self._wake.set)
+        self._timer = loop.call_at(wake_at, self._wake.set)
 
     def _post(self, action: Callable[[], None]) -> None:
         self._actions.append(action)
@@ -379,7 +379,7 @@ class RoundLoop:
 
     async def _run_snapshot_work(self) -> None:
         while True:
-            # Without a name: it would hold the state of the last snapshot in memory until the next one.
+            # A local variable would keep the last snapshot's state in memory until the next snapshot.
             await (await self._snapshot_work.get())()
 
 

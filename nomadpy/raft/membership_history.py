@@ -12,7 +12,7 @@ import msgspec
 from nomadpy.raft.config import PeerSpec
 
 REMEMBERED = 1024
-"""So many removed servers are kept in mind; far more than ever come back."""
+"""The number of removed servers to remember, which is far more than will ever try to rejoin."""
 
 
 class Configuration(msgspec.Struct, frozen=True):
@@ -84,7 +84,7 @@ _decode = msgspec.msgpack.Decoder(Change).decode
 
 
 def encode_change(change: Change) -> bytes:
-    """The body of a log entry."""
+    """Encode a change as the body of a log entry."""
     return msgspec.msgpack.encode(change)
 
 
@@ -95,29 +95,31 @@ def decode_change(body: bytes) -> Change:
 
 
 def begin(peers: list[PeerSpec]) -> Begin:
-    """The first configuration. The cluster's name follows from the servers, so that two groups of servers that were
-    started apart from each other refuse to mix their logs."""
+    """Return the initial configuration.
+
+    The cluster name is derived from the servers, so that separately bootstrapped groups never mix their logs.
+    """
     ordered = tuple(sorted(peers, key=lambda peer: peer.id))
     digest = hashlib.sha256("\n".join(peer.id for peer in ordered).encode())
     return Begin(digest.hexdigest()[:32], ordered)
 
 
 def after(configuration: Configuration, change: Change) -> Configuration:
-    """The configuration once `change` is in force."""
+    """Return the configuration with `change` applied."""
     if isinstance(change, Begin):
         return Configuration(change.cluster, change.peers)
     if isinstance(change, Replace):
         return change.configuration
-    gone = change.id if isinstance(change, Remove) else change.peer.id
-    peers = [peer for peer in configuration.peers if peer.id != gone]
-    learners = [peer for peer in configuration.learners if peer.id != gone]
-    removed = [server_id for server_id in configuration.removed if server_id != gone]
+    changed_id = change.id if isinstance(change, Remove) else change.peer.id
+    peers = [peer for peer in configuration.peers if peer.id != changed_id]
+    learners = [peer for peer in configuration.learners if peer.id != changed_id]
+    removed = [server_id for server_id in configuration.removed if server_id != changed_id]
     if isinstance(change, Add):
         peers.append(change.peer)
     elif isinstance(change, AddLearner):
         learners.append(change.peer)
     elif change.final:
-        removed.append(gone)
+        removed.append(changed_id)
     return Configuration(
         configuration.cluster, _ordered(peers), _ordered(learners), tuple(removed[-REMEMBERED:])
     )
@@ -148,25 +150,25 @@ class ConfigurationHistory:
 
     @property
     def last_change_index(self) -> int:
-        """Index of the newest change; 0 when the base is all there is."""
+        """The index of the latest change, or 0 if there are none after the base."""
         return self._changes[-1][0] if self._changes else 0
 
     @property
     def unstated(self) -> Configuration | None:
-        """The configuration that rests on an override alone and that no entry of the log states; None else."""
+        """The configuration, if it comes from an override that the log does not record yet. Otherwise None."""
         if self._override is None:
             return None
         newest = self._changes[-1][1] if self._changes else self._base_term
         return self._override.configuration if newest <= self._override.term else None
 
     def append(self, index: int, change: Change, term: int = 0) -> None:
-        """A change entered the log at `index`, written in `term`."""
+        """Record a change that was appended at `index` in `term`."""
         if index > self._base_index and not self._is_overridden(term):
             self._changes.append((index, term, change))
             self.current = after(self.current, change)
 
     def truncate_from(self, index: int) -> bool:
-        """The log was cut at `index`; tell whether that changed the configuration."""
+        """Handle a log truncation at `index`, and return whether the configuration changed."""
         kept = [item for item in self._changes if item[0] < index]
         if len(kept) == len(self._changes):
             return False
@@ -175,7 +177,7 @@ class ConfigurationHistory:
         return True
 
     def rebase(self, index: int, configuration: Configuration, term: int = 0) -> None:
-        """A snapshot whose last entry is of `term` fixes the configuration at `index`; later changes stay."""
+        """Move the base to a snapshot at `index` and `term`, keeping later changes."""
         if index < self._base_index:
             return
         if self._override is not None and self._is_overridden(term):
@@ -190,7 +192,7 @@ class ConfigurationHistory:
         self.rebase(index, configuration, term)
 
     def at(self, index: int) -> Configuration:
-        """The configuration in force at `index`, which is not below the base."""
+        """Return the configuration in effect at `index`, which must not be below the base."""
         configuration = self._base
         for changed_at, _, change in self._changes:
             if changed_at > index:

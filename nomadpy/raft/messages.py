@@ -156,14 +156,14 @@ Message = (
 )
 
 ANSWERS = (AppendReply, VoteReply, PreVoteReply, TermHint, SnapshotReply)
-"""Kinds that go back on the stream of the request."""
+"""The message types that are sent back on the request's stream."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Message).decode
 
 
 def encode_frame(message: Message) -> bytes:
-    """One frame."""
+    """Encode a message with its length prefix."""
     body = _encode(message)
     return len(body).to_bytes(_LENGTH_BYTES, "big") + body
 
@@ -176,9 +176,9 @@ class FrameDecoder:
         self._limit = limit
 
     def feed(self, data: bytes) -> list[tuple[int, Message]]:
-        """Take bytes, give the messages they complete, each with its size in bytes.
+        """Consume bytes, and return the completed messages with their sizes in bytes.
 
-        Raises ValueError on a frame over the limit or one that is not a message; the stream is then of no use.
+        Raises ValueError for an oversized or invalid frame, after which the stream is unusable.
         """
         buffer = self._buffer
         buffer += data

@@ -29,13 +29,13 @@ PYSYNCOBJ_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 REGULAR, NO_OP, MEMBERSHIP = 0, 1, 2
-"""The first byte of a command says what it is."""
+"""Command types, stored in a command's first byte."""
 
 _core: Any = sys.modules["pysyncobj.syncobj"]
 
 
 def check_pysyncobj(version: str, source: str) -> None:
-    """Raise RuntimeError unless this is the very source that the seam was proved with."""
+    """Raise RuntimeError unless this is exactly the source that the adapter was tested against."""
     digest = hashlib.sha256(source.encode()).hexdigest()
     if version != PYSYNCOBJ_VERSION or digest != PYSYNCOBJ_SHA256:
         raise RuntimeError(
@@ -153,10 +153,10 @@ class _TransportSeam(pysyncobj.transport.Transport):  # type: ignore[misc]
         self._consensus = consensus
 
     def addNode(self, node: NodeRef) -> None:  # noqa: N802
-        """The core tells the transport itself."""
+        """Do nothing: the core updates the transport directly."""
 
     def dropNode(self, node: NodeRef) -> None:  # noqa: N802
-        """The core tells the transport itself."""
+        """Do nothing: the core updates the transport directly."""
 
     def send(self, node: NodeRef, message: dict[str, Any]) -> bool:
         kind = message["type"]
@@ -174,7 +174,7 @@ class _TransportSeam(pysyncobj.transport.Transport):  # type: ignore[misc]
         return True
 
     def destroy(self) -> None:
-        """The node ends its transport."""
+        """Do nothing: the node closes the transport."""
 
 
 class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
@@ -205,7 +205,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         )
         super().__init__(self.me, [], settings, nodeClass=NodeRef, transport=_TransportSeam(self))
 
-    # ---- what core.py fills in
+    # ---- implemented in core.py
 
     def ask_for_vote(self, server_id: str, term: int, last_index: int, last_term: int) -> None:
         """Send a vote request."""
@@ -216,15 +216,15 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         raise NotImplementedError
 
     def on_state_changed(self, before: int, after: int) -> None:
-        """FOLLOWER, CANDIDATE or LEADER changed into another."""
+        """Handle a transition between FOLLOWER, CANDIDATE and LEADER."""
         raise NotImplementedError
 
     def may_campaign(self) -> bool:
-        """The election deadline has passed: start an election in this tick?"""
+        """Whether to start an election in this tick. Called after the election deadline has passed."""
         raise NotImplementedError
 
     def apply_committed(self) -> None:
-        """Apply what is committed; called in every tick after the leader counted its followers."""
+        """Apply committed entries. Called in every tick, after the leader has updated its commit index."""
         raise NotImplementedError
 
     def heartbeat_is_due(self) -> None:
@@ -232,17 +232,17 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         raise NotImplementedError
 
     def finish_tick(self) -> None:
-        """Last act of every tick: proposals and appends."""
+        """Process proposals and send appends at the end of every tick."""
         raise NotImplementedError
 
     # ---- driving
 
     def enter(self) -> None:
-        """Before any call that runs PySyncObj's code: make its clock this server's."""
+        """Install this server's clock. Call this before running any PySyncObj code."""
         _Time.clock = self.clock
 
     def tick(self) -> None:
-        """Elections, commit, apply, proposals and appends that are due."""
+        """Run the election, commit, apply, proposal and replication work that is due."""
         self.enter()
         self.doTick(0.0)
 
@@ -254,7 +254,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
     def handle_vote_request(
         self, candidate: PeerSpec, term: int, last_index: int, last_term: int
     ) -> None:
-        """Vote or not, by PySyncObj's rules."""
+        """Grant or deny a vote, by PySyncObj's rules."""
         message = {
             "type": "request_vote",
             "term": term,
@@ -264,17 +264,17 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         self._SyncObj__onMessageReceived(_ref(candidate), message)
 
     def handle_vote(self, voter: PeerSpec, term: int) -> None:
-        """Count a vote; with a majority this server leads when the call returns."""
+        """Count a vote, and become the leader if it completes a majority."""
         self._SyncObj__onMessageReceived(_ref(voter), {"type": "response_vote", "term": term})
 
     def handle_timeout_now(self, leader: PeerSpec, term: int) -> None:
         """Campaign in the next tick if `leader` is the leader."""
         self._SyncObj__onMessageReceived(_ref(leader), {"type": "timeout_now", "term": term})
 
-    # ---- what it knows
+    # ---- queries
 
     def is_leader(self) -> bool:
-        """Leader of its term, by its own knowledge."""
+        """Whether this server considers itself the leader."""
         return bool(self._SyncObj__raftState == LEADER)
 
     def term(self) -> int:
@@ -290,59 +290,58 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         return int(self._SyncObj__raftCommitIndex)
 
     def known_leader(self) -> PeerSpec | None:
-        """Who leads, as far as known."""
+        """Return the leader, if known."""
         node = self._SyncObj__raftLeader
         return None if node is None else node.peer
 
     def transfer_requested(self) -> bool:
-        """The leader asked this server to take over."""
+        """Whether the leader has requested that this server take over."""
         return bool(self._SyncObj__transferInProgress)
 
     def next_heartbeat_at(self) -> float:
-        """On the clock's monotonic scale."""
+        """Return the monotonic time of the next heartbeat."""
         return float(self._SyncObj__newAppendEntriesTime)
 
     def election_deadline(self) -> float:
-        """On the clock's monotonic scale."""
+        """Return the monotonic time of the election timeout."""
         return float(self._SyncObj__raftElectionDeadline)
 
-    # ---- what it is told
+    # ---- updates
 
     def set_applied(self, index: int) -> None:
-        """Entries up to `index` are in the state machine."""
+        """Mark the entries up to `index` as applied."""
         self._SyncObj__raftLastApplied = index
 
     def set_commit(self, index: int) -> None:
-        """Entries up to `index` are committed."""
+        """Mark the entries up to `index` as committed."""
         self._SyncObj__raftCommitIndex = index
 
     def adopt_term(self, term: int) -> None:
-        """Follow in a higher term; nothing when it is not higher."""
+        """Become a follower in `term` if it is higher than the current term."""
         if term > self.term():
             self._SyncObj__setCurrentTerm(term, None)
             self._SyncObj__setState(FOLLOWER)
             self.forget_leader()
 
     def forget_leader(self) -> None:
-        """Forget the leader; none is known from now on."""
         self._SyncObj__raftLeader = None
 
     def campaign_at_next_tick(self) -> None:
-        """Let the election deadline be past."""
+        """Expire the election deadline."""
         self._SyncObj__raftElectionDeadline = float("-inf")
 
     def postpone_election(self) -> None:
-        """Draw a new election deadline."""
+        """Choose a new random election deadline."""
         self._SyncObj__raftElectionDeadline = (
             self.clock.monotonic() + self._SyncObj__generateRaftTimeout()
         )
 
     def postpone_heartbeat(self, until: float) -> None:
-        """The followers have heard of this leader just now."""
+        """Delay the next heartbeat, because the followers were just contacted."""
         self._SyncObj__newAppendEntriesTime = until
 
     def set_members(self, others: list[PeerSpec]) -> None:
-        """The other servers whose votes and acknowledgements count."""
+        """Set the other servers whose votes and acknowledgments count."""
         nodes = [_ref(peer) for peer in others]
         before = self.otherNodes
         self._SyncObj__updateClusterConfiguration(nodes)
@@ -352,16 +351,16 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
                 self._SyncObj__lastResponseTime[node] = self.clock.monotonic()
 
     def note_answer(self, peer: PeerSpec) -> None:
-        """A follower answered (check-quorum counts those who did lately)."""
+        """Record a follower's response, for check-quorum."""
         self._SyncObj__lastResponseTime[_ref(peer)] = self.clock.monotonic()
 
     def silences_s(self) -> list[float]:
-        """Seconds since each follower answered this leader."""
-        now, answers = self.clock.monotonic(), self._SyncObj__lastResponseTime
-        return [now - answers[node] for node in self.otherNodes if node in answers]
+        """Return the seconds since each follower last responded."""
+        now, response_times = self.clock.monotonic(), self._SyncObj__lastResponseTime
+        return [now - response_times[node] for node in self.otherNodes if node in response_times]
 
     def note_match(self, peer: PeerSpec, index: int) -> None:
-        """A follower holds the log up to `index` (the commit rule counts these)."""
+        """Record a follower's match index, for the commit rule."""
         self._SyncObj__raftMatchIndex[_ref(peer)] = index
 
     # ---- PySyncObj's methods, replaced (a method looked up as self.__x finds these names first)
@@ -383,7 +382,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         self.finish_tick()
 
     def _SyncObj__parseChangeClusterRequest(self, command: bytes) -> None:  # noqa: N802
-        """Membership is ours: PySyncObj sees no change in any command."""
+        """Hide membership changes from PySyncObj, because we handle them."""
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """Snapshots are ours."""
+        """Do nothing, because we handle snapshots."""

@@ -29,8 +29,10 @@ PEERS_FILE = "peers.json"
 APPLIED_SUFFIX = ".applied"
 OVERRIDE_FILE = "recovered-configuration"
 TERM_LEAP = 1_000_000
-"""Each recovered server leaves so many terms out: a leader of the lost majority may have led in those just above what
-is known here, and two leaders of one term would be the end of it."""
+"""The number of terms that a recovered server skips.
+
+The lost majority may have elected leaders in the next few terms, and two leaders in one term would violate safety.
+"""
 
 log = logs.get(__name__)
 
@@ -45,9 +47,9 @@ class _Peer(msgspec.Struct):
 def recovered(
     config: RaftConfig, files: Files, journal: Journal, snapshots: SnapshotStore
 ) -> conf.Override | None:
-    """The override in force, after applying `peers.json` when there is one.
+    """Apply `peers.json` if it exists, and return the override in effect.
 
-    Raises ConfigError when the file is of no use, CorruptionError when an earlier override cannot be read.
+    Raises ConfigError if the file is invalid, or CorruptionError if an earlier override cannot be read.
     """
     known = _load(config, files)
     path = os.path.join(config.data_dir, PEERS_FILE)
@@ -75,12 +77,12 @@ def recovered(
     learners = tuple(specs[p.id] for p in sorted(peers, key=lambda p: p.id) if p.non_voter)
     source = hashlib.sha256(data).hexdigest()
     if known is not None and known.source == source and history.unstated is not None:
-        # The same file again: the last start was cut short before it could rename it.
+        # Already applied: the last startup was interrupted before it could rename the file.
         cluster = known.configuration.cluster
     else:
         cluster = hashlib.sha256(f"{before.cluster} {source}".encode()).hexdigest()[:32]
-    gone = [p.id for p in (*before.peers, *before.learners) if p.id not in specs]
-    removed = (*(i for i in before.removed if i not in specs), *gone)
+    removed_ids = [p.id for p in (*before.peers, *before.learners) if p.id not in specs]
+    removed = (*(i for i in before.removed if i not in specs), *removed_ids)
     override = conf.Override(
         journal.term,
         conf.Configuration(cluster, voters, learners, removed[-conf.REMEMBERED :]),

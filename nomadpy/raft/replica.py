@@ -44,7 +44,7 @@ class Replica(Consensus):
         entropy: Entropy,
         override: conf.Override | None = None,
     ) -> None:
-        """override: see recovery.py. Raises CorruptionError when snapshot and log do not fit together."""
+        """override: see recovery.py. Raises CorruptionError if the snapshot and log are inconsistent."""
         self.snapshots = snapshots
         self.outbox = outbox
         self.state_machine = state_machine
@@ -55,7 +55,7 @@ class Replica(Consensus):
         self.on_applied: Callable[[int], None] = lambda _index: None
         self._waiting: dict[int, list[tuple[int, Completion]]] = {}
         self._commit_before = 1
-        self._bytes_then = 0
+        self._bytes_at_snapshot = 0
         self._snapshot_weight = 1
         if len(journal.entries) == 0 and snapshots.latest is not None:
             journal.reset(snapshots.latest.index, snapshots.latest.term)
@@ -66,16 +66,16 @@ class Replica(Consensus):
     # ---- configuration
 
     def leader_peer(self) -> PeerSpec | None:
-        """The leader, as far as known."""
+        """Return the leader, if known."""
         peer = self.known_leader()
         return None if peer is None else self.history.current.server(peer.id) or peer
 
     def members(self) -> list[PeerSpec]:
-        """The other voting servers, in the order of their ids."""
+        """Return the other voters, sorted by ID."""
         return [p for p in self.history.current.peers if p.id != self.me.peer.id]
 
     def followers(self) -> list[PeerSpec]:
-        """The other servers that get the log, learners included, voters first."""
+        """Return the other servers that receive the log: voters first, then learners."""
         return self.members() + [
             p for p in self.history.current.learners if p.id != self.me.peer.id
         ]
@@ -94,10 +94,10 @@ class Replica(Consensus):
         return self.history.current.peer(peer.id) is not None
 
     def _refresh_members(self) -> None:
-        """Bring PySyncObj's set of nodes to the configuration in force."""
+        """Sync PySyncObj's node set with the current configuration."""
         others = self.followers()
-        gone = self.replicator.set_members([peer.id for peer in others])
-        for server_id in gone:
+        removed_ids = self.replicator.set_members([peer.id for peer in others])
+        for server_id in removed_ids:
             self.outbox.drop_peer(server_id)
         voters = self.members()
         self.set_members(voters)
@@ -105,7 +105,7 @@ class Replica(Consensus):
             self.outbox.add_peer(peer)
         if self.is_leader():
             for peer in voters:
-                # What a learner has acknowledged counts from the moment it votes.
+                # A learner's acknowledgments count as soon as it becomes a voter.
                 self.note_match(peer, self.progress[peer.id].match)
 
     def _note_change(self, command: bytes, index: int, term: int) -> bool:
@@ -117,7 +117,7 @@ class Replica(Consensus):
     # ---- the log
 
     def note_durable(self) -> None:
-        """All of the log is on disk now."""
+        """Record that the entire log is on disk."""
         self.durable_index = self.journal.last_index
 
     def _append(self, command: bytes, term: int) -> int:
@@ -130,7 +130,7 @@ class Replica(Consensus):
         return index <= self.commit_index() or self.journal.term_at(index) == term
 
     def _first_difference(self, prev_index: int, entries: list[tuple[int, bytes]]) -> int | None:
-        """Index of the first entry that the log lacks or has of another term; None when it holds them all (M2)."""
+        """Return the index of the first entry that is missing or has a different term, or None if all match (M2)."""
         for offset, (term, _) in enumerate(entries, start=1):
             if self.journal.term_at(prev_index + offset) != term:
                 return prev_index + offset
@@ -162,11 +162,11 @@ class Replica(Consensus):
     # ---- snapshots
 
     def snapshot_due(self) -> SnapshotHeader | None:
-        """What a snapshot taken now would cover; None while it is too early."""
+        """Return the header for a new snapshot, or None if none is due."""
         latest = self.snapshots.latest
         applied = self.applied_index()
         entries = applied - (latest.index if latest else 0)
-        size = self.journal.command_bytes - self._bytes_then
+        size = self.journal.command_bytes - self._bytes_at_snapshot
         if entries < self.settings.snapshot_entries * self._snapshot_weight and (
             entries < 1 or size < self.settings.snapshot_bytes
         ):
@@ -176,7 +176,7 @@ class Replica(Consensus):
         return SnapshotHeader(applied, term, self.history.at(applied))
 
     def snapshot_written(self, header: SnapshotHeader) -> None:
-        """A local snapshot is on disk: what it covers may leave the log, except the trailing entries."""
+        """Compact the log after a local snapshot is written, keeping the trailing entries."""
         self.snapshots.adopt(header)
         self.history.rebase(header.index, header.configuration, header.term)
         self._compact()
@@ -187,8 +187,8 @@ class Replica(Consensus):
             self.state_machine.restore(self.snapshots.chunks(header))
             self.history.reset(header.index, header.configuration, header.term)
             if self.journal.term_at(header.index) != header.term:
-                # The log ends before the snapshot, or went another way: a snapshot holds committed entries only,
-                # so what differs was never committed. (A received snapshot gets its name before the log follows.)
+                # The log ends before the snapshot or diverges from it. A snapshot holds only committed entries, so the
+                # divergent ones were never committed. (A received snapshot is renamed before the log is reset.)
                 self.journal.reset(header.index, header.term)
             self.set_applied(header.index)
             self.set_commit(header.index)
@@ -210,7 +210,7 @@ class Replica(Consensus):
                 self.settings.trailing_bytes,
             )
             self.journal.compact(first, min(first, oldest))
-        self._bytes_then = self.journal.command_bytes
+        self._bytes_at_snapshot = self.journal.command_bytes
 
     # ---- applying entries
 
@@ -226,9 +226,10 @@ class Replica(Consensus):
             completion(index, result, "done" if proposed_term == term else "replaced")
 
     def apply_command(self, index: int, term: int, data: bytes) -> object:
-        """Apply one command. `term` is the entry's, for those who check logs against each other.
+        """Apply one command. `term` is the entry's term, for checkers that compare logs.
 
-        Raises LogFormatError and LocalFailureError: others go on where this server cannot, so it must stop.
+        Raises LogFormatError or LocalFailureError if this server must stop because it cannot apply an entry that others
+        can.
         """
         try:
             return self.state_machine.apply(index, data)
@@ -241,12 +242,12 @@ class Replica(Consensus):
                 "fix the error, then restart it"
             ) from cause
         except Exception as cause:
-            # One bad command must not stop every server for ever.
+            # One bad command must not stop every server permanently.
             log.exception("the state machine raised an exception", index=index, term=term)
             return IndefiniteError(f"applying entry {index} failed: {cause!r}")
 
     def _abandon(self, index: int) -> None:
-        """End proposals that an installed snapshot has passed: this server cannot know whether it contains them."""
+        """Fail the proposals that an installed snapshot covers, because their outcome is unknown."""
         for passed in sorted(i for i in self._waiting if i <= index):
             for _, completion in self._waiting.pop(passed):
                 completion(passed, None, "unknown")

@@ -20,7 +20,7 @@ class Outbox(Protocol):
     """The transport interface that the core uses."""
 
     def send(self, server_id: str, message: wire.Message) -> None:
-        """Queue a message; lost when the server is not connected."""
+        """Queue a message, or drop it if the server is not connected."""
         ...
 
     def add_peer(self, peer: PeerSpec) -> None:
@@ -28,7 +28,7 @@ class Outbox(Protocol):
         ...
 
     def drop_peer(self, server_id: str) -> None:
-        """End the connections to this server."""
+        """Close the connections to this server."""
         ...
 
     def is_connected(self, server_id: str) -> bool:
@@ -58,23 +58,25 @@ class Replicator:
         self._shared: dict[tuple[int, int], wire.AppendEntries] = {}
 
     def set_members(self, server_ids: list[str]) -> list[str]:
-        """The followers from now on; return those that are none any more."""
-        gone = [server_id for server_id in self.progress if server_id not in server_ids]
-        for server_id in gone:
+        """Set the followers, and return the IDs that were removed."""
+        removed_ids = [server_id for server_id in self.progress if server_id not in server_ids]
+        for server_id in removed_ids:
             del self.progress[server_id]
         for server_id in server_ids:
             if server_id not in self.progress:
                 self.progress[server_id] = Progress(self._journal.last_index + 1)
-        return gone
+        return removed_ids
 
     def start(self) -> None:
-        """A leadership begins: nothing is known of anyone."""
+        """Reset every follower's progress on becoming the leader."""
         for server_id in self.progress:
             self.progress[server_id] = Progress(self._journal.last_index + 1)
 
     def replicate(self, head: Head, *, heartbeat: bool) -> bool:
-        """Send what can be sent; with `heartbeat` every follower hears something. True when all got entries or are
-        not connected, so that all who listen know the commit index."""
+        """Send pending entries. With `heartbeat`, every follower gets a message.
+
+        Returns True if every connected follower was sent entries, and therefore the commit index.
+        """
         self._shared = {}
         all_notified = True
         for server_id, progress in self.progress.items():
@@ -118,7 +120,7 @@ class Replicator:
         return sent
 
     def _append(self, prev_index: int, count: int, head: Head) -> wire.AppendEntries:
-        """The message; followers that are equally far share one."""
+        """Build an AppendEntries message. Followers at the same index share it."""
         message = self._shared.get((prev_index, count))
         if message is None:
             prev_term = self._journal.term_at(prev_index)
@@ -194,7 +196,7 @@ class Progress:
         self.match = 0
         self.next = next_index
         self.round = 0
-        self.answered_at: float | None = None  # monotonic seconds of the last answer
+        self.answered_at: float | None = None  # monotonic time of the last response
         self.probing = True
         self.waiting = False
         self.in_flight: deque[tuple[int, int]] = deque()
@@ -206,14 +208,14 @@ class Progress:
         return not self.waiting and self.in_flight_bytes < window_bytes
 
     def sent(self, last_index: int, size: int) -> None:
-        """Entries up to `last_index` are under way."""
+        """Record that the entries up to `last_index` are in flight."""
         self.next = last_index + 1
         self.in_flight.append((last_index, size))
         self.in_flight_bytes += size
         self.waiting = self.probing
 
     def agreed(self, index: int) -> None:
-        """The follower holds the log up to `index`."""
+        """Record that the follower's log matches up to `index`."""
         self.match = max(self.match, index)
         self.next = max(self.next, self.match + 1)
         self.probing = self.waiting = False
@@ -226,7 +228,7 @@ class Progress:
         self.restart(max(2, min(wanted, last_index + 1)))
 
     def reconnected(self) -> None:
-        """What was under way on the old stream may be lost."""
+        """Handle a reconnection, which may have lost in-flight messages."""
         self.restart(self.match + 1 if self.match else self.next)
 
     def restart(self, next_index: int) -> None:
@@ -272,15 +274,15 @@ class ReadQueue:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether anyone waits."""
+        """Whether any reads are pending."""
         return bool(self._fresh or self._open)
 
     def add(self, waiter: Waiter) -> None:
-        """A read arrived; it joins the next round."""
+        """Queue a read for the next round."""
         self._fresh.append(waiter)
 
     def start_round(self, commit_index: int) -> bool:
-        """Begin a round for the reads that arrived; tell whether there were any."""
+        """Start a round for the queued reads, and return whether there were any."""
         if not self._fresh:
             return False
         self.round += 1
@@ -289,7 +291,7 @@ class ReadQueue:
         return True
 
     def finish(self, confirmed_round: int, applied_index: int) -> None:
-        """Answer the reads whose round a majority has confirmed and whose index is applied here."""
+        """Resolve the reads whose round a majority has confirmed and whose index is applied."""
         while self._open:
             number, index, waiters = self._open[0]
             if number > confirmed_round or applied_index < index:
@@ -299,7 +301,7 @@ class ReadQueue:
                 waiter.resolve(index)
 
     def fail(self) -> None:
-        """Leadership is gone: nothing can be confirmed any more."""
+        """Fail all pending reads after losing leadership."""
         waiters = [*self._fresh, *(w for _, _, group in self._open for w in group)]
         self._fresh = []
         self._open.clear()
@@ -315,5 +317,5 @@ class Waiter:
         raise NotImplementedError
 
     def refuse(self) -> None:
-        """This server does not lead (any more)."""
+        """Fail the read, because this server is not the leader."""
         raise NotImplementedError

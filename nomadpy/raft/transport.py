@@ -85,7 +85,7 @@ class RaftTransport:
         on_link: Callable[[PeerSpec, bool], None],
         formats: tuple[int, int] = (1, 1),
     ) -> None:
-        """formats: of the log that this server reads."""
+        """formats: the log formats that this server reads."""
         self._me = me
         self._formats = formats
         self._needs_format = formats[0]
@@ -98,7 +98,7 @@ class RaftTransport:
         self._dialers: dict[str, _Dialer] = {}
         self._accepted: dict[str, Link] = {}
         self._refused: dict[str, str] = {}
-        self._found: dict[str, str] = {}
+        self._seen_addresses: dict[str, str] = {}
         self._early: list[tuple[str, Message]] = []
         self._late: list[tuple[str, Message]] = []
         self._tasks: asyncio.TaskGroup | None = None
@@ -106,7 +106,7 @@ class RaftTransport:
         self._room = asyncio.Event()
         self._room.set()
 
-    # ---- who is there
+    # ---- peers
 
     def add_peer(self, peer: PeerSpec) -> None:
         """Keep a stream to this server from now on; a new address replaces the old one."""
@@ -128,22 +128,22 @@ class RaftTransport:
         Only a leader can update the configuration, and there is none if most servers moved together. The peer must still prove
         its ID.
         """
-        self._found[server_id] = address
+        self._seen_addresses[server_id] = address
 
     def drop_peer(self, server_id: str) -> None:
-        """End the streams to and from this server."""
+        """Close the streams to and from this server."""
         dialer = self._dialers.pop(server_id, None)
         if dialer is not None:
             if dialer.task is not None:
                 dialer.task.cancel()
-            self._lose(dialer)
+            self._disconnect(dialer)
         link = self._accepted.pop(server_id, None)
         if link is not None:
             link.current = False
             link.stream.close()
 
     def require_format(self, version: int) -> None:
-        """Have nothing to do any more with servers that do not read this format of the log."""
+        """Disconnect and reject servers that cannot read this log format."""
         if version <= self._needs_format:
             return
         self._needs_format = version
@@ -171,17 +171,17 @@ class RaftTransport:
     # ---- sending
 
     def send(self, server_id: str, message: Message) -> None:
-        """Queue for the flush that fits the kind; dropped when the server is not connected."""
+        """Add a message to the early or late queue, by type. It is dropped if the server is not connected."""
         kind = type(message)
         early = kind is AppendEntries or kind is SnapshotChunk
         (self._early if early else self._late).append((server_id, message))
 
     def flush_early(self) -> None:
-        """Send what promises nothing about this server's disk."""
+        """Send the messages that do not depend on a disk sync."""
         self._flush(self._early)
 
     def flush_late(self) -> None:
-        """Send the promises; the caller has made true on disk what they say."""
+        """Send acknowledgments and votes. The caller must have synced the journal first."""
         self._flush(self._late)
 
     def _flush(self, queue: list[tuple[str, Message]]) -> None:
@@ -195,8 +195,8 @@ class RaftTransport:
                 frame = frames[id(message)] = encode_frame(message)
             outgoing.setdefault((server_id, isinstance(message, ANSWERS)), []).append(frame)
         queue.clear()
-        for (server_id, answer), parts in outgoing.items():
-            link = self._link_to(server_id, answer=answer)
+        for (server_id, is_reply), parts in outgoing.items():
+            link = self._link_to(server_id, answer=is_reply)
             if link is not None:
                 link.stream.write(b"".join(parts))
                 if link.stream.queued > MAX_QUEUED_BYTES:
@@ -212,13 +212,13 @@ class RaftTransport:
     # ---- receiving
 
     def taken(self, size: int) -> None:
-        """The node has worked off `size` bytes of what was delivered."""
+        """Record that the node has processed `size` bytes of delivered messages."""
         self._inbox_bytes -= size
         if self._inbox_bytes < MAX_INBOX_BYTES:
             self._room.set()
 
     async def _receive(self, link: Link) -> None:
-        """Deliver what the stream says until it ends, is broken, or is replaced."""
+        """Deliver messages until the stream closes, fails or is replaced."""
         clock = asyncio.get_running_loop()
         while link.current:
             data = await link.stream.read(_READ_BYTES)
@@ -250,21 +250,21 @@ class RaftTransport:
                 hello = await _next_message(stream, decoder)
             if not isinstance(hello, Hello):
                 return
-            refusal = self._refusal(hello, stream)
+            reason = self._rejection_reason(hello, stream)
             welcome = Welcome(
                 PROTOCOL_VERSION,
                 self._me.id,
                 self._cluster(),
-                refusal,
+                reason,
                 self._formats[1],
                 self._needs_format,
             )
             stream.write(encode_frame(welcome))
-            if refusal:
-                # The other side tries again every second: once for each reason is enough.
-                log_at_level = log.debug if self._refused.get(hello.id) == refusal else log.warning
-                self._refused[hello.id] = refusal
-                log_at_level("raft connection refused", peer=stream.peer_address, reason=refusal)
+            if reason:
+                # The peer retries every second, so log each reason only once.
+                log_at_level = log.debug if self._refused.get(hello.id) == reason else log.warning
+                self._refused[hello.id] = reason
+                log_at_level("raft connection refused", peer=stream.peer_address, reason=reason)
                 await stream.drain()
                 return
             peer = PeerSpec(hello.id, hello.name, hello.address)
@@ -284,8 +284,8 @@ class RaftTransport:
                 del self._accepted[link.peer.id]
             stream.close()
 
-    def _refusal(self, hello: Hello, stream: ByteStream) -> str:
-        mine = self._cluster()
+    def _rejection_reason(self, hello: Hello, stream: ByteStream) -> str:
+        local_cluster = self._cluster()
         if stream.peer.role != "server":
             return f"role {stream.peer.role!r} may not speak raft"
         if hello.version != PROTOCOL_VERSION:
@@ -296,9 +296,9 @@ class RaftTransport:
             return f"server {hello.to} is not here, this is {self._me.id}"
         if hello.id == self._me.id:
             return f"two servers have the ID {hello.id}"
-        if mine and hello.cluster and mine != hello.cluster:
+        if local_cluster and hello.cluster and local_cluster != hello.cluster:
             return (
-                f"cluster {hello.cluster} is not {mine}: the servers were bootstrapped separately; on each server "
+                f"cluster {hello.cluster} is not {local_cluster}: the servers were bootstrapped separately; on each server "
                 "that should join, stop the agent, rename the raft directory to keep it, and restart"
             )
         return self._cannot_read(hello.name, hello.reads_format)
@@ -306,7 +306,7 @@ class RaftTransport:
     # ---- the dialing side
 
     async def run(self) -> None:
-        """Keep streams to all peers until cancelled."""
+        """Maintain streams to all peers until canceled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
@@ -334,12 +334,12 @@ class RaftTransport:
         delay = BACKOFF_MIN_S
         logged_reason = ""
         while True:
-            address = self._found.get(dialer.peer.id, dialer.peer.address)
+            address = self._seen_addresses.get(dialer.peer.id, dialer.peer.address)
             try:
                 link = await self._connect(dialer.peer, address)
             except (OSError, TimeoutError, ValueError, NomadError) as cause:
                 # Fall back to the configured address until the server is seen again.
-                self._found.pop(dialer.peer.id, None)
+                self._seen_addresses.pop(dialer.peer.id, None)
                 reason = str(cause) or type(cause).__name__
                 if reason != logged_reason:
                     logged_reason = reason
@@ -360,11 +360,11 @@ class RaftTransport:
                     log.debug("raft stream closed", peer=dialer.peer.name, cause=repr(cause))
                 finally:
                     link.stream.close()
-                    self._lose(dialer)
+                    self._disconnect(dialer)
             await asyncio.sleep(self._entropy.uniform(delay / 2, delay))
             delay = min(delay * 2, BACKOFF_MAX_S)
 
-    def _lose(self, dialer: _Dialer) -> None:
+    def _disconnect(self, dialer: _Dialer) -> None:
         link, dialer.link = dialer.link, None
         if link is not None:
             link.current = False
@@ -372,7 +372,7 @@ class RaftTransport:
             self._on_link(dialer.peer, False)
 
     async def _connect(self, peer: PeerSpec, address: str) -> Link:
-        """Dial and shake hands. Raises OSError, TimeoutError, ValueError or NomadError."""
+        """Dial a peer and perform the handshake. Raises OSError, TimeoutError, ValueError or NomadError."""
         async with asyncio.timeout(HANDSHAKE_S):
             stream = await self._network.dial(address, role="server")
             link = Link(stream, peer, asyncio.get_running_loop().time())
@@ -409,12 +409,12 @@ class RaftTransport:
         return link
 
     async def probe(self, peer: PeerSpec) -> None:
-        """Make sure that a server which is to join answers. Raises like `_connect`."""
+        """Check that a joining server responds. Raises the same errors as `_connect`."""
         link = await self._connect(peer, peer.address)
         link.stream.close()
 
     async def _keep_alive(self) -> None:
-        """A stream whose other end is gone looks alive for minutes; ask, and drop it when no answer comes."""
+        """Ping peers and drop unresponsive streams, because a half-open connection looks alive for minutes."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(KEEPALIVE_S)
@@ -429,13 +429,13 @@ class RaftTransport:
                 elif silence_s > KEEPALIVE_S / 2:
                     link.stream.write(encode_frame(Ping()))
             for link in list(self._accepted.values()):
-                # The dialing side asks every few seconds; one that does not is gone without a word.
+                # The dialer pings every few seconds, so silence means that it is dead.
                 if loop.time() - link.heard_at > 3 * SILENCE_S:
                     link.stream.abort()
 
 
 async def _next_message(stream: ByteStream, decoder: FrameDecoder) -> Message:
-    """The first message of a stream; nothing may follow it before it was answered."""
+    """Read a stream's first message. The peer must wait for a response before sending more."""
     while True:
         data = await stream.read(_READ_BYTES)
         if not data:

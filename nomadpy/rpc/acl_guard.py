@@ -1,9 +1,10 @@
 """Enforce ACL rules on RPC calls.
 
-An `Authority` resolves tokens. A server uses its state, and a client asks a server and caches the result.
+An `Authority` resolves tokens. A server uses its state, and a client queries a server and caches the result.
 
-A call is denied only after checking the newest state, so that every earlier acknowledged change counts. A read is checked again
-when its result is ready, because it may have blocked for minutes. Streams are rechecked every few seconds.
+A call is denied only after checking the newest state, so that every earlier acknowledged change counts. A read is
+checked again when its result is ready, because it may have blocked for minutes. Streams are rechecked every few
+seconds.
 """
 
 from __future__ import annotations
@@ -60,19 +61,18 @@ class Authority(Protocol):
         ...
 
     def trusts(self, peer: Identity) -> bool:
-        """Whether whoever is at the other end of the connection has checked the call already."""
+        """Whether the peer has already authorized the call."""
         ...
 
     def known(self, token: str, *, live: bool) -> Principal | None:
-        """The same as `identify` for a token that needs no look elsewhere; None when it does, or is unknown."""
+        """Like `identify`, but returns None if the token is unknown or needs a remote lookup."""
         ...
 
     async def identify(self, token: str, *, newest: bool, live: bool) -> Identified:
-        """Who shows this token; "" is a caller without one.
+        """Resolve a token. "" is an anonymous caller. Raises NomadError if the lookup fails.
 
-        newest: count what was acknowledged anywhere before the call, however long that takes to learn.
-        live: the call is not answered from the state, so a server that is cut off must not judge it by an old one.
-        Raises NomadError when that cannot be learned.
+        newest: reflect every write acknowledged before the call, however long that takes. live: the call is not served
+        from the state, so a partitioned server must not authorize it with stale data.
         """
         ...
 
@@ -81,12 +81,14 @@ class Guard:
     """Guards one agent's calls."""
 
     def __init__(self, authority: Authority, objects: Callable[[], Objects]) -> None:
-        """objects: what rules look up, as it is now."""
+        """objects: returns the current objects that rules can look up."""
         self._authority = authority
         self._objects = objects
 
     def objects(self) -> Objects:
-        """What rules look up, as it is now. Not to be kept while a call waits: it holds a whole state in memory."""
+        """Return the current objects that rules can look up. Do not hold them while blocking: they pin a whole state in
+        memory.
+        """
         return self._objects()
 
     @property
@@ -95,28 +97,28 @@ class Guard:
         return self._authority.required
 
     def judges(self, peer: Identity) -> bool:
-        """Whether calls over this connection are to be checked here."""
+        """Whether calls from this peer must be authorized here."""
         return self._authority.required and not self._authority.trusts(peer)
 
     async def who(self, token: str) -> Principal | None:
-        """Whose a token is; None for an unknown one, and where there is no access control. Raises NomadError."""
+        """Return a token's principal, or None if it is unknown or ACLs are disabled. Raises NomadError."""
         if not self._authority.required:
             return None
-        found = await self._authority.identify(token, newest=False, live=False)
-        if found.principal is None and not found.newest:
-            # It may have been made a moment ago, at another server.
-            found = await self._authority.identify(token, newest=True, live=False)
-        return found.principal
+        identified = await self._authority.identify(token, newest=False, live=False)
+        if identified.principal is None and not identified.newest:
+            # It may have just been created on another server.
+            identified = await self._authority.identify(token, newest=True, live=False)
+        return identified.principal
 
     async def require(self, token: str, *needs: Capability, place: str = "") -> None:
-        """Raise PermissionDeniedError unless the token has one of these capabilities. For what needs no rpc method."""
+        """Raise PermissionDeniedError unless the token has one of these capabilities. For operations without an RPC method."""
         if self._authority.required:
             await self.decide(
-                token, lambda rights, _objects: require(needs, rights, place), live=True
+                token, lambda permissions, _objects: require(needs, permissions, place), live=True
             )
 
     def known(self, token: str, *, live: bool) -> Principal | None:
-        """See Authority."""
+        """See `Authority`."""
         return self._authority.known(token, live=live)
 
     async def decide(
@@ -127,19 +129,19 @@ class Guard:
         live: bool,
         newest: bool = False,
     ) -> tuple[Principal, T]:
-        """Who calls, and what the rule returns. live, newest: see Authority. Raises PermissionDeniedError."""
-        found = await self._authority.identify(token, newest=newest, live=live)
-        if found.principal is not None:
+        """Return the caller and the rule's result. live, newest: see `Authority`. Raises PermissionDeniedError."""
+        identified = await self._authority.identify(token, newest=newest, live=live)
+        if identified.principal is not None:
             try:
-                return found.principal, rule(found.principal.rights, self._objects())
+                return identified.principal, rule(identified.principal.rights, self._objects())
             except PermissionDeniedError:
-                if found.newest or newest:
+                if identified.newest or newest:
                     raise
-        if not found.newest:
-            found = await self._authority.identify(token, newest=True, live=live)
-        if found.principal is None:
-            raise PermissionDeniedError(reason=EXPIRED if found.expired else UNKNOWN)
-        return found.principal, rule(found.principal.rights, self._objects())
+        if not identified.newest:
+            identified = await self._authority.identify(token, newest=True, live=live)
+        if identified.principal is None:
+            raise PermissionDeniedError(reason=EXPIRED if identified.expired else UNKNOWN)
+        return identified.principal, rule(identified.principal.rights, self._objects())
 
 
 class Entrance:
@@ -152,7 +154,7 @@ class Entrance:
         self._reads = isinstance(method, Method) and method.where in ("read", "any")
         self._live = method.stream or method.where == "node"
         self._name = method.name
-        # Of the last call: most come from the node's own API, in one context.
+        # Cached from the last call, because most calls come from the agent's own API and share a context.
         self._last: tuple[Any, Principal, Any] = (None, NOBODY, None)
 
     async def call(
@@ -162,17 +164,17 @@ class Entrance:
         context: C,
         request: Any,
     ) -> R:
-        """The handler's reply, if the caller may have it."""
+        """Return the handler's reply if the caller is authorized."""
         refused, index = False, guard.objects().index
-        admitted = self._admit_at_once(guard, request)
+        admitted = self._admit_fast(guard, request)
         principal, seen = admitted or await self._admit(guard, request)
         while True:
             try:
-                reply = await handler(self._of(context, principal), seen)
+                reply = await handler(self._context_for(context, principal), seen)
             except PermissionDeniedError:
                 if refused or not self._reads:
                     raise
-                # The handler decided that, by rights that may have grown since.
+                # The handler denied the call, but the caller may have gained permissions since.
                 refused = True
                 principal, seen = await self._admit(guard, request, newest=True)
                 continue
@@ -197,7 +199,7 @@ class Entrance:
         request: Any,
         stream: Stream,
     ) -> None:
-        """Serve a stream for as long as its caller may have it."""
+        """Serve a stream for as long as its caller is authorized."""
         principal, seen = await self._admit(guard, request)
         refusals: list[NomadError] = []
         watching = Tasks()
@@ -214,7 +216,7 @@ class Entrance:
         try:
             async with asyncio.timeout(None) as limit:
                 watching.start(watch(limit), name=f"guard {self._name}")
-                await handler(self._of(context, principal), seen, stream)
+                await handler(self._context_for(context, principal), seen, stream)
         except TimeoutError:
             if limit.expired():
                 raise refusals[0] from None
@@ -225,8 +227,8 @@ class Entrance:
         finally:
             await watching.close()
 
-    def _admit_at_once(self, guard: Guard, request: Any) -> tuple[Principal, Any] | None:
-        """The same as `_admit` for the usual call, whose token is known and suffices; None for others."""
+    def _admit_fast(self, guard: Guard, request: Any) -> tuple[Principal, Any] | None:
+        """The fast path of `_admit`, for a known token with sufficient permissions. Returns None otherwise."""
         if self._rule is open_to_all:
             return NOBODY, request
         principal = guard.known(self._token_of(request), live=self._live)
@@ -240,20 +242,20 @@ class Entrance:
     async def _admit(
         self, guard: Guard, request: Any, *, newest: bool = False
     ) -> tuple[Principal, Any]:
-        """Who calls, and the request as the handler gets it. Raises PermissionDeniedError."""
+        """Return the caller and the request to pass to the handler. Raises PermissionDeniedError."""
         if self._rule is open_to_all:
             return NOBODY, request
         needs, rule = self._needs, self._rule
         return await guard.decide(
             self._token_of(request),
-            lambda rights, objects: rule(needs, rights, request, objects),
+            lambda permissions, objects: rule(needs, permissions, request, objects),
             live=self._live,
             newest=newest,
         )
 
-    def _of(self, context: C, principal: Principal) -> C:
-        before, who, admitted = self._last
-        if before is not context or who is not principal:
+    def _context_for(self, context: C, principal: Principal) -> C:
+        last_context, last_principal, admitted = self._last
+        if last_context is not context or last_principal is not principal:
             admitted = msgspec.structs.replace(context, principal=principal, needs=self._needs)
             self._last = context, principal, admitted
         return admitted  # type: ignore[no-any-return]

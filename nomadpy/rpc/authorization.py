@@ -101,10 +101,10 @@ Capability = Literal[
     "variables:read",
     "variables:write",
 ]
-"""Nomad's capabilities, each after the block of a policy that grants it."""
+"""Nomad's capabilities, each prefixed with the policy block that grants it."""
 
 Needs = tuple[Capability, ...]
-"""One of them suffices."""
+"""Capabilities, any one of which is enough."""
 
 
 class Objects(Protocol):
@@ -112,19 +112,19 @@ class Objects(Protocol):
 
     @property
     def index(self) -> int:
-        """Another one after each change."""
+        """Changes with every update."""
         ...
 
     def alloc(self, alloc_id: str) -> Allocation | None:
-        """An allocation by its whole id."""
+        """Return an allocation by its full ID."""
         ...
 
     def eval(self, eval_id: str) -> Evaluation | None:
-        """An evaluation by its whole id."""
+        """Return an evaluation by its full ID."""
         ...
 
     def deployment(self, deployment_id: str) -> Deployment | None:
-        """A deployment by its whole id."""
+        """Return a deployment by its full ID."""
         ...
 
     def volume_claim(self, claim_id: str) -> TaskGroupHostVolumeClaim | None:
@@ -138,44 +138,40 @@ class NoObjects:
     index = 0
 
     def alloc(self, _alloc_id: str) -> Allocation | None:
-        """None."""
         return None
 
     def eval(self, _eval_id: str) -> Evaluation | None:
-        """None."""
         return None
 
     def deployment(self, _deployment_id: str) -> Deployment | None:
-        """None."""
         return None
 
     def volume_claim(self, _claim_id: str) -> TaskGroupHostVolumeClaim | None:
-        """None."""
         return None
 
 
 Rule = Callable[[Needs, Rights, Q, Objects], Q]
-"""Returns the request as its handler gets it, or raises PermissionDeniedError. Pure.
+"""Returns the request to pass to the handler, or raises PermissionDeniedError. Pure.
 
-It is the request itself, or one that names an object which does not exist in the place of one that the caller may not see.
+The ID of an object that the caller may not see is replaced with a nonexistent one.
 """
 
 NO_SUCH_ID = "ffffffff-ffff-ffff-ffff-ffffffffffff"
-"""Nothing has this id: random UUIDs have a version."""
+"""An ID that never exists, because random UUIDs have version bits."""
 
 
 def granted(needs: Needs, rights: Rights, place: str = "") -> bool:
-    """Whether the caller has one of the capabilities in a place (see Rights)."""
+    """Whether the caller has one of the capabilities in a scope (see Rights)."""
     if rights.management:
         return True
-    for one in needs:  # noqa: SIM110 - every call comes here, and a generator costs it a microsecond
-        if rights.allows(one, place):
+    for capability in needs:  # noqa: SIM110 - every call comes here, and a generator costs it a microsecond
+        if rights.allows(capability, place):
             return True
     return False
 
 
 def require(needs: Needs, rights: Rights, place: str = "") -> None:
-    """Raise PermissionDeniedError unless the caller has one of the capabilities in a place."""
+    """Raise PermissionDeniedError unless the caller has one of the capabilities in a scope."""
     if not granted(needs, rights, place):
         raise refusal(needs, place)
 
@@ -190,29 +186,29 @@ def namespace_of(request: Any) -> str:
 
 
 def open_to_all(_needs: Needs, _rights: Rights, request: Q, _objects: Objects) -> Q:
-    """Who calls does not matter: the token is not even looked up, and the handler sees a caller without rights."""
+    """Allow anyone. The token is not resolved, and the handler sees a caller without permissions."""
     return request
 
 
 def by_rows(_needs: Needs, _rights: Rights, request: Q, _objects: Objects) -> Q:
-    """Whoever may call at all. The handler decides by `context.principal`, such as which rows it shows."""
+    """Allow any valid caller. The handler checks `context.principal`, for example to filter rows."""
     return request
 
 
 def in_cluster(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
-    """A capability that is not bound to a place."""
+    """Check a cluster-wide capability."""
     require(needs, rights)
     return request
 
 
 def in_namespace(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
-    """In the request's namespace."""
+    """Check the request's namespace."""
     require(needs, rights, namespace_of(request))
     return request
 
 
 def in_listed_namespaces(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
-    """The same for a list. One of all namespaces shows the rows that the caller may see (server/reads/visibility.py)."""
+    """Check a list request's namespace. For all namespaces, rows are filtered instead (server/reads/visibility.py)."""
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES:
         require(needs, rights, namespace)
@@ -224,27 +220,33 @@ class _InNamespace(Protocol):
     def namespace(self) -> str: ...
 
 
-def _where_it_is(
+def _in_object_namespace(
     find: Callable[[Objects, str], _InNamespace | None], name: str
 ) -> Callable[[Needs, Rights, Any, Objects], Any]:
-    """The rule for an object that is named by an id: its own namespace counts, whatever the request says."""
+    """Return the rule for a lookup by ID, which checks the object's namespace instead of the request's."""
 
     def rule(needs: Needs, rights: Rights, request: Any, objects: Objects) -> Any:
-        found = find(objects, getattr(request, name))
-        if found is not None and granted(needs, rights, found.namespace):
+        target = find(objects, getattr(request, name))
+        if target is not None and granted(needs, rights, target.namespace):
             return request
         require(needs, rights, namespace_of(request))
-        return request if found is None else msgspec.structs.replace(request, **{name: NO_SUCH_ID})
+        return request if target is None else msgspec.structs.replace(request, **{name: NO_SUCH_ID})
 
     return rule
 
 
-of_alloc = _where_it_is(lambda objects, alloc_id: objects.alloc(alloc_id), "id")
-on_alloc = _where_it_is(lambda objects, alloc_id: objects.alloc(alloc_id), "alloc_id")
-of_evaluation = _where_it_is(lambda objects, eval_id: objects.eval(eval_id), "id")
-of_deployment = _where_it_is(lambda objects, one: objects.deployment(one), "id")
-on_deployment = _where_it_is(lambda objects, one: objects.deployment(one), "deployment_id")
-of_volume_claim = _where_it_is(lambda objects, claim_id: objects.volume_claim(claim_id), "id")
+of_alloc = _in_object_namespace(lambda objects, alloc_id: objects.alloc(alloc_id), "id")
+on_alloc = _in_object_namespace(lambda objects, alloc_id: objects.alloc(alloc_id), "alloc_id")
+of_evaluation = _in_object_namespace(lambda objects, eval_id: objects.eval(eval_id), "id")
+of_deployment = _in_object_namespace(
+    lambda objects, deployment_id: objects.deployment(deployment_id), "id"
+)
+on_deployment = _in_object_namespace(
+    lambda objects, deployment_id: objects.deployment(deployment_id), "deployment_id"
+)
+of_volume_claim = _in_object_namespace(
+    lambda objects, claim_id: objects.volume_claim(claim_id), "id"
+)
 
 
 def exec_in_alloc(
@@ -280,14 +282,14 @@ def _shares_node(alloc: Allocation, task_name: str) -> bool:
 def of_namespace(
     _needs: Needs, rights: Rights, request: calls.Read, _objects: Objects
 ) -> calls.Read:
-    """A namespace by its name: any capability in it."""
+    """Require any capability in the named namespace."""
     if not rights.sees_namespace(request.id):
         raise refusal(("namespace:any capability",), request.id)
     return request
 
 
 def of_node_pool(needs: Needs, rights: Rights, request: Any, _objects: Objects) -> Any:
-    """A node pool by its name."""
+    """Check the named node pool."""
     require(needs, rights, request.id)
     return request
 
@@ -295,7 +297,7 @@ def of_node_pool(needs: Needs, rights: Rights, request: Any, _objects: Objects) 
 def of_written_pool(
     needs: Needs, rights: Rights, request: calls.NodePoolWrite, _objects: Objects
 ) -> calls.NodePoolWrite:
-    """The node pool that is written."""
+    """Check the node pool being written."""
     require(needs, rights, request.pool.name)
     return request
 
@@ -303,7 +305,7 @@ def of_written_pool(
 def of_nodes_in_pool(
     needs: Needs, rights: Rights, request: calls.Read, _objects: Objects
 ) -> calls.Read:
-    """The pool, and nodes as well."""
+    """Check access to the pool and to nodes."""
     require(needs, rights, request.id)
     require(("node:read",), rights)
     return request
@@ -312,7 +314,7 @@ def of_nodes_in_pool(
 def of_jobs_in_pool(
     needs: Needs, rights: Rights, request: calls.Read, _objects: Objects
 ) -> calls.Read:
-    """The pool, and the jobs of the request's namespace as well."""
+    """Check access to the pool and to the jobs in the request's namespace."""
     require(needs, rights, request.id)
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES:
@@ -321,7 +323,7 @@ def of_jobs_in_pool(
 
 
 def with_plugins(needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
-    """The request's namespace, and storage plugins as well."""
+    """Check the request's namespace and access to storage plugins."""
     require(("plugin:read",), rights)
     return in_namespace(needs, rights, request, objects)
 
@@ -329,21 +331,21 @@ def with_plugins(needs: Needs, rights: Rights, request: Q, objects: Objects) -> 
 def of_variable(
     _needs: Needs, rights: Rights, request: calls.Read, _objects: Objects
 ) -> calls.Read:
-    """Reading a variable's path."""
+    """Check read access to a variable's path."""
     return _on_path(rights, request, request.id, "read")
 
 
 def of_written_variable(
     _needs: Needs, rights: Rights, request: calls.VariableApply, _objects: Objects
 ) -> calls.VariableApply:
-    """Writing a variable's path, or deleting what is there."""
+    """Check write or delete access to a variable's path."""
     operation = "destroy" if request.op == "delete" else "write"
     return _on_path(rights, request, request.path, operation)
 
 
-def _on_path(rights: Rights, request: Q, path: str, operation: str) -> Q:
+def _on_path(permissions: Rights, request: Q, path: str, operation: str) -> Q:
     namespace = namespace_of(request)
-    if not rights.allows_variable(namespace, path, operation):
+    if not permissions.allows_variable(namespace, path, operation):
         raise variable_refusal(operation, namespace, path)
     return request
 
@@ -351,11 +353,14 @@ def _on_path(rights: Rights, request: Q, path: str, operation: str) -> Q:
 def of_job(
     needs: Needs, rights: Rights, request: calls.JobWrite, _objects: Objects
 ) -> calls.JobWrite:
-    """The namespace that the job would get (server/job_admission/admission.py), and those of the jobs that it depends on: it shows how they are."""
-    own = _namespace_of_job(request)
-    require(needs, rights, own)
+    """Check the job's effective namespace (server/job_admission/admission.py).
+
+    Also check the namespaces of its dependencies, because the job reveals their status.
+    """
+    job_namespace = _namespace_of_job(request)
+    require(needs, rights, job_namespace)
     for namespace in _namespaces_of_dependencies(request.job):
-        if namespace != own:
+        if namespace != job_namespace:
             require(("namespace:read-job",), rights, namespace)
     return request
 
@@ -363,7 +368,7 @@ def of_job(
 def of_registered_job(
     needs: Needs, rights: Rights, request: calls.JobWrite, objects: Objects
 ) -> calls.JobWrite:
-    """The same, and every host volume that its groups ask for."""
+    """Like `of_job`, but also check every host volume that the job's groups request."""
     of_job(needs, rights, request, objects)
     _require_mounts(rights, request.job)
     _require_csi(rights, request.job, _namespace_of_job(request))
@@ -373,7 +378,7 @@ def of_registered_job(
 def of_launched_tasks(
     needs: Needs, rights: Rights, request: AcceptCall, _objects: Objects
 ) -> AcceptCall:
-    """The framework's namespace, and every host volume that its tasks ask for."""
+    """Check the framework's namespace, and every host volume that its tasks request."""
     require(needs, rights, namespace_of(request))
     job = {"TaskGroups": [task.get("Group") for task in request.tasks]}
     _require_mounts(rights, job)
@@ -381,22 +386,22 @@ def of_launched_tasks(
     return request
 
 
-def _require_mounts(rights: Rights, job: dict[str, Any]) -> None:
+def _require_mounts(permissions: Rights, job: dict[str, Any]) -> None:
     for source, read_only in _host_volumes(job):
         mount = "host_volume:mount-readonly" if read_only else "host_volume:mount-readwrite"
-        if not rights.allows(mount, source):
+        if not permissions.allows(mount, source):
             raise refusal((mount,), source)
 
 
-def _require_csi(rights: Rights, job: dict[str, Any], namespace: str) -> None:
+def _require_csi(permissions: Rights, job: dict[str, Any], namespace: str) -> None:
     for group in _dicts(job.get("TaskGroups")):
         volumes = group.get("Volumes")
         requests = _dicts(list(volumes.values()) if isinstance(volumes, dict) else None)
         if any(volume.get("Type") == "csi" for volume in requests):
-            require(("namespace:csi-mount-volume",), rights, namespace)
-            require(("plugin:read",), rights)
+            require(("namespace:csi-mount-volume",), permissions, namespace)
+            require(("plugin:read",), permissions)
         if any(task.get("CSIPluginConfig") is not None for task in _dicts(group.get("Tasks"))):
-            require(("namespace:csi-register-plugin",), rights, namespace)
+            require(("namespace:csi-register-plugin",), permissions, namespace)
 
 
 def of_deregistered_job(
@@ -413,7 +418,7 @@ def _namespace_of_job(request: calls.JobWrite) -> str:
 
 
 def _namespaces_of_dependencies(job: dict[str, Any]) -> Iterable[str]:
-    """Those that are named; the others are in the job's own."""
+    """Return the explicit namespaces. Other dependencies are in the job's namespace."""
     for holder in (job, *_dicts(job.get("TaskGroups"))):
         for dependency in _dicts(holder.get("DependsOn")):
             if dependency.get("Namespace"):
@@ -421,7 +426,7 @@ def _namespaces_of_dependencies(job: dict[str, Any]) -> Iterable[str]:
 
 
 def _host_volumes(job: dict[str, Any]) -> Iterable[tuple[str, bool]]:
-    """The source of each host volume, and whether it is only read. The job has not been checked yet."""
+    """Return each host volume's source and whether it is read-only. The job has not been validated yet."""
     for group in _dicts(job.get("TaskGroups")):
         volumes = group.get("Volumes")
         for volume in _dicts(list(volumes.values()) if isinstance(volumes, dict) else None):
@@ -430,7 +435,9 @@ def _host_volumes(job: dict[str, Any]) -> Iterable[tuple[str, bool]]:
 
 
 def _dicts(values: Any) -> Iterable[dict[str, Any]]:
-    return [one for one in values if isinstance(one, dict)] if isinstance(values, list) else []
+    return (
+        [value for value in values if isinstance(value, dict)] if isinstance(values, list) else []
+    )
 
 
 EVENT_NEEDS: dict[str, Capability] = {
@@ -452,7 +459,7 @@ EVENT_NEEDS: dict[str, Capability] = {
 def of_topics(
     _needs: Needs, rights: Rights, request: calls.EventsRead, _objects: Objects
 ) -> calls.EventsRead:
-    """Each topic's own capability in the request's namespace. Of all namespaces, the caller gets the events that it may see."""
+    """Check each topic's capability in the request's namespace. For all namespaces, events are filtered instead."""
     namespace = namespace_of(request)
     for topic in request.topics:
         if topic == "Service" and isinstance(rights, WorkloadRights):
@@ -473,7 +480,7 @@ def of_topics(
 
 
 def rule_for(needs: Needs) -> Rule[Any]:
-    """The rule of a method that states none: where its first capability is bound to."""
+    """Return a method's default rule, based on the scope of its first capability."""
     if not needs:
         return by_rows
     block = needs[0].partition(":")[0]
@@ -484,7 +491,7 @@ _BY_BLOCK: dict[str, Rule[Any]] = {"namespace": in_namespace, "node_pool": of_no
 
 
 def may_list_scaling(rights: Rights, namespace: str) -> bool:
-    """Whether the caller may read the scaling policies of a namespace, itself or with its jobs."""
+    """Whether the caller may read a namespace's scaling policies, directly or through its jobs."""
     if granted(
         ("namespace:list-scaling-policies", "namespace:read-scaling-policy"), rights, namespace
     ):
@@ -495,7 +502,7 @@ def may_list_scaling(rights: Rights, namespace: str) -> bool:
 
 
 def of_scaling(_needs: Needs, rights: Rights, request: calls.Read, _objects: Objects) -> calls.Read:
-    """Scaling policies of the request's namespace. A list of all namespaces shows what the caller may see."""
+    """Check access to the namespace's scaling policies. For all namespaces, rows are filtered instead."""
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES and not may_list_scaling(rights, namespace):
         raise refusal(("namespace:list-scaling-policies",), namespace)
@@ -506,7 +513,7 @@ def of_scaling(_needs: Needs, rights: Rights, request: calls.Read, _objects: Obj
 
 
 def token_reader(kind: type[msgspec.Struct]) -> Callable[[Any], str]:
-    """Return the function that finds the token in a request of this type; "" is none."""
+    """Return a function that extracts the token from a request of this type, or "" if there is none."""
     fields = kind.__struct_fields__
     if "token" in fields:
         return lambda request: str(request.token)
@@ -516,7 +523,7 @@ def token_reader(kind: type[msgspec.Struct]) -> Callable[[Any], str]:
 
 
 def with_real_id(text: str, request: msgspec.Struct, seen: msgspec.Struct) -> str:
-    """An error's text with the id that the caller sent, where the handler saw NO_SUCH_ID."""
+    """Replace NO_SUCH_ID in an error message with the ID that the caller sent."""
     for name in seen.__struct_fields__:
         if getattr(seen, name) == NO_SUCH_ID:
             return text.replace(NO_SUCH_ID, str(getattr(request, name)))

@@ -16,11 +16,11 @@ class Stream(Protocol):
     """An ordered, bidirectional stream of chunks of up to 1 MiB. Either side can finish sending first."""
 
     async def receive(self) -> bytes | None:
-        """The next chunk; None when the other side has finished. Raises its NomadError when it failed."""
+        """Return the next chunk, or None if the peer has finished. Raises the peer's NomadError if it failed."""
         ...
 
     async def send(self, chunk: bytes) -> None:
-        """Send a chunk; waits while the other side is behind (credit window)."""
+        """Send a chunk, waiting if the credit window is exhausted."""
         ...
 
     async def finish(self) -> None:
@@ -37,5 +37,5 @@ class Caller(Protocol):
         ...
 
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
-        """Start a streaming method; leaving the block ends it on both sides."""
+        """Start a streaming method. Exiting the block closes it on both sides."""
         ...

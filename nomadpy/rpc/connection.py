@@ -57,8 +57,8 @@ MAX_RUNNING = 1024
 MAX_WAITING = 1024
 MAX_WAITING_BYTES = 64 * 1024 * 1024
 
-# Senders wait above SEND_HIGH. Only answers to pings and credits do not wait; a peer that makes us
-# queue more than QUEUED_LIMIT asks without listening.
+# Senders block above SEND_HIGH, but pongs and credits do not. Exceeding QUEUED_LIMIT means that the peer is sending
+# requests without reading the responses.
 SEND_HIGH = 1024 * 1024
 QUEUED_LIMIT = 64 * 1024 * 1024
 
@@ -78,8 +78,9 @@ class Connection:
         max_running: int = MAX_RUNNING,
         max_waiting: int = MAX_WAITING,
     ) -> None:
-        """dispatcher None: the peer may not call us. max_running: its calls served at a time; max_waiting more
-        wait their turn, and what exceeds that is refused with status 429.
+        """If `dispatcher` is None, the peer cannot make calls.
+
+        Up to `max_running` incoming calls run concurrently, and `max_waiting` more are queued. The rest get status 429.
         """
         self._stream = stream
         self._dispatcher = dispatcher
@@ -90,7 +91,7 @@ class Connection:
         self._group: asyncio.TaskGroup | None = None
         self._closed = False
         self._leaving = False
-        self._why = ""
+        self._close_reason = ""
         self._calls: dict[int, asyncio.Future[msgspec.Raw]] = {}
         self._streams: dict[int, ConnectionStream] = {}
         self._running: dict[int, asyncio.Task[None]] = {}
@@ -104,12 +105,12 @@ class Connection:
         self._received_recently = False
         self._probes = 0
         self.received_data = False
-        """Whether the peer has said anything at all yet."""
+        """Whether the peer has sent any data yet."""
         self._context = CallContext(peer=stream.peer, address=stream.peer_address, connection=self)
 
     @property
     def peer(self) -> Identity:
-        """Who is at the other end."""
+        """The peer's identity."""
         return self._stream.peer
 
     @property
@@ -122,17 +123,17 @@ class Connection:
         """Whether calls can no longer be made."""
         return self._closed
 
-    # -- life ------------------------------------------------------------------------------------------------
+    # -- lifecycle -------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Serve until the peer goes, breaks the rules, or `close`; cancelling ends it too. Call once."""
+        """Serve until a disconnect, a protocol error, `close` or cancellation. Call only once."""
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
                 pinger = group.create_task(self._keep_alive(), name=f"keepalive {self.address}")
                 try:
                     await self._read()
-                    await self._cancel_in_turns()
+                    await self._cancel_in_batches()
                 finally:
                     self._lost("the connection was closed from this side")
                     pinger.cancel()
@@ -145,7 +146,7 @@ class Connection:
                 self._stream.abort()
 
     def close(self) -> None:
-        """Send what is queued and end; `run` returns soon after. Calls under way fail."""
+        """Flush queued data and close. In-flight calls fail, and `run` returns soon after."""
         self._flush()
         self._lost("the connection was closed from this side")
         self._leaving = True
@@ -170,7 +171,7 @@ class Connection:
                     ConnectionLostError(f"{self.address}: the peer is not responding")
                 )
 
-    async def _cancel_in_turns(self) -> None:
+    async def _cancel_in_batches(self) -> None:
         """Cancel calls in batches, because a connection can carry a thousand and many connections can close together."""
         if self._dispatcher is not None:
             for task in list(self._running.values()):
@@ -182,7 +183,7 @@ class Connection:
             try:
                 data = await self._stream.read(READ_SIZE)
                 if not data:
-                    self._lost(self._ended_text("the peer closed the connection"))
+                    self._lost(self._close_message("the peer closed the connection"))
                     return
                 self._received_recently = self.received_data = True
                 self._probes = 0
@@ -198,10 +199,10 @@ class Connection:
                 )
                 return
             except OSError as error:
-                self._lost(self._ended_text(f"the connection failed: {error}"))
+                self._lost(self._close_message(f"the connection failed: {error}"))
                 return
 
-    def _ended_text(self, text: str) -> str:
+    def _close_message(self, text: str) -> str:
         return (
             text
             if self.received_data
@@ -225,10 +226,10 @@ class Connection:
             misses += 1
             self._post(ping(misses))
 
-    def _lost(self, why: str) -> None:
-        """Tell everyone who waits for the peer; may be called twice, the first reason stays."""
+    def _lost(self, reason: str) -> None:
+        """Notify all waiters that the connection is lost. If called again, the first reason is kept."""
         if not self._closed:
-            self._why = why
+            self._close_reason = reason
         self._closed = True
         calls, self._calls = self._calls, {}
         for future in calls.values():
@@ -240,13 +241,15 @@ class Connection:
         self._waiting.clear()
 
     def _lost_error(self) -> ConnectionLostError:
-        return ConnectionLostError(f"{self.address}: {self._why}")
+        return ConnectionLostError(f"{self.address}: {self._close_reason}")
 
-    # -- calls of ours ---------------------------------------------------------------------------------------
+    # -- outgoing calls --------------------------------------------------------------------------------------
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
-        """Return the method's reply struct. Raises the peer's NomadError, UnreachableError when the connection had
-        ended before (definite), ConnectionLostError and DeadlineError (indefinite).
+        """Return the method's reply struct.
+
+        Raises the peer's NomadError, UnreachableError if the connection was already closed (definite), or
+        ConnectionLostError or DeadlineError (indefinite).
         """
         body = _encoder.encode(request)
         try:
@@ -291,9 +294,9 @@ class Connection:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise UnreachableError(f"{self.address}: {self._why}")
+            raise UnreachableError(f"{self.address}: {self._close_reason}")
 
-    # -- what the peer says -----------------------------------------------------------------------------------
+    # -- incoming frames -------------------------------------------------------------------------------------
 
     def _handle(self, frame: Frame) -> None:
         match frame:
@@ -359,18 +362,20 @@ class Connection:
         assert self._group is not None
         task = self._group.create_task(self._serve(call, dispatcher), name=f"rpc {call.method}")
         self._running[call.id] = task
-        # Not in the task's own `finally`: a task that is cancelled before its first step runs none of its code.
-        task.add_done_callback(lambda done: self._served(call, dispatcher, done))
+        # Use a callback instead of `finally`, because a task that is canceled before it starts runs none of its code.
+        task.add_done_callback(lambda done: self._on_call_done(call, dispatcher, done))
 
-    def _served(self, call: _Incoming, dispatcher: Dispatcher, task: asyncio.Task[None]) -> None:
-        """A call of the peer is over: answer it if nobody has, and give its place to the next."""
+    def _on_call_done(
+        self, call: _Incoming, dispatcher: Dispatcher, task: asyncio.Task[None]
+    ) -> None:
+        """Finish an incoming call: respond if that has not happened yet, and start the next queued call."""
         self._running.pop(call.id, None)
         if (stream := self._streams.pop(call.id, None)) is not None:
             stream.ended(None)
         if self._closed:
             return
         if task.cancelled():
-            # When it was not the peer who cancelled, the peer still waits.
+            # Unless the peer canceled the call, it is still waiting.
             self._fail(call.id, NomadError("internal error: the call was cancelled"))
         while self._waiting and len(self._running) < self._max_running:
             waiting = self._waiting.pop(next(iter(self._waiting)))
@@ -378,7 +383,7 @@ class Connection:
             self._start(waiting, dispatcher)
 
     async def _serve(self, call: _Incoming, dispatcher: Dispatcher) -> None:
-        """Run one call of the peer to its end and answer it. Nothing escapes but cancellation."""
+        """Run an incoming call and respond. Only cancellation propagates."""
         call_id = call.id
         try:
             if call.is_stream:
@@ -413,13 +418,13 @@ class Connection:
             self._post(self._frames.fail(call_id, error.to_wire()))
         except (NomadError, TypeError, ValueError, OverflowError, RecursionError):
             log.exception("failed to send an rpc error", error=type(error).__name__)
-            plain = {"code": error.code, "message": error.message[:4096], "status": error.status}
-            self._post(self._frames.fail(call_id, {**plain, "details": {}}))
+            minimal = {"code": error.code, "message": error.message[:4096], "status": error.status}
+            self._post(self._frames.fail(call_id, {**minimal, "details": {}}))
 
     # -- sending -----------------------------------------------------------------------------------------------
 
     def _post(self, data: bytes) -> None:
-        """Queue a frame; all that is posted in one turn of the loop leaves in one write."""
+        """Queue a frame. Frames from one event loop iteration are sent in a single write."""
         if not data or self._closed:
             return
         self._out.append(data)
@@ -485,14 +490,14 @@ class ConnectionStream:
         self.room = asyncio.Event()
 
     async def receive(self) -> bytes | None:
-        """The next chunk; None when the other side has finished. Raises its NomadError when it failed."""
+        """Return the next chunk, or None if the peer has finished. Raises the peer's NomadError if it failed."""
         chunk = await self.inbox.get()
         if chunk is not None:
             self._connection._post(self._connection._frames.consumed(self._id, len(chunk)))
         return chunk
 
     async def send(self, chunk: bytes) -> None:
-        """Send at most 1 MiB; waits while the other side is behind. Raises NomadError when the stream is over."""
+        """Send at most 1 MiB, waiting for credit if necessary. Raises NomadError if the stream is closed."""
         connection = self._connection
         while True:
             if self._over:
@@ -516,7 +521,7 @@ class ConnectionStream:
             self._connection._post(self._connection._frames.finish(self._id))
 
     def ended(self, error: NomadError | None) -> None:
-        """The stream is over in both directions (called by the connection)."""
+        """Mark the stream as closed in both directions. Called by the connection."""
         if not self._over:
             self._over = True
             self._error = error

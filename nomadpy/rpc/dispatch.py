@@ -62,14 +62,14 @@ class Dispatcher:
     """The methods that this agent serves."""
 
     def __init__(self, metrics: Registry | None = None) -> None:
-        """metrics: where calls are counted and timed; None counts nothing."""
+        """metrics: the registry for call counters and timers, or None to disable them."""
         self._handlers: dict[AnyMethod[Any], Callable[..., Awaitable[Any]]] = {}
         self._meters: dict[AnyMethod[Any], Meter] = {}
         self._rates: dict[AnyMethod[Any], tuple[str, Callable[[Any], str]]] = {}
         self._metrics = metrics
         self._turns = Turns()
         self.cancellations = Turns()
-        """For the calls of connections that have ended."""
+        """Paces the cancellation of calls on closed connections."""
         self.guard: Guard | None = None
         """Checks callers' permissions. If None, only the certificate's role is checked."""
 
@@ -98,7 +98,7 @@ class Dispatcher:
         self._add(method, route(guarded))
 
     def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
-        """The same for a streaming method; the stream ends when the handler returns."""
+        """Register a handler for a streaming method. The stream closes when the handler returns."""
         if method.roles != ANYONE:
             self._add(method, handler)
             return
@@ -119,19 +119,19 @@ class Dispatcher:
             raise ValueError(f"{method} already has a handler")
         self._handlers[method] = handler
         if self._metrics is not None:
-            figures = FIGURES[method.name]
-            self._meters[method] = self._metrics.meter((REQUESTS,), figures.timer)
-            self._rates[method] = figures.rate, token_reader(method.request)
+            metric_names = FIGURES[method.name]
+            self._meters[method] = self._metrics.meter((REQUESTS,), metric_names.timer)
+            self._rates[method] = metric_names.rate, token_reader(method.request)
 
     @property
     def methods(self) -> list[str]:
         """The names that have a handler."""
         return sorted(method.name for method in self._handlers)
 
-    # -- calls that came as bytes ----------------------------------------------------------------------------
+    # -- encoded calls ---------------------------------------------------------------------------------------
 
     async def dispatch(self, method: str, body: bytes | msgspec.Raw, context: CallContext) -> bytes:
-        """Serve a call and return the reply as msgpack. Raises NomadError, nothing else."""
+        """Serve a call and return the reply as msgpack. Raises only NomadError."""
         return self.encode_reply(method, await self.dispatch_unencoded(method, body, context))
 
     async def dispatch_unencoded(
@@ -155,14 +155,14 @@ class Dispatcher:
     async def dispatch_stream(
         self, method: str, body: bytes | msgspec.Raw, context: CallContext, stream: Stream
     ) -> None:
-        """Serve a streaming call until its handler returns. Raises NomadError, nothing else."""
+        """Serve a streaming call until its handler returns. Raises only NomadError."""
         row = self._allowed(METHODS.get(method), method, context, stream=True)
         await self._run(row, context, decode_request(row, body), stream)
 
     # -- calls within this process ---------------------------------------------------------------------------
 
     async def dispatch_local(self, method: Method[Q, R], request: Q, context: CallContext) -> R:
-        """Serve a call of this node itself; structs are handed over as they are. Raises NomadError."""
+        """Serve an in-process call, passing structs without encoding them. Raises NomadError."""
         self._allowed(method, method.name, context, stream=False)
         _check_request(method, request)
         reply: R = await self._run(method, context, request)
@@ -175,26 +175,26 @@ class Dispatcher:
         """Start a streaming method in this process; leaving the block cancels its handler."""
         self._allowed(method, method.name, context, stream=True)
         _check_request(method, request)
-        ours, theirs = local_pair()
+        caller_end, handler_end = local_pair()
 
         async def serve() -> None:
             error: NomadError | None = NomadError("internal error: the handler was cancelled")
             try:
-                await self._run(method, context, request, theirs)
+                await self._run(method, context, request, handler_end)
                 error = None
             except NomadError as cause:
                 error = cause
             finally:
-                theirs.end(error)
+                handler_end.end(error)
 
         tasks = Tasks()
         tasks.start(serve(), name=f"rpc {method}")
         try:
-            yield ours
+            yield caller_end
         finally:
             await tasks.close()
 
-    # -- both -----------------------------------------------------------------------------------------------
+    # -- shared ----------------------------------------------------------------------------------------------
 
     def _allowed(
         self, row: AnyMethod[Any] | None, name: str, context: CallContext, *, stream: bool
@@ -208,7 +208,7 @@ class Dispatcher:
         return row
 
     def _count(self, row: AnyMethod[Any], context: CallContext, request: Any) -> None:
-        """Count a call under its caller: a token's accessor, an allocation or a node; else the certificate's role."""
+        """Count a call by token accessor, allocation or node, falling back to the certificate's role."""
         assert self._metrics is not None
         name, token_of = self._rates[row]
         guard = self.guard
@@ -216,14 +216,14 @@ class Dispatcher:
             identity = context.peer.role
         elif guard is None or not guard.required:
             identity = "token:acls-disabled"
-        elif (who := guard.known(token_of(request), live=False)) is None:
+        elif (principal := guard.known(token_of(request), live=False)) is None:
             identity = "unknown"
         else:
-            identity = f"{_IDENTITY_KINDS.get(who.kind, 'token')}:{who.accessor_id}"
+            identity = f"{_IDENTITY_KINDS.get(principal.kind, 'token')}:{principal.accessor_id}"
         self._metrics.count_for(name, identity)
 
     async def _run(self, row: AnyMethod[Any], *arguments: Any) -> Any:
-        # One coroutine for all of this: every call of the node passes here.
+        # Keep this in a single coroutine, because it runs for every call.
         meter = self._meters.get(row)
         started_s = 0.0 if meter is None else meter.begin()
         try:
@@ -238,7 +238,7 @@ class Dispatcher:
             raise
         except Exception as cause:
             log.exception("rpc handler failed", method=row.name)
-            # The text stays here: it may quote what the caller must not see.
+            # Do not return the message, because it may contain data that the caller must not see.
             raise NomadError(f"internal error: {type(cause).__name__}") from None
         finally:
             if meter is not None:
@@ -247,7 +247,7 @@ class Dispatcher:
 
 
 def decode_request(row: AnyMethod[Q], body: bytes | msgspec.Raw) -> Q:
-    """The method's request struct. Raises InvalidRequestError that says where it is wrong."""
+    """Decode a request struct. Raises InvalidRequestError with the location of the problem."""
     try:
         request: Q = _decoder(row.request).decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as cause:
@@ -256,7 +256,7 @@ def decode_request(row: AnyMethod[Q], body: bytes | msgspec.Raw) -> Q:
 
 
 def decode_reply(method: Method[Any, R], body: bytes | msgspec.Raw) -> R:
-    """The method's reply struct. Raises IndefiniteError: the call did run."""
+    """Decode a reply struct. Raises IndefiniteError on failure, because the call did run."""
     try:
         reply: R = _decoder(method.reply).decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as cause:

@@ -23,7 +23,7 @@ MAX_REPLY = 256 * 1024 * 1024
 PART_SIZE = 1024 * 1024
 WINDOW = 256 * 1024
 CHUNK_OVERHEAD = 64
-"""What a chunk costs of the window besides its bytes, so that empty chunks are bounded too."""
+"""The fixed window cost of each chunk, so that empty chunks are bounded too."""
 
 _HEADER = 4
 
@@ -121,7 +121,7 @@ _NIL = msgspec.Raw(b"\xc0")
 
 
 def encode(frame: Frame) -> bytes:
-    """The frame's bytes, length first. Raises TooLargeError when it is over MAX_FRAME."""
+    """Encode a frame with its length prefix. Raises TooLargeError if it exceeds MAX_FRAME."""
     buffer = bytearray(_HEADER)
     _encoder.encode_into(frame, buffer, _HEADER)
     length = len(buffer) - _HEADER
@@ -132,7 +132,7 @@ def encode(frame: Frame) -> bytes:
 
 
 def decode(body: bytes | memoryview) -> Frame:
-    """One frame from what follows its length. Raises ProtocolError."""
+    """Decode a frame without its length prefix. Raises ProtocolError."""
     try:
         frame: Frame = _decoder.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as cause:
@@ -148,7 +148,7 @@ class Splitter:
         self._need = _HEADER
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that `data` completes. Raises ProtocolError; after that the splitter is of no more use."""
+        """Return the frames that `data` completes. Raises ProtocolError, after which the splitter is unusable."""
         if self._unfinished:
             self._unfinished += data
             if len(self._unfinished) < self._need:
@@ -198,48 +198,47 @@ class Multiplexer:
     def __init__(self, *, dialer: bool) -> None:
         self._splitter = Splitter()
         self._next_id = 1 if dialer else 2
-        self._highest_theirs = 0
+        self._highest_incoming = 0
         self._our_parity = self._next_id % 2
-        self._ours: dict[int, _Call] = {}
-        self._theirs: dict[int, _Call] = {}
+        self._outgoing: dict[int, _Call] = {}
+        self._incoming: dict[int, _Call] = {}
         self._parts_held = 0
 
     @property
     def under_way(self) -> int:
-        """Calls and streams of both sides that have not ended."""
-        return len(self._ours) + len(self._theirs)
+        """The number of active calls and streams in both directions."""
+        return len(self._outgoing) + len(self._incoming)
 
     # -- receiving ---------------------------------------------------------------------------------------------
 
     def receive(self, data: bytes) -> list[Frame]:
-        """What the peer says that still concerns someone here, checked against the rules. Raises ProtocolError.
+        """Validate and return the peer's frames. Raises ProtocolError.
 
-        Parts are put together: only the whole Reply comes out. Frames of calls that have ended here and
-        crossed on the way are dropped.
+        Parts are reassembled into a single Reply. Late frames for calls that have already finished are dropped.
         """
         return [
-            whole
+            admitted
             for frame in self._splitter.feed(data)
-            if (whole := self._admit(frame)) is not None
+            if (admitted := self._admit(frame)) is not None
         ]
 
     def _admit(self, frame: Frame) -> Frame | None:
         match frame:
             case Request(id=call_id) | Open(id=call_id):
-                if call_id <= self._highest_theirs or call_id % 2 == self._our_parity:
+                if call_id <= self._highest_incoming or call_id % 2 == self._our_parity:
                     raise ProtocolError(f"call id {call_id} is out of sequence")
-                self._highest_theirs = call_id
-                self._theirs[call_id] = _Call(stream=isinstance(frame, Open))
+                self._highest_incoming = call_id
+                self._incoming[call_id] = _Call(stream=isinstance(frame, Open))
             case Reply(id=call_id):
-                return self._reply(frame, self._end_ours(call_id))
+                return self._reply(frame, self._end_outgoing(call_id))
             case Error(id=call_id):
-                return frame if self._end_ours(call_id) is not None else None
+                return frame if self._end_outgoing(call_id) is not None else None
             case Part(id=call_id, data=data):
-                self._keep_part(self._known(call_id, ours=True), data)
+                self._keep_part(self._find_call(call_id, ours=True), data)
                 return None
             case Cancel(id=call_id):
-                known = self._known(call_id, ours=False)
-                self._theirs.pop(call_id, None)
+                known = self._find_call(call_id, ours=False)
+                self._incoming.pop(call_id, None)
                 return frame if known is not None else None
             case Chunk(id=call_id, data=data):
                 return frame if self._take_chunk(call_id, data) else None
@@ -295,30 +294,30 @@ class Multiplexer:
         return True
 
     def _stream(self, call_id: int) -> _Call | None:
-        call = self._known(call_id, ours=call_id % 2 == self._our_parity)
+        call = self._find_call(call_id, ours=call_id % 2 == self._our_parity)
         if call is not None and not call.stream:
             raise ProtocolError("received a stream frame for a non-streaming call")
         return call
 
-    def _known(self, call_id: int, *, ours: bool) -> _Call | None:
-        """The call; None when it has ended. Raises ProtocolError when there never was one."""
+    def _find_call(self, call_id: int, *, ours: bool) -> _Call | None:
+        """Return the call, or None if it has finished. Raises ProtocolError if it never existed."""
         parity_is_ours = call_id % 2 == self._our_parity
-        begun = 0 < call_id < self._next_id if ours else 0 < call_id <= self._highest_theirs
-        if parity_is_ours != ours or not begun:
+        was_started = 0 < call_id < self._next_id if ours else 0 < call_id <= self._highest_incoming
+        if parity_is_ours != ours or not was_started:
             raise ProtocolError(f"call {call_id} was never made")
-        return (self._ours if ours else self._theirs).get(call_id)
+        return (self._outgoing if ours else self._incoming).get(call_id)
 
-    def _end_ours(self, call_id: int) -> _Call | None:
-        call = self._known(call_id, ours=True)
+    def _end_outgoing(self, call_id: int) -> _Call | None:
+        call = self._find_call(call_id, ours=True)
         if call is not None:
-            del self._ours[call_id]
+            del self._outgoing[call_id]
             self._parts_held -= call.parts_size
         return call
 
-    # -- sending: calls of ours ---------------------------------------------------------------------------------
+    # -- sending: outgoing calls -------------------------------------------------------------------------------
 
     def request(self, method: str, body: bytes) -> tuple[int, bytes]:
-        """Make a call; return its id and the bytes. Raises TooLargeError, and then no call was made."""
+        """Start a call, and return its ID and the bytes to send. Raises TooLargeError without starting it."""
         return self._originate(Request, method, body)
 
     def open(self, method: str, body: bytes) -> tuple[int, bytes]:
@@ -331,38 +330,38 @@ class Multiplexer:
         call_id = self._next_id
         encoded = encode(kind(call_id, method, msgspec.Raw(body)))
         self._next_id += 2
-        self._ours[call_id] = _Call(stream=kind is Open)
+        self._outgoing[call_id] = _Call(stream=kind is Open)
         return call_id, encoded
 
     def cancel(self, call_id: int) -> bytes:
-        """Give up a call or stream of ours; b"" when it has ended already."""
-        call = self._ours.pop(call_id, None)
+        """Cancel an outgoing call or stream. Returns b"" if it has already finished."""
+        call = self._outgoing.pop(call_id, None)
         if call is None:
             return b""
         self._parts_held -= call.parts_size
         return encode(Cancel(call_id))
 
-    # -- sending: answers to the peer's calls --------------------------------------------------------------------
+    # -- sending: responses to incoming calls ------------------------------------------------------------------
 
     def reply(self, call_id: int, body: bytes) -> Iterator[bytes]:
-        """Answer a call of the peer, in one piece or several; nothing when the peer has given it up.
+        """Yield the reply to an incoming call in one or more frames, or nothing if the peer canceled it.
 
-        Raises TooLargeError when the body is over MAX_REPLY; the call then still waits for an answer.
+        Raises TooLargeError if the body exceeds MAX_REPLY, in which case the call still needs a response.
         """
         if len(body) > MAX_REPLY:
             raise TooLargeError(f"a reply of {len(body)} bytes is over the limit of {MAX_REPLY}")
-        if self._theirs.pop(call_id, None) is None:
+        if self._incoming.pop(call_id, None) is None:
             return iter(())
         if len(body) <= PART_SIZE:
             return iter((encode(Reply(call_id, msgspec.Raw(body) if body else _NIL)),))
         return _in_parts(call_id, body)
 
     def fail(self, call_id: int, error: dict[str, Any]) -> bytes:
-        """Answer a call or stream of the peer with an error; b"" when the peer has given it up."""
-        if call_id not in self._theirs:
+        """Respond to an incoming call or stream with an error. Returns b"" if the peer canceled it."""
+        if call_id not in self._incoming:
             return b""
         encoded = encode(Error(call_id, error))
-        del self._theirs[call_id]
+        del self._incoming[call_id]
         return encoded
 
     # -- sending: streams of either side -------------------------------------------------------------------------
@@ -372,7 +371,7 @@ class Multiplexer:
         return self._get(call_id).send_window > 0
 
     def chunk(self, call_id: int, data: bytes) -> bytes:
-        """Send a piece; `may_send` must hold. Raises TooLargeError over MAX_CHUNK."""
+        """Send a chunk. `may_send` must be true. Raises TooLargeError if it exceeds MAX_CHUNK."""
         if len(data) > MAX_CHUNK:
             raise TooLargeError(f"a chunk of {len(data)} bytes is over the limit of {MAX_CHUNK}")
         call = self._get(call_id)
@@ -382,16 +381,16 @@ class Multiplexer:
         return encode(Chunk(call_id, data))
 
     def finish(self, call_id: int) -> bytes:
-        """No more chunks from here; b"" when that was said already or the stream has ended."""
-        call = self._ours.get(call_id) or self._theirs.get(call_id)
+        """Close the sending side. Returns b"" if it or the whole stream is already closed."""
+        call = self._outgoing.get(call_id) or self._incoming.get(call_id)
         if call is None or call.finished_here:
             return b""
         call.finished_here = True
         return encode(Finish(call_id))
 
     def consumed(self, call_id: int, size: int) -> bytes:
-        """The reader has taken a chunk of `size` bytes; the credit frame when enough has come together, else b""."""
-        call = self._ours.get(call_id) or self._theirs.get(call_id)
+        """Record that a chunk of `size` bytes was read. Returns a Credit frame once enough has accumulated, or b""."""
+        call = self._outgoing.get(call_id) or self._incoming.get(call_id)
         if call is None or call.finished_there:
             return b""
         call.unreturned += size + CHUNK_OVERHEAD
@@ -402,7 +401,7 @@ class Multiplexer:
         return encode(Credit(call_id, amount))
 
     def _get(self, call_id: int) -> _Call:
-        call = self._ours.get(call_id) or self._theirs.get(call_id)
+        call = self._outgoing.get(call_id) or self._incoming.get(call_id)
         assert call is not None, "the stream has ended"
         return call
 

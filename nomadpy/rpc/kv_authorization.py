@@ -50,21 +50,21 @@ def of_written_session(_needs: Needs, rights: Rights, request: Q, _objects: Obje
     return _require_some_key(rights, request, "write")
 
 
-def _require_some_key(rights: Rights, request: Q, capability: str) -> Q:
-    if not rights.allows_some_key(namespace_of(request), capability):
+def _require_some_key(permissions: Rights, request: Q, capability: str) -> Q:
+    if not permissions.allows_some_key(namespace_of(request), capability):
         raise key_refusal(capability, namespace_of(request), "*")
     return request
 
 
-def _require(rights: Rights, namespace: str, operation: KVOperation) -> None:
+def _require(permissions: Rights, namespace: str, operation: KVOperation) -> None:
     key = operation.key
     if operation.verb == "delete-tree":
-        if not rights.allows_key_tree(namespace, key, "write"):
+        if not permissions.allows_key_tree(namespace, key, "write"):
             raise key_refusal("write", namespace, f"{key}*")
     elif operation.verb == "get-tree":
-        if not rights.allows_some_key(namespace, "read"):
+        if not permissions.allows_some_key(namespace, "read"):
             raise key_refusal("read", namespace, f"{key}*")
     else:
         capability = "write" if operation.verb in WRITING_VERBS else "read"
-        if not rights.allows_key(namespace, key, capability):
+        if not permissions.allows_key(namespace, key, capability):
             raise key_refusal(capability, namespace, key)

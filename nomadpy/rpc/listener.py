@@ -41,9 +41,9 @@ class Listener:
         max_streams: int = MAX_STREAMS,
         max_streams_per_address: int = MAX_STREAMS_PER_ADDRESS,
     ) -> None:
-        """raft: serves an authenticated server's raft stream (first byte taken), which is closed when it returns.
+        """raft: serves an authenticated server's Raft stream, after its first byte. The stream is closed when it returns.
 
-        on_connect, on_disconnect: told of each connection for calls; they must not raise.
+        on_connect, on_disconnect: called for each RPC connection. They must not raise.
         """
         self._network = network
         self._dispatcher = dispatcher
@@ -62,17 +62,17 @@ class Listener:
 
     @property
     def address(self) -> str:
-        """host:port with the real port; only after `start`."""
+        """The bound host:port. Valid only after `start`."""
         assert self._listening is not None, "the listener was not started"
         return self._listening.address
 
     @property
     def connections(self) -> list[Connection]:
-        """Those open now, oldest first."""
+        """The open connections, oldest first."""
         return list(self._connections)
 
     async def start(self, address: str) -> None:
-        """Open the port. Raises ConfigError when that cannot be."""
+        """Start listening. Raises ConfigError on failure."""
         self._listening = await self._network.listen(address, self._accept)
 
     async def add_address(self, address: str) -> None:
@@ -80,7 +80,7 @@ class Listener:
         self._aliases.append(await self._network.listen(address, self._accept))
 
     async def close(self) -> None:
-        """Stop accepting and end every stream, raft's too; returns when all are over."""
+        """Stop accepting, close every stream, including Raft's, and wait for them to finish."""
         self._closed = True
         if self._listening is not None:
             await self._listening.close()
@@ -96,16 +96,16 @@ class Listener:
 
     async def _accept(self, stream: ByteStream) -> None:
         host = stream.peer_address.rpartition(":")[0]
-        here = self._hosts.get(host, 0)
+        host_streams = self._hosts.get(host, 0)
         if self._closed:
             stream.abort()
             return
-        if len(self._streams) >= self._max_streams or here >= self._max_per_address:
-            self._refuse(stream, "too many connections")
+        if len(self._streams) >= self._max_streams or host_streams >= self._max_per_address:
+            self._reject(stream, "too many connections")
             return
         task = asyncio.current_task()
         assert task is not None
-        self._hosts[host] = here + 1
+        self._hosts[host] = host_streams + 1
         self._streams[stream] = task
         try:
             await self._route(stream)
@@ -120,17 +120,17 @@ class Listener:
             async with asyncio.timeout(FIRST_BYTE_TIMEOUT_S):
                 first = await stream.read(1)
         except TimeoutError:
-            self._refuse(stream, "it sent nothing")
+            self._reject(stream, "it sent nothing")
             return
         except OSError as error:
-            self._refuse(stream, f"it failed before sending anything: {error}")
+            self._reject(stream, f"it failed before sending anything: {error}")
             return
         if first == CALLS:
             await self._serve_calls(stream)
         elif first == RAFT:
             await self._serve_raft(stream)
         elif first:
-            self._refuse(stream, f"first byte {first.hex()} is neither raft nor calls")
+            self._reject(stream, f"first byte {first.hex()} is neither raft nor calls")
 
     async def _serve_calls(self, stream: ByteStream) -> None:
         connection = Connection(stream, self._dispatcher, dialer=False)
@@ -146,17 +146,17 @@ class Listener:
 
     async def _serve_raft(self, stream: ByteStream) -> None:
         if self._raft is None:
-            self._refuse(stream, "this agent does not run raft")
+            self._reject(stream, "this agent does not run raft")
         elif stream.peer.role != "server":
-            self._refuse(stream, f"{stream.peer.name} may not speak raft: it is not a server")
+            self._reject(stream, f"{stream.peer.name} may not speak raft: it is not a server")
         else:
             try:
                 await self._raft(stream)
             except PermissionDeniedError as error:
-                self._refuse(stream, str(error))
+                self._reject(stream, str(error))
             finally:
                 stream.close()
 
-    def _refuse(self, stream: ByteStream, reason: str) -> None:
+    def _reject(self, stream: ByteStream, reason: str) -> None:
         self._refusals.report(stream.peer_address, reason, asyncio.get_running_loop().time())
         stream.abort()

@@ -38,9 +38,9 @@ def level_of(name: str) -> int:
 
 
 async def follow(request: MonitorRead, send: Callable[[bytes], Awaitable[None]]) -> None:
-    """Send the last lines of the log and then each new one, until cancelled or `send` fails.
+    """Send the recent log lines and then each new one, until canceled or `send` fails.
 
-    A reader too slow for the log loses lines, and is told how many. Plain text has no heartbeat: `send` then gets b"".
+    A slow reader loses lines, and is told how many. Plain text has no heartbeat, so `send` gets b"" instead.
     """
     with _Tail(request) as tail:
         while True:
@@ -54,7 +54,7 @@ async def follow(request: MonitorRead, send: Callable[[bytes], Awaitable[None]])
 
 
 async def serve(request: MonitorRead, stream: Stream) -> None:
-    """The same over rpc."""
+    """Follow the log over an RPC stream."""
     await follow(request, stream.send)
 
 
@@ -80,7 +80,7 @@ class _Tail:
         logs.ring.detach(self._on_line)
 
     async def next_text(self, timeout_s: float) -> bytes:
-        """All lines since the last call; b"" when none came in time."""
+        """Return the lines since the last call, or b"" on a timeout."""
         if not self._lines:
             self._fresh.clear()
             try:
@@ -88,9 +88,10 @@ class _Tail:
                     await self._fresh.wait()
             except TimeoutError:
                 return b""
-        asked = self._request
+        request = self._request
         lines = [
-            line.shown(as_json=asked.as_json, with_caller=asked.with_caller) for line in self._lines
+            line.shown(as_json=request.as_json, with_caller=request.with_caller)
+            for line in self._lines
         ]
         self._lines.clear()
         if self._lost:

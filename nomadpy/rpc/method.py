@@ -18,8 +18,13 @@ Q = TypeVar("Q", bound=msgspec.Struct)
 R = TypeVar("R", bound=msgspec.Struct)
 
 Where = Literal["leader", "read", "any", "node"]
-"""leader: the leader (any server forwards). read: the leader, or the asked server when the request allows stale.
-any: the server that is asked. node: the client agent that node_id or alloc_id names."""
+"""Where a method runs.
+
+- leader: the leader. Other servers forward the call.
+- read: the leader, or the receiving server if the request allows stale reads.
+- any: the receiving server.
+- node: the client that node_id or alloc_id identifies.
+"""
 
 ANYONE = frozenset({"server", "client", "cli"})
 AGENTS = frozenset({"client", "server"})
@@ -80,7 +85,7 @@ def read(
     where: Where = "read",
     authorize: Rule[calls.Read] | None = None,
 ) -> Method[calls.Read, Answer]:
-    """A read of the HTTP API."""
+    """Define an API read method."""
     return Method(
         name=name,
         request=calls.Read,
@@ -99,7 +104,7 @@ def write(
     authorize: Rule[Q] | None = None,
     node_wait_s: float = 0.0,
 ) -> Method[Q, Answer]:
-    """A write of the HTTP API."""
+    """Define an API write method."""
     return Method(
         name=name,
         request=request,
@@ -115,7 +120,7 @@ def write(
 def on_node(
     name: str, request: type[Q], *needs: Capability, authorize: Rule[Q] | None = None
 ) -> Method[Q, Answer]:
-    """A call of the HTTP API that one client agent answers."""
+    """Define an API method that a client serves."""
     return Method(
         name=name, request=request, reply=Answer, where="node", needs=needs, authorize=authorize
     )
@@ -124,5 +129,5 @@ def on_node(
 def stream_on_node(
     name: str, request: type[Q], *needs: Capability, authorize: Rule[Q] | None = None
 ) -> StreamMethod[Q]:
-    """A stream of the HTTP API that one client agent serves."""
+    """Define an API stream that a client serves."""
     return StreamMethod(name=name, request=request, where="node", needs=needs, authorize=authorize)

@@ -56,14 +56,16 @@ class CallFigures(msgspec.Struct, frozen=True):
 
 
 def figures_of(method: AnyMethod[Any]) -> CallFigures:
-    """The names for a method."""
-    endpoint, _, what = method.name.partition(".")
+    """Return a method's metric names."""
+    endpoint, _, operation = method.name.partition(".")
     if method.where == "leader":
         kind = "write"
     else:
-        lists = what.startswith("List") or what in ("Members", "Peers", "Regions")
+        lists = operation.startswith("List") or operation in ("Members", "Peers", "Regions")
         kind = "list" if lists else "read"
-    timer = _TIMERS.get(method.name, f"{_ENDPOINTS.get(endpoint, _snake(endpoint))}.{_snake(what)}")
+    timer = _TIMERS.get(
+        method.name, f"{_ENDPOINTS.get(endpoint, _snake(endpoint))}.{_snake(operation)}"
+    )
     return CallFigures(f"nomad.nomad.rpc.{_snake(endpoint)}.{kind}", f"nomad.nomad.{timer}")
 
 

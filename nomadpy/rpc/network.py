@@ -17,7 +17,7 @@ class ByteStream(Protocol):
 
     @property
     def peer(self) -> Identity:
-        """Who is at the other end."""
+        """The peer's identity."""
         ...
 
     @property
@@ -43,11 +43,11 @@ class ByteStream(Protocol):
         ...
 
     def close(self) -> None:
-        """End the stream after what is queued; may be called twice."""
+        """Flush queued data and close the stream. Idempotent."""
         ...
 
     def abort(self) -> None:
-        """End the stream now, dropping what is queued."""
+        """Close the stream immediately, dropping queued data."""
         ...
 
 
@@ -60,11 +60,11 @@ class Listening(Protocol):
 
     @property
     def address(self) -> str:
-        """host:port with the real port."""
+        """The bound host:port."""
         ...
 
     async def close(self) -> None:
-        """Stop accepting; streams already open stay with their owners."""
+        """Stop accepting connections. Existing streams stay open."""
         ...
 
 
@@ -72,9 +72,9 @@ class Network(Protocol):
     """Opens and accepts one agent's streams."""
 
     async def dial(self, address: str, *, role: str) -> ByteStream:
-        """Connect to host:port and demand that the peer proves `role` (server or client).
+        """Connect to host:port, and require the peer to prove `role` (server or client).
 
-        Raises UnreachableError when no stream could be made, PermissionDeniedError when the peer is not who it must be.
+        Raises UnreachableError if the connection fails, or PermissionDeniedError if the peer has the wrong identity.
         """
         ...
 

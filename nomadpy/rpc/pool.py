@@ -48,7 +48,7 @@ class Pool:
     """Connections to other agents. `close` closes them all."""
 
     def __init__(self, network: Network, dispatcher: Dispatcher | None, entropy: Entropy) -> None:
-        """dispatcher: serves what peers ask over connections that we dialed; None refuses it."""
+        """dispatcher: serves incoming calls on the connections that we dialed. If None, they are rejected."""
         self._network = network
         self._dispatcher = dispatcher
         self._entropy = entropy
@@ -71,7 +71,7 @@ class Pool:
             return peer.connection
         if peer.dialing is None:
             if peer.error is not None and asyncio.get_running_loop().time() < peer.retry_at:
-                raise _again(peer.error)
+                raise _copy_error(peer.error)
             peer.dialing = self._tasks.start(
                 self._dial(peer, address, role), name=f"dial {address}"
             )
@@ -81,12 +81,12 @@ class Pool:
             result = await asyncio.shield(dialing)
         except asyncio.CancelledError:
             caller = asyncio.current_task()
-            # A caller that is cancelled together with the pool must end, not try again.
+            # A caller that is canceled together with the pool must not retry.
             if dialing.cancelled() and self._closed and not (caller and caller.cancelling()):
                 raise UnreachableError(f"{address}: this node is shutting down") from None
             raise
         if isinstance(result, NomadError):
-            raise _again(result)
+            raise _copy_error(result)
         return result
 
     async def call(
@@ -98,9 +98,9 @@ class Pool:
         role: str = "server",
         timeout_s: float | None = None,
     ) -> R:
-        """Call a method at an address; errors as of Connection.call and `get`.
+        """Call a method at an address. Raises the errors of Connection.call and `get`.
 
-        timeout_s covers the dial as well. When it ends there, nothing was sent: UnreachableError.
+        `timeout_s` includes dialing. A dial timeout raises UnreachableError, because nothing was sent.
         """
         if timeout_s is None:
             connection = await self.get(address, role)
@@ -120,14 +120,14 @@ class Pool:
     async def open(
         self, address: str, method: StreamMethod[Q], request: Q, *, role: str = "server"
     ) -> AsyncIterator[Stream]:
-        """Start a streaming method at an address; errors as of Connection.open and `get`."""
+        """Start a streaming method at an address. Raises the errors of Connection.open and `get`."""
         connection = await self.get(address, role)
         async with connection.open(method, request) as stream:
             yield stream
 
     @property
     def connections(self) -> list[Connection]:
-        """Those open now."""
+        """The open connections."""
         return [
             peer.connection
             for peer in self._peers.values()
@@ -135,7 +135,7 @@ class Pool:
         ]
 
     async def close(self) -> None:
-        """End all connections and dials; calls under way fail. Returns when all are over."""
+        """Close all connections, cancel all dials, and wait for them to finish. In-flight calls fail."""
         self._closed = True
         for connection in self.connections:
             connection.close()
@@ -152,7 +152,7 @@ class Pool:
         return peer
 
     async def _dial(self, peer: _Peer, address: str, role: str) -> Connection | NomadError:
-        """One attempt; its error is a value, because nobody may be left who waits for it."""
+        """Dial once. Errors are returned instead of raised, because there may be no waiters left."""
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 stream = await self._network.dial(address, role=role)
@@ -182,9 +182,10 @@ class Pool:
             if connection.received_data:
                 peer.failures = 0
             else:
-                # It took our connection and said nothing: it may refuse our certificate, or be going down.
-                why = "the peer closed the last connection without sending anything"
-                self._failed(peer, UnreachableError(f"{connection.address}: {why}"))
+                # The peer accepted the connection but sent nothing. It may have rejected our certificate, or be
+                # shutting down.
+                reason = "the peer closed the last connection without sending anything"
+                self._failed(peer, UnreachableError(f"{connection.address}: {reason}"))
 
     def _failed(self, peer: _Peer, error: NomadError) -> None:
         limit = min(BACKOFF_LIMIT_S, BACKOFF_FIRST_S * 2.0 ** min(peer.failures, 16))
@@ -193,6 +194,6 @@ class Pool:
         peer.retry_at = asyncio.get_running_loop().time() + self._entropy.uniform(limit / 2, limit)
 
 
-def _again(error: NomadError) -> NomadError:
-    """The same error for another who waits: one exception object must not be raised in two tasks."""
+def _copy_error(error: NomadError) -> NomadError:
+    """Copy an error for another waiter, because one exception object must not be raised in two tasks."""
     return NomadError.from_wire(error.to_wire())

@@ -17,7 +17,7 @@ class RegionCaller:
     """A Caller for one region. It wraps each request, so that methods do not need to know about regions."""
 
     def __init__(self, servers: Caller, region: str, *, authoritative: bool = False) -> None:
-        """authoritative: the region refuses unless it is the authoritative one."""
+        """authoritative: fail unless the target is the authoritative region."""
         self._servers = servers
         self._region = region
         self._authoritative = authoritative

@@ -47,9 +47,9 @@ class Refusals:
         self.count = 0
 
     def report(self, address: str, reason: str, now: float) -> None:
-        """One line for the refusal of `address` (host:port), unless the host has had its share.
+        """Log a rejected connection from `address` (host:port), unless the host is rate-limited.
 
-        now: monotonic seconds (the event loop's).
+        now: the event loop's monotonic time, in seconds.
         """
         self.count += 1
         host = address.rpartition(":")[0] or address

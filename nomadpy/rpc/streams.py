@@ -23,13 +23,13 @@ class Inbox:
         self.size = 0
 
     def put(self, chunk: bytes) -> None:
-        """A chunk has arrived."""
+        """Queue a received chunk."""
         self._chunks.append(chunk)
         self.size += len(chunk) + CHUNK_OVERHEAD
         self._arrived.set()
 
     def end(self, error: NomadError | None = None) -> None:
-        """Nothing more will arrive; the first end counts, unless only the second has an error."""
+        """Close the inbox. The first call wins, unless only a later one has an error."""
         self._ended = True
         self._error = self._error or error
         self._arrived.set()
@@ -60,14 +60,14 @@ class LocalStream:
         self._error: NomadError | None = None
 
     async def receive(self) -> bytes | None:
-        """The next chunk; None when the other side has finished. Raises its NomadError when it failed."""
+        """Return the next chunk, or None if the peer has finished. Raises the peer's NomadError if it failed."""
         chunk = await self._inbox.get()
         if self._inbox.size < WINDOW:
             self._other._room.set()
         return chunk
 
     async def send(self, chunk: bytes) -> None:
-        """Send a chunk; waits while the other side is behind. Raises NomadError when it is gone."""
+        """Send a chunk, waiting if the window is full. Raises NomadError if the peer has closed the stream."""
         if len(chunk) > MAX_CHUNK:
             raise TooLargeError(f"a chunk of {len(chunk)} bytes is over the limit of {MAX_CHUNK}")
         while True:
@@ -88,7 +88,7 @@ class LocalStream:
             self._other._inbox.end()
 
     def end(self, error: NomadError | None = None) -> None:
-        """This side is over, in both directions, with `error` when it failed."""
+        """Close this end in both directions, with `error` if it failed."""
         self._finished = True
         self._other._over = True
         self._other._error = error
@@ -97,12 +97,12 @@ class LocalStream:
 
 
 def local_pair() -> tuple[LocalStream, LocalStream]:
-    """Two ends; what one sends the other receives."""
-    one, two = LocalStream(), LocalStream()
-    one._other, two._other = two, one
-    return one, two
+    """Return a pair of connected streams."""
+    left, right = LocalStream(), LocalStream()
+    left._other, right._other = right, left
+    return left, right
 
 
 def stream_is_over() -> NomadError:
-    """What a sender gets when the other side has ended the stream without an error."""
+    """Return the error for sending on a stream that the peer has closed normally."""
     return DefiniteError("the other side closed the stream")

@@ -47,11 +47,11 @@ log = logs.get(__name__)
 
 HANDSHAKE_TIMEOUT_S = 5.0
 HEAD_START_S = 0.25
-"""How long an address of a host with several is tried alone before the next one is tried as well."""
+"""The delay before also trying a host's next address."""
 SHUTDOWN_TIMEOUT_S = 2.0
 BACKLOG = 1024
 
-# Handshakes under way, before anyone has proven anything: one host cannot take all places.
+# Limits on concurrent unauthenticated handshakes. One host cannot use every slot.
 MAX_HANDSHAKES = 512
 MAX_HANDSHAKES_PER_HOST = 128
 
@@ -59,7 +59,7 @@ _CLAIM = b"nomadpy without tls: "
 _CLAIM_LIMIT = 128
 
 Prove = Callable[[socket.socket, str], Coroutine[Any, Any, TransportStream | None]]
-"""From an accepted socket and its address to an authenticated stream, or None when it was refused."""
+"""Turns an accepted socket and its address into an authenticated stream, or None if it is rejected."""
 
 
 class TLSNetwork:
@@ -76,11 +76,12 @@ class TLSNetwork:
         handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S,
         prepare: Callable[[socket.socket, str], None] | None = None,
     ) -> None:
-        """tls None: bare TCP on loopback, and `role` and `region` are what we claim. With TLS the certificate says them.
+        """If `tls` is None, use plain TCP on loopback and claim `role` and `region`. Otherwise, they come from the
+        certificate.
 
-        minimum: tls12 | tls13. prepare: gets each outgoing socket and the peer's host before it connects.
-        federated: the other regions whose servers may connect and be dialed.
-        Raises ConfigError when the material cannot be used.
+        minimum: tls12 | tls13. prepare: called with each outgoing socket and the peer's host before connecting.
+        federated: the other regions whose servers may connect and be dialed. Raises ConfigError if the TLS files are
+        unusable.
         """
         self._minimum = minimum
         self._federated = federated
@@ -99,13 +100,13 @@ class TLSNetwork:
 
     @property
     def refused(self) -> int:
-        """How many connections were refused since the start."""
+        """The number of connections rejected since startup."""
         return self._refusals.count
 
     def reload(self, tls: TLSMaterial | None = None) -> None:
-        """Use other certificates for all connections from now on; those open stay.
+        """Use new certificates for future connections. Existing connections stay open.
 
-        tls None reads the same files again. Raises ConfigError, and then the old ones stay in use.
+        If `tls` is None, reread the same files. Raises ConfigError, in which case the old certificates stay in use.
         """
         if self._tls is None and tls is None:
             return
@@ -120,23 +121,23 @@ class TLSNetwork:
         self.identity = material.identity
 
     async def dial(self, address: str, *, role: str) -> TransportStream:
-        """Connect to host:port and demand that the peer proves `role` and our region, or is FEDERATED.
+        """Connect to host:port, and require the peer to prove `role` and our region, or to be FEDERATED.
 
-        Raises UnreachableError when there is no such peer, PermissionDeniedError when it is not who it must be.
+        Raises UnreachableError if the connection fails, or PermissionDeniedError if the peer has the wrong identity.
         """
         host, port = split_address(address)
         try:
             async with asyncio.timeout(self._timeout_s):
-                found = await self._resolve(host, port, passive=False)
-                return await self._dial(address, found, role)
+                resolved = await self._resolve(host, port, passive=False)
+                return await self._dial(address, resolved, role)
         except TimeoutError as cause:
-            what = (
+            reason = (
                 "its name could not be resolved"
                 if self._lookups.is_under_way(host, port)
                 else "no response"
             )
             raise UnreachableError(
-                f"{address}: {what} within {self._timeout_s:g} seconds"
+                f"{address}: {reason} within {self._timeout_s:g} seconds"
             ) from cause
         except OSError as cause:
             raise UnreachableError(f"{address}: {_reason(cause)}") from cause
@@ -148,10 +149,10 @@ class TLSNetwork:
         """
         host, port = split_address(address)
         try:
-            found = await self._resolve(host, port, passive=True)
+            resolved = await self._resolve(host, port, passive=True)
         except OSError as cause:
             raise ConfigError(f"cannot listen on {address}: {_reason(cause)}") from cause
-        family, sockaddr = found[0]
+        family, sockaddr = resolved[0]
         # Accepted sockets inherit the protocol, without which asyncio does not set TCP_NODELAY.
         sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
@@ -165,15 +166,17 @@ class TLSNetwork:
                 f"cannot listen on {address}: {_reason(cause)}; "
                 "choose another address or port (ports.rpc, addresses.rpc)"
             ) from cause
-        return ListeningSocket(sock, self._prove, accept)
+        return ListeningSocket(sock, self._authenticate, accept)
 
     # -- outgoing ------------------------------------------------------------------------------------------
 
-    async def _dial(self, address: str, found: Addresses, role: str) -> TransportStream:
-        """Connect to the first of these addresses that proves `role`: one host that is off must not hide the others."""
-        if len(found) == 1:
-            return await self._open(address, found[0][1], role)
-        attempts = [functools.partial(self._open, address, place, role) for _family, place in found]
+    async def _dial(self, address: str, resolved: Addresses, role: str) -> TransportStream:
+        """Connect to the first address that proves `role`. A host that is down must not block the others."""
+        if len(resolved) == 1:
+            return await self._open(address, resolved[0][1], role)
+        attempts = [
+            functools.partial(self._open, address, place, role) for _family, place in resolved
+        ]
         head_start_s = min(HEAD_START_S, self._timeout_s / 2 / len(attempts))
         opened = await first_success(
             attempts, head_start_s=head_start_s, discard=TransportStream.abort
@@ -182,21 +185,21 @@ class TLSNetwork:
             return opened
         reasons = "; ".join(
             f"{_address_text(place)}: {error.message.removeprefix(f'{address}: ')}"
-            for (_family, place), error in zip(found, opened, strict=True)
+            for (_family, place), error in zip(resolved, opened, strict=True)
         )
         refused = any(isinstance(error, PermissionDeniedError) for error in opened)
         kind = PermissionDeniedError if refused else UnreachableError
         raise kind(f"{address}: cannot connect to any of its addresses ({reasons})")
 
-    async def _open(self, address: str, place: tuple[str, int], role: str) -> TransportStream:
-        """Connect to one address and demand `role` of who is there. Raises as `dial` does."""
+    async def _open(self, address: str, target: tuple[str, int], role: str) -> TransportStream:
+        """Connect to one address and verify the peer's role. Raises the same errors as `dial`."""
         stream = TransportStream(address, paused=self._client_context is not None)
         context, name = self._federated_context, "server.nomad"
         if role != FEDERATED:
             context, name = self._client_context, common_name(role, self.identity.region)
         proven = False
         try:
-            await self._connect(stream, place)
+            await self._connect(stream, target)
             if context is not None:
                 await self._secure(stream, context, server_hostname=name)
             else:
@@ -211,25 +214,25 @@ class TLSNetwork:
         except OSError as cause:
             raise UnreachableError(f"{address}: {_reason(cause)}") from cause
         except ValueError as cause:
-            # What Python raises for names in a certificate that are no text.
+            # Python raises this for certificate names that are not valid text.
             raise PermissionDeniedError(f"{address}: unreadable certificate: {cause}") from cause
         finally:
             if not proven:
                 stream.abort()
         return stream
 
-    async def _connect(self, stream: TransportStream, place: tuple[str, int]) -> None:
+    async def _connect(self, stream: TransportStream, target: tuple[str, int]) -> None:
         loop = asyncio.get_running_loop()
         if self._prepare is None:
-            await loop.create_connection(lambda: stream, *place)
+            await loop.create_connection(lambda: stream, *target)
             return
-        family = socket.AF_INET6 if ":" in place[0] else socket.AF_INET
+        family = socket.AF_INET6 if ":" in target[0] else socket.AF_INET
         # asyncio sets TCP_NODELAY only on sockets that name their protocol.
         connection = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
             connection.setblocking(False)
-            self._prepare(connection, place[0])
-            await loop.sock_connect(connection, place)
+            self._prepare(connection, target[0])
+            await loop.sock_connect(connection, target)
         except BaseException:
             connection.close()
             raise
@@ -242,13 +245,15 @@ class TLSNetwork:
 
     # -- incoming ------------------------------------------------------------------------------------------
 
-    async def _prove(self, connection: socket.socket, address: str) -> TransportStream | None:
-        """Find out who connects; None when it was refused, which has been logged."""
+    async def _authenticate(
+        self, connection: socket.socket, address: str
+    ) -> TransportStream | None:
+        """Authenticate an incoming connection. If it is rejected, log the reason and return None."""
         stream = TransportStream(address, paused=self._server_context is not None)
         try:
-            with self._handshake_place(address):
+            with self._handshake_slot(address):
                 async with asyncio.timeout(self._timeout_s):
-                    await self._shake_hands(stream, connection)
+                    await self._handshake(stream, connection)
             self._check_peer(stream, None)
         except (OSError, ValueError, NomadError) as error:
             stream.abort()
@@ -262,7 +267,7 @@ class TLSNetwork:
                 connection.close()
         return stream
 
-    async def _shake_hands(self, stream: TransportStream, connection: socket.socket) -> None:
+    async def _handshake(self, stream: TransportStream, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         context = self._server_context
         await loop.connect_accepted_socket(lambda: stream, connection)
@@ -272,12 +277,15 @@ class TLSNetwork:
             await self._introduce(stream)
 
     @contextlib.contextmanager
-    def _handshake_place(self, address: str) -> Iterator[None]:
+    def _handshake_slot(self, address: str) -> Iterator[None]:
         host = address.rpartition(":")[0]
-        here = self._handshakes.get(host, 0)
-        if here >= MAX_HANDSHAKES_PER_HOST or sum(self._handshakes.values()) >= MAX_HANDSHAKES:
+        host_handshakes = self._handshakes.get(host, 0)
+        if (
+            host_handshakes >= MAX_HANDSHAKES_PER_HOST
+            or sum(self._handshakes.values()) >= MAX_HANDSHAKES
+        ):
             raise PermissionDeniedError("too many concurrent handshakes")
-        self._handshakes[host] = here + 1
+        self._handshakes[host] = host_handshakes + 1
         try:
             yield
         finally:
@@ -285,7 +293,7 @@ class TLSNetwork:
             if not self._handshakes[host]:
                 del self._handshakes[host]
 
-    # -- both ----------------------------------------------------------------------------------------------
+    # -- shared --------------------------------------------------------------------------------------------
 
     async def _secure(
         self,
@@ -310,7 +318,7 @@ class TLSNetwork:
         stream.peer = peer_identity(transport.get_extra_info("ssl_object"))
 
     async def _introduce(self, stream: TransportStream) -> None:
-        """Without TLS: say who we are in one line, and hear who the other claims to be."""
+        """Exchange self-reported identities, one line each. Used without TLS."""
         stream.write(_CLAIM + self.identity.name.encode() + b"\n")
         line = bytearray()
         while not line.endswith(b"\n"):
@@ -352,7 +360,7 @@ class ListeningSocket:
 
     def __init__(self, sock: socket.socket, prove: Prove, accept: Accept) -> None:
         self._socket = paced(sock)
-        self._prove = prove
+        self._authenticate = prove
         self._serve = accept
         self._streams = Tasks()
         self._newcomers = Tasks()
@@ -360,7 +368,7 @@ class ListeningSocket:
         self._newcomers.start(self._accept(), name=f"accept {self.address}")
 
     async def close(self) -> None:
-        """Stop accepting, end unfinished handshakes; streams already open stay with their owners."""
+        """Stop accepting connections and cancel pending handshakes. Existing streams stay open."""
         await self._newcomers.close()
         self._socket.close()
 
@@ -369,7 +377,7 @@ class ListeningSocket:
             try:
                 connection, peer = await accept_connection(self._socket)
             except OSError as error:
-                # Out of file descriptors, mostly: those who wait in the backlog wait a little longer.
+                # Usually out of file descriptors. Pending connections stay in the backlog until the retry.
                 log.error(
                     "failed to accept a connection", address=self.address, error=_reason(error)
                 )
@@ -379,11 +387,11 @@ class ListeningSocket:
             admission = self._newcomers.start(
                 self._admit(connection, address), name=f"handshake {address}"
             )
-            # A task that is cancelled before its first step runs none of its code, so it closes nothing either.
+            # A task that is canceled before it starts runs none of its code, so it would not close the socket.
             admission.add_done_callback(functools.partial(_close_if_cancelled, connection))
 
     async def _admit(self, connection: socket.socket, address: str) -> None:
-        stream = await self._prove(connection, address)
+        stream = await self._authenticate(connection, address)
         if stream is not None:
             fair_selector.assign(connection, None)
             self._streams.start(self._run(stream), name=f"serve {address}")
@@ -406,7 +414,7 @@ def _close_if_cancelled(connection: socket.socket, admission: asyncio.Task[None]
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """`host:port` or `[v6]:port` as its parts. Raises AddressError."""
+    """Split `host:port` or `[v6]:port`. Raises AddressError."""
     host, colon, port = address.rpartition(":")
     if not colon or not port.isascii() or not port.isdigit() or int(port) > 65535:
         raise AddressError(f"{address!r} is not host:port")
@@ -418,7 +426,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def _literal_family(host: str) -> int | None:
-    """The address family when `host` is an IP address already; a name must be looked up, in a thread."""
+    """Return the address family of an IP address, or None for a name that needs a DNS lookup."""
     try:
         version = ipaddress.ip_address(host).version
     except ValueError:
@@ -432,7 +440,7 @@ def _address_text(sockaddr: tuple[str, int]) -> str:
 
 
 def _reason(error: BaseException) -> str:
-    """What went wrong, in the words of OpenSSL or the operating system, without its file and line."""
+    """Return the OpenSSL or OS error message, without its file and line."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate refused: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
@@ -442,7 +450,7 @@ def _reason(error: BaseException) -> str:
     if isinstance(error, ConnectionResetError):
         return "connection closed by the peer"
     if isinstance(error, OSError) and error.strerror:
-        # asyncio puts "Connect call failed" and the address in the place of the reason.
+        # asyncio replaces the reason with "Connect call failed" and the address.
         number = error.errno or 0
         return os.strerror(number) if number > 0 else error.strerror
     return str(error) or type(error).__name__

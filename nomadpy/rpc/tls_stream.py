@@ -18,8 +18,9 @@ READ_LOW = 64 * 1024
 WRITE_HIGH = 256 * 1024
 WRITE_PIECE = 64 * 1024
 CLOSE_TIMEOUT_S = 10.0
-# A connection whose bytes nobody confirms for so long is given up. Without this, TCP tries ever less often: after a partition
-# of seven seconds the next try would come six seconds after its end, and whatever waits for this peer would wait too.
+# Drop a connection whose data goes unacknowledged for this long. Otherwise, TCP backs off exponentially: after a
+# seven-second partition, the next retransmission would take six more seconds and delay everything that waits for this
+# peer.
 UNHEARD_MS = 5000
 _NOBODY = Identity(role="", region="")
 
@@ -28,7 +29,7 @@ class TransportStream(asyncio.Protocol):
     """One connection. Reading pauses at READ_HIGH unread bytes, which applies backpressure to the peer."""
 
     def __init__(self, peer_address: str, *, paused: bool) -> None:
-        """paused: do not read yet, because TLS is to take over the transport first."""
+        """paused: do not read until TLS has taken over the transport."""
         self.peer_address = peer_address
         self.peer = _NOBODY
         self._start_paused = paused
@@ -47,11 +48,11 @@ class TransportStream(asyncio.Protocol):
         self._closing = False
         self._deadline: asyncio.TimerHandle | None = None
 
-    # -- what the network does before it hands the stream out ---------------------------------------
+    # -- setup ---------------------------------------------------------------------------------------
 
     @property
     def raw(self) -> asyncio.Transport:
-        """The TCP transport, which TLS is to wrap."""
+        """The underlying TCP transport."""
         assert self._raw is not None
         return self._raw
 
@@ -61,14 +62,14 @@ class TransportStream(asyncio.Protocol):
         return self._raw is not None or self._ended
 
     def secured(self, transport: asyncio.Transport) -> None:
-        """From now on everything goes through TLS."""
+        """Switch to the TLS transport."""
         self._transport = transport
         transport.set_write_buffer_limits(high=WRITE_HIGH)
 
     # -- ByteStream ----------------------------------------------------------------------------------
 
     async def read(self, limit: int) -> bytes:
-        """Up to `limit` bytes; b"" at the end; the connection's OSError when it broke."""
+        """Read up to `limit` bytes, or b"" at EOF. Raises the connection's OSError if it failed."""
         while not self._chunks:
             if self._error is not None:
                 raise self._error
@@ -92,7 +93,7 @@ class TransportStream(asyncio.Protocol):
         return chunk
 
     def write(self, data: bytes) -> None:
-        """Queue bytes; after the end they go nowhere, which `read` and `drain` report."""
+        """Queue bytes. They are dropped if the stream is closed, which `read` and `drain` report."""
         transport = self._transport
         if transport is None or self._closing or transport.is_closing():
             return
@@ -126,7 +127,7 @@ class TransportStream(asyncio.Protocol):
 
     @property
     def queued(self) -> int:
-        """Bytes that the kernel has not taken yet, those inside TLS included."""
+        """The number of bytes not yet passed to the kernel, including those buffered by TLS."""
         if self._transport is None or self._raw is None:
             return 0
         size = self._backlog_size + self._transport.get_write_buffer_size()
@@ -149,7 +150,7 @@ class TransportStream(asyncio.Protocol):
                 self._drainers.remove(waiter)
 
     def close(self) -> None:
-        """Send what is queued, say goodbye, end; a peer that takes nothing for CLOSE_TIMEOUT_S is cut off."""
+        """Flush queued data and close gracefully. Aborts if the peer reads nothing for CLOSE_TIMEOUT_S."""
         if self._transport is None or self._closing:
             return
         self._closing = True
@@ -160,7 +161,7 @@ class TransportStream(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """End now."""
+        """Close immediately."""
         self._closing = True
         self._backlog.clear()
         self._backlog_size = 0
@@ -170,7 +171,6 @@ class TransportStream(asyncio.Protocol):
     # -- asyncio.Protocol ------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """TCP is there."""
         self._raw = self._transport = cast(asyncio.Transport, transport)
         connection = transport.get_extra_info("socket")
         if connection is not None:
@@ -180,7 +180,7 @@ class TransportStream(asyncio.Protocol):
             self._transport.pause_reading()
 
     def data_received(self, data: bytes) -> None:
-        """Keep the bytes for `read`."""
+        """Buffer the bytes for `read`."""
         self._chunks.append(bytes(data))
         self._unread += len(data)
         if self._unread >= READ_HIGH and not self._reading_paused and self._transport is not None:
@@ -189,12 +189,12 @@ class TransportStream(asyncio.Protocol):
         self._wake_reader()
 
     def eof_received(self) -> bool:
-        """The peer has finished; we do not speak to one who does not listen."""
+        """Close on EOF, because half-closed connections are not used."""
         self._wake_reader()
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell whoever waits."""
+        """Wake all waiters."""
         self._ended = True
         self._error = exc
         self._backlog.clear()
@@ -204,7 +204,7 @@ class TransportStream(asyncio.Protocol):
         for waiter in self._drainers:
             if not waiter.done():
                 waiter.set_exception(ConnectionResetError("the connection is closed"))
-        # The transports and this stream refer to each other; without this the memory waits for a collection.
+        # Break the reference cycle with the transports, so that memory is freed without a garbage collection.
         self._transport = self._raw = None
 
     def pause_writing(self) -> None:

@@ -14,7 +14,7 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Seconds from an arbitrary start; never falls."""
+        """Seconds from an arbitrary start. Never decreases."""
         ...
 
 

@@ -18,7 +18,7 @@ class Entropy(Protocol):
         ...
 
     def token_bytes(self, count: int) -> bytes:
-        """`count` random bytes; fit for secrets only from SystemEntropy."""
+        """Return `count` random bytes. Only SystemEntropy is suitable for secrets."""
         ...
 
     def uniform(self, low: float, high: float) -> float:
@@ -40,7 +40,7 @@ _VARIANTS = bytes.maketrans(b"0123456789abcdef", b"89ab" * 4)
 
 
 def _uuid_of(drawn: bytes) -> str:
-    """Version 4 (RFC 9562) of 16 random bytes; a plan takes thousands, and `uuid.UUID` is four times as slow."""
+    """Format 16 random bytes as a version 4 UUID (RFC 9562). A plan needs thousands, and `uuid.UUID` is four times slower."""
     digits = drawn.hex()
     variant = digits[16].translate(_VARIANTS)
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
@@ -50,8 +50,8 @@ def _uuids_of(drawn: bytes) -> list[str]:
     """Return one UUID for each 16 bytes. Each step copies the same digit of all of them."""
     digits, count = drawn.hex().encode(), len(drawn) // 16
     text = bytearray(_LAYOUT * count)
-    places = (place for place, mark in enumerate(_LAYOUT) if mark not in b"- ")
-    for digit, place in enumerate(places):
+    positions = (position for position, mark in enumerate(_LAYOUT) if mark not in b"- ")
+    for digit, place in enumerate(positions):
         column = digits[digit::32]
         if _LAYOUT[place] != ord("4"):
             is_variant = _LAYOUT[place] == ord("v")
@@ -64,7 +64,7 @@ class SystemEntropy:
 
     def __init__(self) -> None:
         self._random = random.SystemRandom()
-        # Drawn in one go: each system call lets another thread have the interpreter, and a plan takes thousands.
+        # Generated in bulk, because each system call releases the GIL, and a plan needs thousands.
         self._drawn: list[str] = []
         os.register_at_fork(after_in_child=self._drawn.clear)
 
@@ -101,11 +101,11 @@ class SeededEntropy:
         self._random = random.Random(seed)  # noqa: S311 - not for secrets
 
     def uuid(self) -> str:
-        """A UUID that the seed decides."""
+        """Return a deterministic UUID."""
         return _uuid_of(self._random.getrandbits(128).to_bytes(16, "big"))
 
     def token_bytes(self, count: int) -> bytes:
-        """`count` bytes that the seed decides."""
+        """Return `count` deterministic bytes."""
         return self._random.randbytes(count)
 
     def uniform(self, low: float, high: float) -> float:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, ClassVar
 
 LOCAL_FAILURES = (MemoryError, OSError)
-"""What may fail on one server and not on another: never the result of a command, which must be the same everywhere."""
+"""Failures that can differ between servers. They are never a command's result, which must be the same everywhere."""
 
 
 class NomadError(Exception):
@@ -27,7 +27,7 @@ class NomadError(Exception):
             self.status = status
 
     def to_wire(self) -> dict[str, Any]:
-        """The form that crosses the rpc: code, message, status, details (msgpack values only)."""
+        """Return the RPC wire form: code, message, status and details (msgpack values only)."""
         return {
             "code": self.code,
             "message": self.message,

@@ -30,8 +30,8 @@ NEW_OBJECTS = 5_000
 during a large plan.
 """
 YOUNGER_FIRST = (1, 0)
-"""Younger-generation collections per older one. With Python's defaults of 10 and 10, the oldest
-scans a million objects at once, taking a third of a second.
+"""Younger-generation collections per older one. With Python's defaults of 10 and 10, the oldest scans a million objects
+in one pass, taking a third of a second.
 """
 EVERYTHING_EVERY_S = 3600.0
 GROWTH = 1.25

@@ -40,19 +40,19 @@ class FieldLogger:
         return FieldLogger(self._logger, {**self._bound, **fields})
 
     def debug(self, message: str, **fields: Any) -> None:
-        """For those who debug nomadpy itself."""
+        """Log details for debugging nomadpy itself."""
         self._emit(logging.DEBUG, message, fields)
 
     def info(self, message: str, **fields: Any) -> None:
-        """An operator would want to know."""
+        """Log an event of interest to operators."""
         self._emit(logging.INFO, message, fields)
 
     def warning(self, message: str, **fields: Any) -> None:
-        """It may need someone."""
+        """Log a problem that may need attention."""
         self._emit(logging.WARNING, message, fields)
 
     def error(self, message: str, **fields: Any) -> None:
-        """It needs someone."""
+        """Log a problem that needs attention."""
         self._emit(logging.ERROR, message, fields)
 
     def exception(self, message: str, **fields: Any) -> None:
@@ -84,7 +84,7 @@ class TextFormatter(logging.Formatter):
         if facts:
             line += f": {facts}"
         if record.exc_info:
-            # Indented, so that no line of an error's text can pass for one of the log.
+            # Indented, so that an error message cannot forge a log line.
             traceback = printable(self.formatException(record.exc_info))
             line += "\n  " + traceback.replace("\n", "\n  ")
         return line
@@ -98,7 +98,7 @@ class JSONFormatter(logging.Formatter):
         return json.dumps(self.entry(record), default=str)
 
     def entry(self, record: logging.LogRecord) -> dict[str, Any]:
-        """What the object has."""
+        """Return the fields of the JSON object."""
         entry: dict[str, Any] = {
             "@level": _level(record).strip().lower(),
             "@message": record.getMessage(),
@@ -120,14 +120,14 @@ class Line(NamedTuple):
     caller: str
 
     def shown(self, *, as_json: bool, with_caller: bool) -> str:
-        """The line in one of its forms."""
+        """Format the line as text or JSON."""
         if as_json:
-            more = {"@caller": self.caller} if with_caller else {}
-            return json.dumps({**self.entry, **more}, default=str)
+            extra = {"@caller": self.caller} if with_caller else {}
+            return json.dumps({**self.entry, **extra}, default=str)
         if not with_caller:
             return self.text
-        head, between, message = self.text.partition("] ")
-        return f"{head}{between}{self.caller}: {message}"
+        head, separator, message = self.text.partition("] ")
+        return f"{head}{separator}{self.caller}: {message}"
 
 
 Listener = Callable[[Line], None]
@@ -147,7 +147,7 @@ class RingHandler(logging.Handler):
         self._as_json = JSONFormatter()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Format once, keep, tell the listeners."""
+        """Format a record once, buffer it, and notify the listeners."""
         caller = f"{record.filename}:{record.lineno}"
         line = Line(record.levelno, self.format(record), self._as_json.entry(record), caller)
         if not self.listeners or record.levelno >= self._level_of_log:
@@ -161,14 +161,14 @@ class RingHandler(logging.Handler):
         if not self.listeners:
             self._level_of_log = logging.getLogger().level
         self.listeners[listener] = level
-        self._make_enough()
+        self._update_level()
 
     def detach(self, listener: Listener) -> None:
-        """Stop that."""
+        """Remove a listener."""
         del self.listeners[listener]
-        self._make_enough()
+        self._update_level()
 
-    def _make_enough(self) -> None:
+    def _update_level(self) -> None:
         logging.getLogger().setLevel(min([self._level_of_log, *self.listeners.values()]))
 
 
@@ -193,15 +193,15 @@ def configure(level: str = "info", *, as_json: bool = False, stream: TextIO | No
     root = logging.getLogger()
     root.handlers[:] = [handler, ring]
     root.setLevel(chosen)
-    # aiohttp and docker talk about every request at INFO and DEBUG; ours say what matters.
-    # botocore also logs signed headers, which contain credentials.
+    # aiohttp and docker log every request at INFO and DEBUG, which is noise. botocore also logs signed headers, which
+    # contain credentials.
     for noisy in ("aiohttp", "botocore", "docker", "urllib3", "asyncio"):
         logging.getLogger(noisy).setLevel(logging.WARNING)
 
 
 def _stamp(record: logging.LogRecord) -> str:
-    moment = datetime.fromtimestamp(record.created, UTC)
-    return moment.strftime("%Y-%m-%dT%H:%M:%S.") + f"{int(record.msecs):03d}Z"
+    created = datetime.fromtimestamp(record.created, UTC)
+    return created.strftime("%Y-%m-%dT%H:%M:%S.") + f"{int(record.msecs):03d}Z"
 
 
 def _level(record: logging.LogRecord) -> str:

@@ -13,7 +13,7 @@ import msgspec
 MAX_ROWS = 20_000
 
 Values = Sequence[float | None]
-"""One for each name of the table. None: the thing does not have this gauge."""
+"""One value per column, or None if the object does not have that gauge."""
 
 
 class _Row:
@@ -45,32 +45,31 @@ class GaugeTable:
         return len(self._rows)
 
     def put(self, key: Hashable, labels: dict[str, str], values: Values) -> None:
-        """Set all gauges of one thing. Values are finite."""
+        """Set an object's gauges. Values must be finite."""
         row = self._rows.get(key)
         if row is None or row.own != labels:
             if row is None and len(self._rows) >= MAX_ROWS:
                 self.dropped += 1
                 return
-            whole = {**self._base, **labels}
-            json = msgspec.json.encode(whole).decode()
-            row = self._rows[key] = _Row(labels, self._text(whole), json)
+            all_labels = {**self._base, **labels}
+            json = msgspec.json.encode(all_labels).decode()
+            row = self._rows[key] = _Row(labels, self._text(all_labels), json)
         row.values = values
 
     def drop(self, key: Hashable) -> None:
-        """The thing is gone."""
+        """Remove an object's row."""
         self._rows.pop(key, None)
 
     def keep(self, keys: Container[Hashable]) -> None:
-        """Drop all others."""
+        """Remove all rows except these."""
         for key in [key for key in self._rows if key not in keys]:
             del self._rows[key]
 
     def clear(self) -> None:
-        """Drop all."""
         self._rows.clear()
 
     def json_rows(self) -> Iterator[str]:
-        """Gauges as Nomad's MetricsSummary has them, each as its JSON."""
+        """Yield each gauge as JSON, in Nomad's MetricsSummary format."""
         for column, name in enumerate(self.names):
             for row in self._rows.values():
                 if (value := row.values[column]) is not None:
@@ -81,12 +80,12 @@ class GaugeTable:
     ) -> Iterator[str]:
         """Gauges as lines of Prometheus' text format. header: returns the comment lines for a name."""
         for column, name in enumerate(self.names):
-            shown = prometheus_name(name)
+            metric_name = prometheus_name(name)
             rows = [
-                f"{shown}{row.text} {value}"
+                f"{metric_name}{row.text} {value}"
                 for row in self._rows.values()
                 if (value := row.values[column]) is not None
             ]
             if rows:
-                yield header(name) if header else f"# TYPE {shown} gauge"
+                yield header(name) if header else f"# TYPE {metric_name} gauge"
                 yield from rows

@@ -31,7 +31,7 @@ DROPPED = "nomad.metrics.series_dropped"
 Labels = tuple[tuple[str, str], ...]
 Key = tuple[str, Labels]
 
-# A colon is not allowed in the name of a label, and is reserved for recording rules in that of a series.
+# Colons are not allowed in label names, and are reserved for recording rules in metric names.
 _NOT_PROMETHEUS = re.compile(r"[^a-zA-Z0-9_]")
 _QUANTILES = (0.5, 0.9, 0.99)
 
@@ -52,7 +52,7 @@ class _Window:
         self.count += 1
         self.total += value
         self.squares += value * value
-        # Not min() and max(): this runs for every call of the node, and they cost more than all of the above.
+        # Avoid min() and max() on this hot path: they cost more than all of the above.
         if value < self.lowest:
             self.lowest = value
         if value > self.highest:
@@ -119,7 +119,7 @@ class Registry:
         self._begin(self._clock.now_ns())
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
-        """Something happened `amount` times."""
+        """Increment a counter by `amount`."""
         key = (name, _labels(labels) if labels else ())
         total = self._counter_totals.get(key)
         if total is None and self._is_full(self._counter_totals):
@@ -131,7 +131,7 @@ class Registry:
         window.add(amount)
 
     def count_for(self, name: str, identity: str) -> None:
-        """Count one request of a caller. Callers come and go, so the series that was idle longest makes room for a new one."""
+        """Count a request by caller. Callers are transient, so a new series evicts the least recently used one."""
         key = (name, (("identity", identity),) if self.label_callers else ())
         totals = self._caller_totals
         totals[key] = totals.pop(key, 0.0) + 1
@@ -149,9 +149,9 @@ class Registry:
         self.gauge(name, value, **labels)
 
     def gauge(self, name: str, value: float, **labels: str) -> None:
-        """The value is this now; it stays until it is set again or dropped.
+        """Set a gauge, which keeps its value until it is set again or dropped.
 
-        One that a collector sets lasts for that rendering only. A value that is no finite number is left out.
+        A gauge set by a collector lasts for one rendering only. Non-finite values are omitted.
         """
         gauges = self._gauges if self._collected is None else self._collected
         key = (name, _labels(labels))
@@ -159,13 +159,12 @@ class Registry:
             gauges[key] = value
 
     def drop_gauge(self, name: str, **labels: str) -> None:
-        """The thing that was measured is gone."""
         self._gauges.pop((name, _labels(labels)), None)
 
     def table(self, *names: str, totals: Iterable[str] = ()) -> GaugeTable:
-        """Return a table of gauges with these names, for things that are many. No other gauge has one of the names.
+        """Return a table of per-object gauges. Their names must not be used by any other gauge.
 
-        totals: those of the names that only grow, as in `total`.
+        totals: the names of those that only grow, as in `total`.
         """
         self._cumulative.update(totals)
         table = GaugeTable(names, self._base, _label_text)
@@ -173,7 +172,7 @@ class Registry:
         return table
 
     def observe(self, name: str, milliseconds: float, **labels: str) -> None:
-        """Something took this long."""
+        """Record a duration."""
         key = (name, _labels(labels) if labels else ())
         total = self._timer_totals.get(key)
         if total is None:
@@ -187,16 +186,16 @@ class Registry:
         window.add(milliseconds)
 
     def meter(self, counters: tuple[str, ...], timer: str) -> Meter:
-        """Return what counts and times one kind of work that happens very often."""
+        """Return a meter that counts and times a hot operation."""
         return Meter(self, counters, timer)
 
     def observe_since(self, name: str, started_s: float) -> None:
-        """Something began at `started_s` of `monotonic()` and is over now."""
+        """Record the time elapsed since `started_s`, a value from `monotonic()`."""
         self.observe(name, (self._clock.monotonic() - started_s) * 1000)
 
     @contextmanager
     def timed(self, name: str, **labels: str) -> Iterator[None]:
-        """Observe how long the block took, also when it raised."""
+        """Record the block's duration, even if it raises."""
         started = self._clock.monotonic()
         try:
             yield
@@ -209,7 +208,7 @@ class Registry:
             self._collectors.append(collector)
 
     def refresh_with(self, refresher: Callable[[], Awaitable[None]]) -> None:
-        """Await `refresher` in `refresh`: it measures what takes a thread, and its collector shows it."""
+        """Register a function for `refresh` to await. It takes measurements that need a thread, for a collector to report."""
         self._refreshers.append(refresher)
 
     async def refresh(self) -> None:
@@ -218,11 +217,11 @@ class Registry:
             await refresher()
 
     def json_body(self) -> bytes:
-        """Nomad's MetricsSummary of the last whole interval (of the running one in a node's first ten seconds)."""
+        """Return Nomad's MetricsSummary for the last complete interval, or the current one during the first ten seconds."""
         gauges = self._collect()
         current = self._interval()
-        shown = self._finished or current
-        stamp = datetime.fromtimestamp(shown.started_ns / 1e9, UTC)
+        interval = self._finished or current
+        stamp = datetime.fromtimestamp(interval.started_ns / 1e9, UTC)
         rows = [
             msgspec.json.encode(
                 {"Name": name, "Value": value, "Labels": self._all_labels(labels)}
@@ -236,10 +235,10 @@ class Registry:
             "Gauges": msgspec.Raw(f"[{','.join(rows)}]".encode()),
             "Points": [],
             "Counters": [
-                self._sampled(key, w) for key, w in sorted(shown.counters.items(), key=_by_key)
+                self._sampled(key, w) for key, w in sorted(interval.counters.items(), key=_by_key)
             ],
             "Samples": [
-                self._sampled(key, w) for key, w in sorted(shown.timers.items(), key=_by_key)
+                self._sampled(key, w) for key, w in sorted(interval.timers.items(), key=_by_key)
             ],
             "PrecisionGauges": [],
         }
@@ -260,14 +259,14 @@ class Registry:
         for name, timers in _by_name(self._timer_totals):
             lines.append(_header(name, "summary"))
             for labels, total in timers:
-                mine = self._all_labels(labels)
+                all_labels = self._all_labels(labels)
                 ordered = sorted(total.recent)
                 lines += [
-                    _line(name, {**mine, "quantile": str(q)}, _quantile(ordered, q))
+                    _line(name, {**all_labels, "quantile": str(q)}, _quantile(ordered, q))
                     for q in _QUANTILES
                 ]
-                lines.append(_line(name + "_sum", mine, total.total))
-                lines.append(_line(name + "_count", mine, total.count))
+                lines.append(_line(name + "_sum", all_labels, total.total))
+                lines.append(_line(name + "_count", all_labels, total.count))
         return "\n".join(lines) + "\n"
 
     def _gauge_header(self, name: str) -> str:
@@ -276,8 +275,8 @@ class Registry:
     def _interval(self) -> _Interval:
         now = self._clock.now_ns()
         # A clock that jumped back starts a new interval too: an interval in the future would never end.
-        if not self._current.started_ns <= now < self._ends_ns:
-            idle = now >= self._ends_ns + INTERVAL_S * 1_000_000_000
+        if not self._current.started_ns <= now < self._interval_end_ns:
+            idle = now >= self._interval_end_ns + INTERVAL_S * 1_000_000_000
             finished = self._current
             started = now - now % (INTERVAL_S * 1_000_000_000)
             self._begin(started)
@@ -286,10 +285,10 @@ class Registry:
 
     def _begin(self, started_ns: int) -> None:
         self._current = _Interval(started_ns)
-        self._ends_ns = started_ns + INTERVAL_S * 1_000_000_000
+        self._interval_end_ns = started_ns + INTERVAL_S * 1_000_000_000
 
     def _collect(self) -> dict[Key, float]:
-        """All gauges, those of the collectors as they are now."""
+        """Run the collectors and return all gauges."""
         self._collected = {}
         try:
             for collector in self._collectors:
@@ -301,7 +300,7 @@ class Registry:
             self._collected = None
 
     def _is_full(self, series: dict[Key, Any]) -> bool:
-        """Whether a new series must be dropped; labels with too many values must not fill the memory."""
+        """Whether a new series must be dropped, so that high-cardinality labels cannot exhaust memory."""
         if len(series) < MAX_SERIES:
             return False
         self._dropped += 1
@@ -351,7 +350,7 @@ class Meter:
         self._timed: tuple[_Total, _Window] | None = None
 
     def begin(self) -> float:
-        """It begins; return what `end` needs."""
+        """Start an operation, and return the value to pass to `end`."""
         registry = self._registry
         interval = registry._interval()
         if interval is self._counted_in:
@@ -369,7 +368,7 @@ class Meter:
         return registry.monotonic()
 
     def end(self, started_s: float) -> None:
-        """It is over, whether it succeeded or not."""
+        """Record the end of an operation, successful or not."""
         registry = self._registry
         took_ms = (registry.monotonic() - started_s) * 1000
         if self._timed is not None and registry._interval() is self._timed_in:
@@ -417,14 +416,14 @@ def prometheus_name(name: str) -> str:
 
 def _header(name: str, kind: str) -> str:
     """Return the HELP and TYPE lines of a metric. The help text is its name in the JSON format, and a timer's unit."""
-    shown, unit = prometheus_name(name), " in milliseconds" if kind == "summary" else ""
+    metric_name, unit = prometheus_name(name), " in milliseconds" if kind == "summary" else ""
     text = name.replace("\\", "\\\\").replace("\n", "\\n")
-    return f"# HELP {shown} {text}{unit}\n# TYPE {shown} {kind}"
+    return f"# HELP {metric_name} {text}{unit}\n# TYPE {metric_name} {kind}"
 
 
 def _line(name: str, labels: dict[str, str], value: float) -> str:
-    shown = "NaN" if math.isnan(value) else repr(float(value))
-    return f"{prometheus_name(name)}{_label_text(labels)} {shown}"
+    formatted = "NaN" if math.isnan(value) else repr(float(value))
+    return f"{prometheus_name(name)}{_label_text(labels)} {formatted}"
 
 
 def _label_text(labels: dict[str, str]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 _STEERING = (
     *range(0x20),
     *range(0x7F, 0xA0),
-    # Marks that turn the direction of writing, and so the order in which a line is read.
+    # Bidirectional control characters, which change the order in which a line is displayed.
     0x061C,
     0x200E,
     0x200F,
@@ -14,16 +14,16 @@ _STEERING = (
     0xFEFF,
 )
 _SHORT = {0x09: "\\t", 0x0A: "\\n", 0x0D: "\\r"}
-# Spelled as in JSON, so that JSON stays JSON.
+# Use JSON escapes, so that JSON stays valid.
 _ONE_LINE = {code: _SHORT.get(code, f"\\u{code:04x}") for code in _STEERING}
-_LINES = {code: shown for code, shown in _ONE_LINE.items() if code not in (0x09, 0x0A)}
+_LINES = {code: escape for code, escape in _ONE_LINE.items() if code not in (0x09, 0x0A)}
 
 
 def printable(text: str) -> str:
-    """The text with its lines and tabs, and all else that steers a terminal spelled out: ESC is \\u001b."""
+    r"""Escape terminal control characters other than newlines and tabs. ESC becomes \u001b."""
     return text if text.isprintable() else text.translate(_LINES)
 
 
 def one_line(text: str) -> str:
-    """The same on one line: a newline is \\n."""
+    r"""Like `printable`, but on one line: a newline becomes \n."""
     return text if text.isprintable() else text.translate(_ONE_LINE)

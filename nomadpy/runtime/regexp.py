@@ -14,16 +14,16 @@ from typing import Any
 import re2
 
 _MAX_MEMORY = 1 << 20
-"""Bytes of one compiled pattern. A larger pattern is refused."""
+"""The size limit of one compiled pattern, in bytes."""
 MAX_TOTAL_SIZE = 100_000
-"""Instructions of all patterns of one job or filter. Compiling holds the interpreter for about a microsecond each."""
+"""The total instruction limit for a job's or filter's patterns. Compiling holds the GIL for about a microsecond each."""
 MAX_TOTAL_LENGTH = 65_536
 MAX_TOTAL_CLASSES = 200
 """Unicode classes. Parsing a large one takes a quarter of a millisecond, before the size is known."""
 _LARGEST_SET = 10_000
-"""Instructions. A set needs room for an automaton, which a pattern of about twice this size does not leave."""
-_FAULTY_SIZE = MAX_TOTAL_SIZE // 4
-"""The size that is charged for a faulty pattern: refusing it can take as long as compiling the largest."""
+"""In instructions. A set needs memory for its automaton, which runs out at about twice this size."""
+_INVALID_SIZE = MAX_TOTAL_SIZE // 4
+"""The size charged for an invalid pattern, because rejecting it can take as long as compiling the largest."""
 _TOO_LARGE = "expression too large"
 _SHOWN = 100
 _REFERENCE = re.compile(r"\$(?:\$|(\w+)|\{(\w+)\})")
@@ -52,15 +52,15 @@ class Pattern:
         options.never_capture = True
         options.max_mem = _MAX_MEMORY
         try:
-            self._plain = re2.compile(text, options)
+            self._compiled = re2.compile(text, options)
         except UnicodeEncodeError:
             raise ValueError(f"error parsing regexp: invalid UTF-8: `{text!a}`") from None
         except re2.error as cause:
             raise ValueError(f"error parsing regexp: {_go_message(cause, text)}") from None
-        self.size: int = self._plain.programsize
+        self.size: int = self._compiled.programsize
         self._set = None
         if self.size <= _LARGEST_SET:
-            # A set of one pattern answers faster than the pattern itself, which also looks for positions.
+            # A one-pattern set matches faster than the pattern itself, which also tracks positions.
             self._set = re2.Set.SearchSet(options)
             self._set.Add(text)
             self._set.Compile()
@@ -69,7 +69,7 @@ class Pattern:
         """Return whether the pattern matches anywhere in `text`. Releases the GIL."""
         encoded = text.encode(errors="replace")
         if self._set is None:
-            return self._plain.search(encoded.decode()) is not None
+            return self._compiled.search(encoded.decode()) is not None
         return bool(self._set.Match(encoded))
 
 
@@ -89,7 +89,7 @@ def pattern_error(text: str) -> str:
 
 
 def total_error(texts: Iterable[str]) -> str:
-    """Return why these patterns together are too much to compile, or "". Stops compiling at the limit."""
+    """Return an error if these patterns are too large in total, or "". Stops compiling at the limit."""
     length, classes, size, first_error = 0, 0, 0, ""
     for text in dict.fromkeys(texts):
         length += len(text)
@@ -101,7 +101,7 @@ def total_error(texts: Iterable[str]) -> str:
         try:
             size += compile_pattern(text).size
         except ValueError as error:
-            size += _FAULTY_SIZE
+            size += _INVALID_SIZE
             first_error = first_error or str(error)
         if size > MAX_TOTAL_SIZE:
             return first_error or (
@@ -112,7 +112,7 @@ def total_error(texts: Iterable[str]) -> str:
 
 
 def with_groups(text: str) -> Any:
-    """Return a pattern of RE2 whose matches have their groups. Raises ValueError."""
+    """Compile an RE2 pattern with capture groups. Raises ValueError."""
     options = re2.Options()
     options.log_errors = False
     try:
@@ -127,12 +127,12 @@ def replaced(pattern: Any, text: str, new: str) -> Iterator[str]:
     As in Go, `new` may have `$1`, `${1}`, `${name}` and `$$`. A group that does not exist is empty.
     """
     end = None
-    for found in pattern.finditer(text):
+    for match in pattern.finditer(text):
         # Go ignores an empty match right after a match. The binding reports it, and some empty matches twice.
-        if found.end() != end:
-            yield text[end : found.start()]
-            yield _REFERENCE.sub(partial(_group, found), new)
-            end = found.end()
+        if match.end() != end:
+            yield text[end : match.start()]
+            yield _REFERENCE.sub(partial(_group, match), new)
+            end = match.end()
     yield text[end:]
 
 
@@ -149,9 +149,13 @@ def _group(found: Any, reference: re.Match[str]) -> str:
 def _go_message(cause: re2.error, pattern: str) -> str:
     raw = cause.args[0]
     text = raw.decode(errors="replace") if isinstance(raw, bytes) else str(raw)
-    for ours, go in _IN_GO.items():
-        if text.startswith(ours):
-            where = pattern[:_SHOWN] if go == _TOO_LARGE else text[len(ours) :].removeprefix(": ")
-            return f"{go}: `{where}`"
+    for re2_message, go_message in _IN_GO.items():
+        if text.startswith(re2_message):
+            where = (
+                pattern[:_SHOWN]
+                if go_message == _TOO_LARGE
+                else text[len(re2_message) :].removeprefix(": ")
+            )
+            return f"{go_message}: `{where}`"
     reason, _, where = text.partition(": ")
     return f"{reason}: `{where}`"

@@ -43,7 +43,7 @@ class RotatingFile:
         """Append a newline-terminated line. Raises OSError, in which case none of it is written."""
         too_large = self._max_bytes and self._size and self._size + len(line) > self._max_bytes
         if too_large or 0 < self._max_age_ns <= self._clock.now_ns() - self._since_ns:
-            self._set_aside()
+            self._rotate()
         written = os.write(self._file, line)
         if written < len(line):
             os.ftruncate(self._file, self._size)
@@ -68,17 +68,17 @@ class RotatingFile:
         self._size = os.fstat(self._file).st_size
         self._since_ns = self._clock.now_ns()
 
-    def _set_aside(self) -> None:
+    def _rotate(self) -> None:
         name = f"{self._path.stem}-{self._clock.now_ns()}{self._path.suffix}"
         with contextlib.suppress(FileNotFoundError):
             self._path.rename(self._path.with_name(name))
-        # Close last: if opening fails, the number of a closed descriptor would soon be another file's.
+        # Close last. Otherwise, a failed open would leave us with a descriptor number that another file could reuse.
         previous = self._file
         self._open()
         os.close(previous)
         # Only names with a time in nanoseconds: nomad-2.log may be the log of another agent.
         pattern = f"{glob.escape(self._path.stem)}-{'[0-9]' * 19}{glob.escape(self._path.suffix)}"
         old = sorted(self._path.parent.glob(pattern))
-        gone = old[: -self._keep] if self._keep > 0 else old if self._keep else []
-        for path in gone:
+        expired = old[: -self._keep] if self._keep > 0 else old if self._keep else []
+        for path in expired:
             path.unlink(missing_ok=True)

@@ -31,14 +31,14 @@ class Budget:
         return alloc.id not in self._counted or self.up > self.least
 
     def take(self, alloc: Allocation) -> None:
-        """Count an allocation as gone."""
+        """Count an allocation as down."""
         if alloc.id in self._counted:
             self._counted.remove(alloc.id)
             self.up -= 1
 
 
 def budget_of(group: TaskGroup, allocs: Iterable[Allocation], *, now_ns: int) -> Budget | None:
-    """Return the budget of a group, None when it has no availability block. allocs: all of its job."""
+    """Return a group's budget, or None if it has no availability block. allocs: all of the job's allocations."""
     if group.availability is None:
         return None
     window_ns = group.availability.window
@@ -56,13 +56,13 @@ def budget_of(group: TaskGroup, allocs: Iterable[Allocation], *, now_ns: int) ->
 
 
 def is_moving(alloc: Allocation) -> bool:
-    """Whether servers want it gone from its node."""
+    """Whether the servers have marked it to leave its node."""
     transition = alloc.desired_transition
     return alloc.desired_status != "run" or (transition is not None and transition.migrate is True)
 
 
 def is_up(alloc: Allocation) -> bool:
-    """Whether it runs, stays, and is healthy as far as a deployment judges it."""
+    """Whether it is running, not moving, and healthy if a deployment tracks its health."""
     if is_moving(alloc) or alloc.client_status != "running":
         return False
     status = alloc.deployment_status

@@ -30,15 +30,15 @@ def conclude(
     entropy: Entropy,
     dry_run: bool,
 ) -> Decision:
-    """Return the decision. dry_run: evaluations carry no snapshot index, as a plan's answer has it."""
+    """Return the decision. dry_run: omit the evaluations' snapshot index, as in a job plan response."""
     index = 0 if dry_run else snapshot.index
     for name, number in outcome.preemptions.items():
         known = outcome.updates.get(name, DesiredUpdates())
         outcome.updates[name] = msgspec.structs.replace(known, preemptions=number)
-    shown = outcome.evicted if evaluation.annotate_plan else []
+    annotated_evictions = outcome.evicted if evaluation.annotate_plan else []
     annotations = PlanAnnotations(
         desired_tg_updates=outcome.updates or None,
-        preempted_allocs=[_stub(alloc) for alloc in shown] or None,
+        preempted_allocs=[_stub(alloc) for alloc in annotated_evictions] or None,
     )
     ended = msgspec.structs.replace(
         evaluation,
@@ -53,7 +53,7 @@ def conclude(
         snapshot_index=index,
         modify_time=now_ns,
     )
-    made = list(outcome.follow_ups)
+    new_evals = list(outcome.follow_ups)
     if outcome.failed or outcome.waits:
         eligibility = _eligibility(outcome.feasibilities)
         if outcome.quota and outcome.no_node and not eligibility.classes:
@@ -84,8 +84,8 @@ def conclude(
                 entropy=entropy,
             )
             ended = msgspec.structs.replace(ended, blocked_eval=waiting.id)
-            made.append(waiting)
-    evaluations = [ended, *made]
+            new_evals.append(waiting)
+    evaluations = [ended, *new_evals]
     return Decision(
         plan=_plan(evaluation, snapshot, job, outcome, evaluations),
         evaluations=evaluations,
@@ -124,7 +124,7 @@ def _plan(
 
 
 def _stub(alloc: Allocation) -> AllocationListStub:
-    """Who would be evicted, as a plan's answer tells it."""
+    """Describe an allocation that would be preempted, for a job plan response."""
     return AllocationListStub(
         id=alloc.id,
         eval_id=alloc.eval_id,
@@ -149,8 +149,8 @@ def _eligibility(feasibilities: list[Feasibility]) -> ClassEligibility:
     """A class is eligible when one of the groups that failed could run on it."""
     classes: dict[str, bool] = {}
     escaped = False
-    for one in feasibilities:
-        escaped = escaped or one.escaped
-        for name, eligible in one.eligibility.items():
+    for feasibility in feasibilities:
+        escaped = escaped or feasibility.escaped
+        for name, eligible in feasibility.eligibility.items():
             classes[name] = classes.get(name, False) or eligible
     return ClassEligibility(classes, escaped)

@@ -15,15 +15,15 @@ def apply_catalog_register(tx: Transaction, c: commands.CatalogRegister) -> None
 def apply_catalog_deregister(tx: Transaction, c: commands.CatalogDeregister) -> None:
     external.check_permitted(external.affected_names(tx, c.change), c.permitted)
     if c.if_critical:
-        found = external.find_check(tx, c.change.namespace, c.change.node, c.if_critical)
-        if found is None or found.check.status != "critical":
+        check = external.find_check(tx, c.change.namespace, c.change.node, c.if_critical)
+        if check is None or check.check.status != "critical":
             return
     external.remove(tx, c.change)
 
 
 def apply_catalog_check_update(tx: Transaction, c: commands.CatalogCheckUpdate) -> None:
     if c.permitted is not None:
-        found = external.known_check(tx, c.namespace, c.node, c.check_id)
-        name = external.name_of(tx, c.namespace, c.node, found.service_id)
+        check = external.known_check(tx, c.namespace, c.node, c.check_id)
+        name = external.name_of(tx, c.namespace, c.node, check.service_id)
         external.check_permitted([name], c.permitted)
     external.update_check(tx, c.namespace, c.node, c.check_id, c.status, c.output)

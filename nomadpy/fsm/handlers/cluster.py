@@ -70,7 +70,7 @@ def apply_ca_rotation_step(tx: Transaction, c: commands.CARotationStep) -> None:
 
 
 def apply_noop(_tx: Transaction, _: commands.Noop) -> None:
-    """Nothing."""
+    """Do nothing."""
 
 
 def apply_region_servers_set(tx: Transaction, c: commands.RegionServersSet) -> None:

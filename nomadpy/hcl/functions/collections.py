@@ -36,7 +36,7 @@ from nomadpy.hcl.values import (
 MAX_RANGE = 1024
 
 
-def _listed(value: Any, position: int = 0, name: str = "list") -> tuple[Any, ...]:
+def _require_list(value: Any, position: int = 0, name: str = "list") -> tuple[Any, ...]:
     if not isinstance(value, tuple):
         raise ArgumentError(
             f'Invalid value for "{name}" parameter: a list, set or tuple is required, but have {kind_of(value)}.',
@@ -45,7 +45,7 @@ def _listed(value: Any, position: int = 0, name: str = "list") -> tuple[Any, ...
     return value
 
 
-def _mapped(value: Any, position: int = 0, name: str = "inputMap") -> dict[str, Any]:
+def _require_map(value: Any, position: int = 0, name: str = "inputMap") -> dict[str, Any]:
     if not isinstance(value, dict):
         raise ArgumentError(
             f'Invalid value for "{name}" parameter: a map or an object is required, but have {kind_of(value)}.',
@@ -61,7 +61,7 @@ def _length(value: Any) -> Decimal:
 
 
 def _element(value: Any, index: Decimal) -> Any:
-    items, at = _listed(value), whole(index, "index")
+    items, at = _require_list(value), whole(index, "index")
     if not items:
         raise FunctionError("cannot use element function with an empty list")
     return items[at % len(items)]
@@ -89,35 +89,35 @@ def _index(value: Any, key: Any) -> Any:
 
 
 def _contains(value: Any, wanted: Any) -> bool:
-    return any(equal(item, wanted) for item in _listed(value))
+    return any(equal(item, wanted) for item in _require_list(value))
 
 
 def _keys(value: Any) -> tuple[str, ...]:
-    kind = ListOf if isinstance(_mapped(value), MapOf) else tuple
+    kind = ListOf if isinstance(_require_map(value), MapOf) else tuple
     return kind(sorted(value))
 
 
 def _values(value: Any) -> tuple[Any, ...]:
-    kind = ListOf if isinstance(_mapped(value), MapOf) else tuple
+    kind = ListOf if isinstance(_require_map(value), MapOf) else tuple
     return kind(value[key] for key in sorted(value))
 
 
 def _lookup(value: Any, key: str, default: Any) -> Any:
-    return _mapped(value).get(key, default)
+    return _require_map(value).get(key, default)
 
 
 def _merge(*values: Any) -> dict[str, Any]:
-    given = [_mapped(value, at, "maps") for at, value in enumerate(values) if value is not None]
-    merged = {key: item for one in given for key, item in one.items()}
-    return MapOf(merged) if given and all(isinstance(one, MapOf) for one in given) else merged
+    maps = [_require_map(value, at, "maps") for at, value in enumerate(values) if value is not None]
+    merged = {key: item for mapping in maps for key, item in mapping.items()}
+    return MapOf(merged) if maps and all(isinstance(mapping, MapOf) for mapping in maps) else merged
 
 
 def _concat(*values: Any) -> tuple[Any, ...]:
     if not values:
         raise FunctionError("at least one argument is required")
-    lists = [_listed(value, at, "seqs") for at, value in enumerate(values)]
-    found = tuple(itertools.chain(*lists))
-    return _as_list(found) if all(isinstance(one, ListOf) for one in lists) else found
+    lists = [_require_list(value, at, "seqs") for at, value in enumerate(values)]
+    items = tuple(itertools.chain(*lists))
+    return _as_list(items) if all(isinstance(sequence, ListOf) for sequence in lists) else items
 
 
 def _as_list(items: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -128,7 +128,7 @@ def _as_list(items: tuple[Any, ...]) -> tuple[Any, ...]:
 
 def _flatten(value: Any) -> tuple[Any, ...]:
     out: list[Any] = []
-    for item in _listed(value):
+    for item in _require_list(value):
         if isinstance(item, tuple):
             out += _flatten(item)
         else:
@@ -144,7 +144,7 @@ def _distinct(value: tuple[Any, ...]) -> ListOf:
 
 
 def _slice(value: Any, start: Decimal, end: Decimal) -> tuple[Any, ...]:
-    items, first, last = _listed(value), whole(start, "start_index"), whole(end, "end_index")
+    items, first, last = _require_list(value), whole(start, "start_index"), whole(end, "end_index")
     if not 0 <= first <= last <= len(items):
         raise FunctionError(
             f"the start index {first} must not be greater than the end index "
@@ -175,13 +175,13 @@ def _coalesce(*values: Any) -> Any:
 
 def _coalesce_list(*values: Any) -> Any:
     for at, value in enumerate(values):
-        if value is not None and _listed(value, at, "vals"):
+        if value is not None and _require_list(value, at, "vals"):
             return value
     raise FunctionError("no non-null arguments")
 
 
 def _zipmap(keys: tuple[str, ...], values: Any) -> dict[str, Any]:
-    if len(keys) != len(_listed(values, 1, "values")):
+    if len(keys) != len(_require_list(values, 1, "values")):
         raise FunctionError(
             f"number of keys ({len(keys)}) does not match number of values ({len(values)})"
         )
@@ -211,12 +211,12 @@ def _range(*values: Decimal) -> ListOf:
 
 
 def _set_union(*sets: SetOf) -> SetOf:
-    return _as_set([item for one in sets for item in one])
+    return _as_set([item for members in sets for item in members])
 
 
 def _set_intersection(first: SetOf, *others: SetOf) -> SetOf:
-    inside = [{frozen(item) for item in one} for one in others]
-    return _as_set([item for item in first if all(frozen(item) in one for one in inside)])
+    other_sets = [{frozen(item) for item in other} for other in others]
+    return _as_set([item for item in first if all(frozen(item) in other for other in other_sets)])
 
 
 def _as_set(items: list[Any]) -> SetOf:
@@ -229,11 +229,11 @@ def _as_set(items: list[Any]) -> SetOf:
 def _set_product(*values: Any, limit: int) -> tuple[Any, ...]:
     if len(values) < 2:
         raise FunctionError("at least two arguments are required")
-    lists = [_listed(value, at, "sets") for at, value in enumerate(values)]
+    lists = [_require_list(value, at, "sets") for at, value in enumerate(values)]
     if math.prod(map(len, lists)) * len(lists) > limit // 64:
         raise FunctionError("the result is too long")
     product = itertools.product(*map(_as_list, lists))
-    if all(isinstance(one, SetOf) for one in lists):
+    if all(isinstance(collection, SetOf) for collection in lists):
         return set_of(list(product))
     return ListOf(product)
 
@@ -263,7 +263,7 @@ FUNCTIONS = [
     Function("chunklist", _chunks, (Parameter("list", ANY_LIST), number("size"))),
     Function(
         "compact",
-        lambda value: ListOf(one for one in value if one),
+        lambda value: ListOf(item for item in value if item),
         (Parameter("list", TEXT_LIST),),
     ),
     Function("coalesce", _coalesce, rest=Parameter("vals", ANY, nullable=True)),

@@ -26,8 +26,8 @@ def _time(value: str) -> datetime:
 
 
 def _format(spec: str, timestamp: str) -> str:
-    moment = _time(timestamp)
-    return "".join(_part(found.group(), moment, timestamp) for found in _PART.finditer(spec))
+    parsed = _time(timestamp)
+    return "".join(_part(match.group(), parsed, timestamp) for match in _PART.finditer(spec))
 
 
 def _part(word: str, at: datetime, timestamp: str) -> str:
@@ -71,9 +71,9 @@ def _part(word: str, at: datetime, timestamp: str) -> str:
 
 
 def _add(timestamp: str, duration: str) -> str:
-    moment = _time(timestamp)
+    parsed = _time(timestamp)
     try:
-        moved = moment + timedelta(microseconds=parse_duration(duration) // 1000)
+        moved = parsed + timedelta(microseconds=parse_duration(duration) // 1000)
     except (ValueError, OverflowError) as cause:
         raise FunctionError(
             "the value is not a valid duration, such as 1h30m, or the result is out of range"

@@ -79,10 +79,10 @@ def _uuid_v5(namespace: str, name: str) -> str:
         space = b""
     if len(space) != 16:
         raise FunctionError("the namespace must be dns, url, oid, x500 or a UUID")
-    made = bytearray(hashlib.sha1(space + name.encode(), usedforsecurity=False).digest()[:16])
-    made[6] = made[6] & 0x0F | 0x50
-    made[8] = made[8] & 0x3F | 0x80
-    shown = made.hex()
+    digest = bytearray(hashlib.sha1(space + name.encode(), usedforsecurity=False).digest()[:16])
+    digest[6] = digest[6] & 0x0F | 0x50
+    digest[8] = digest[8] & 0x3F | 0x80
+    shown = digest.hex()
     return "-".join((shown[:8], shown[8:12], shown[12:16], shown[16:20], shown[20:]))
 
 

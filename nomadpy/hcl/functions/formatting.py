@@ -32,32 +32,32 @@ _MAX_WIDTH = 1000
 
 def _format(pattern: str, *values: Any, limit: int) -> str:
     out: list[str] = []
-    at = following = used = made = 0
-    for found in _VERB.finditer(pattern):
-        out.append(pattern[at : found.start()])
-        at = found.end()
-        flags, width, precision, index, verb = found.groups()
+    at = following = used = length = 0
+    for match in _VERB.finditer(pattern):
+        out.append(pattern[at : match.start()])
+        at = match.end()
+        flags, width, precision, index, verb = match.groups()
         if verb == "%":
             out.append("%")
             continue
         if verb == "":
-            raise FunctionError(f"unterminated verb at {found.start()}")
+            raise FunctionError(f"unterminated verb at {match.start()}")
         position = int(index) - 1 if index else following
         following = position + 1
         used = max(used, following)
         if not 0 <= position < len(values):
             raise FunctionError(
-                f'not enough arguments for "{found.group()}" at {found.start()}: '
+                f'not enough arguments for "{match.group()}" at {match.start()}: '
                 f"need index {position + 1} but have {len(values)} total"
             )
         size = int(width) if width and width != "*" else 0
         if max(size, int(precision or 0)) > _MAX_WIDTH:
             raise FunctionError(f"the width must not exceed {_MAX_WIDTH}")
-        digits = int(precision) if precision else (0 if "." in found.group() else None)
-        shown = _verb(verb, values[position], flags, digits, found)
-        out.append(_padded(shown, flags, size, numeric=verb not in "sqvt"))
-        made += len(out[-1]) + len(out[-2])
-        if made > limit:
+        digits = int(precision) if precision else (0 if "." in match.group() else None)
+        formatted = _verb(verb, values[position], flags, digits, match)
+        out.append(_padded(formatted, flags, size, numeric=verb not in "sqvt"))
+        length += len(out[-1]) + len(out[-2])
+        if length > limit:
             raise FunctionError("the result is too long")
     if used < len(values):
         raise ArgumentError(
@@ -67,7 +67,7 @@ def _format(pattern: str, *values: Any, limit: int) -> str:
     return "".join(out) + pattern[at:]
 
 
-def _verb(verb: str, value: Any, flags: str, digits: int | None, found: re.Match[str]) -> str:
+def _verb(verb: str, value: Any, flags: str, digits: int | None, match: re.Match[str]) -> str:
     if verb == "v":
         if "#" not in flags and isinstance(value, Decimal):
             return _shortest(value)
@@ -76,14 +76,14 @@ def _verb(verb: str, value: Any, flags: str, digits: int | None, found: re.Match
         return json_text(value)
     if value is None:
         raise FunctionError(
-            f'unsupported value for "{found.group()}" at {found.start()}: null value cannot be formatted'
+            f'unsupported value for "{match.group()}" at {match.start()}: null value cannot be formatted'
         )
     kind = STRING if verb in "sq" else BOOL if verb == "t" else NUMBER
     try:
         value = convert(value, kind)
     except ConversionError as cause:
         raise FunctionError(
-            f'unsupported value for "{found.group()}" at {found.start()}: {cause}'
+            f'unsupported value for "{match.group()}" at {match.start()}: {cause}'
         ) from cause
     if verb in "sq":
         if digits is not None:
@@ -95,19 +95,19 @@ def _verb(verb: str, value: Any, flags: str, digits: int | None, found: re.Match
     if verb in "dboxX":
         if not value.is_finite() or value != value.to_integral_value():
             raise FunctionError(
-                f'unsupported value for "{found.group()}" at {found.start()}: an integer is required'
+                f'unsupported value for "{match.group()}" at {match.start()}: an integer is required'
             )
         prefix = f"0{verb}" if "#" in flags and verb in "bxX" else ""
-        # Through Decimal for base 10, where Python limits the digits of an int.
-        shown = to_text(value.copy_abs()) if verb == "d" else format(abs(int(value)), verb)
-        return ("-" if value < 0 else sign) + prefix + shown.zfill(digits or 0)
+        # Use Decimal for base 10, where Python limits the digits of an int.
+        formatted = to_text(value.copy_abs()) if verb == "d" else format(abs(int(value)), verb)
+        return ("-" if value < 0 else sign) + prefix + formatted.zfill(digits or 0)
     if verb in "eEfFgG":
         return sign_of(value, sign) + _real(verb, value, digits)
-    raise FunctionError(f'unsupported format verb "{verb}" at {found.start()}')
+    raise FunctionError(f'unsupported format verb "{verb}" at {match.start()}')
 
 
 def sign_of(value: Decimal, sign: str) -> str:
-    """The mark that a flag puts before a positive number."""
+    """Return the sign that a flag puts before a positive number."""
     return sign if value >= 0 else ""
 
 
@@ -123,22 +123,22 @@ def _real(verb: str, value: Decimal, digits: int | None) -> str:
 
 
 def _shortest(value: Decimal) -> str:
-    """Go's %g of a big number: all its digits, with an exponent below 1e-4 and from 1e6 on."""
+    """Format a big number like Go's %g: all digits, with an exponent if it is below 1e-4 or at least 1e6."""
     if not value.is_finite() or value == 0 or -4 <= value.adjusted() < 6:
         return to_text(value)
     return f"{to_text(value.scaleb(-value.adjusted(), NUMBERS))}e{value.adjusted():+03d}"
 
 
-def _padded(shown: str, flags: str, width: int, *, numeric: bool) -> str:
-    missing = width - len(graphemes(shown))
+def _padded(formatted: str, flags: str, width: int, *, numeric: bool) -> str:
+    missing = width - len(graphemes(formatted))
     if missing <= 0:
-        return shown
+        return formatted
     if "-" in flags:
-        return shown + " " * missing
+        return formatted + " " * missing
     if "0" in flags and numeric:
-        signed = shown[:1] in ("-", "+", " ")
-        return shown[:signed] + "0" * missing + shown[signed:]
-    return ("0" if "0" in flags else " ") * missing + shown
+        signed = formatted[:1] in ("-", "+", " ")
+        return formatted[:signed] + "0" * missing + formatted[signed:]
+    return ("0" if "0" in flags else " ") * missing + formatted
 
 
 def _format_list(pattern: str, *values: Any, limit: int) -> ListOf:
@@ -156,8 +156,8 @@ def _format_list(pattern: str, *values: Any, limit: int) -> ListOf:
             length, first = len(value), position
     out: list[str] = []
     for at in range(length if length >= 0 else 1):
-        given = [value[at] if isinstance(value, tuple) else value for value in values]
-        out.append(_format(pattern, *given, limit=limit))
+        arguments = [value[at] if isinstance(value, tuple) else value for value in values]
+        out.append(_format(pattern, *arguments, limit=limit))
         limit -= len(out[-1])
     return ListOf(out)
 

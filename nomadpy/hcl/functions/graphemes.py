@@ -8,12 +8,12 @@ _JOINER = "\u200d"
 
 
 def graphemes(text: str) -> list[str]:
-    """Return the characters of a text as a reader sees them."""
+    """Split text into grapheme clusters."""
     if text.isascii() and "\r" not in text:
         return list(text)
     out: list[str] = []
     flags = 0
-    """How many letters of a flag stand directly before."""
+    """The number of immediately preceding regional indicators, which pair up into flags."""
     for char in text:
         is_flag = "\U0001f1e6" <= char <= "\U0001f1ff"
         before = out[-1][-1] if out else ""

@@ -52,10 +52,11 @@ def _pure() -> dict[str, Function]:
     modules = (collections, dates, encoding, formatting, networks, numbers, text, yaml_text)
     known = {function.name: function for module in modules for function in module.FUNCTIONS}
     known |= {
-        name: Function(name, _refused, rest=Parameter("path", ANY)) for name in FILE_FUNCTIONS
+        name: Function(name, _reject_file_access, rest=Parameter("path", ANY))
+        for name in FILE_FUNCTIONS
     }
     return known
 
 
-def _refused(*_values: object) -> str:
+def _reject_file_access(*_values: object) -> str:
     raise FunctionError("filesystem function disabled")

@@ -38,16 +38,20 @@ def _host(prefix: str, number_: Decimal) -> str:
 
 
 def _subnet(prefix: str, new_bits: Decimal, number_: Decimal) -> str:
-    network, more, wanted = _network(prefix), whole(new_bits, "newbits"), whole(number_, "netnum")
-    if more < 0 or network.prefixlen + more > network.max_prefixlen:
+    network, extra_bits, wanted = (
+        _network(prefix),
+        whole(new_bits, "newbits"),
+        whole(number_, "netnum"),
+    )
+    if extra_bits < 0 or network.prefixlen + extra_bits > network.max_prefixlen:
         raise FunctionError(
-            f"insufficient address space to extend prefix of {network.prefixlen} by {more}"
+            f"insufficient address space to extend prefix of {network.prefixlen} by {extra_bits}"
         )
-    if not 0 <= wanted < 1 << more:
+    if not 0 <= wanted < 1 << extra_bits:
         raise FunctionError(
-            f"prefix extension of {more} does not accommodate a subnet numbered {wanted}"
+            f"prefix extension of {extra_bits} does not accommodate a subnet numbered {wanted}"
         )
-    length = network.prefixlen + more
+    length = network.prefixlen + extra_bits
     start = int(network.network_address) + (wanted << (network.max_prefixlen - length))
     return str(type(network)((start, length)))
 
@@ -56,11 +60,11 @@ def _subnets(prefix: str, *new_bits: Decimal) -> ListOf:
     network = _network(prefix)
     at, end = int(network.network_address), int(network.broadcast_address) + 1
     out: list[str] = []
-    for position, one in enumerate(new_bits, 1):
-        more = whole(one, "newbits")
-        length = network.prefixlen + more
-        if more < 1 or length > network.max_prefixlen:
-            raise _no_room(
+    for position, argument in enumerate(new_bits, 1):
+        extra_bits = whole(argument, "newbits")
+        length = network.prefixlen + extra_bits
+        if extra_bits < 1 or length > network.max_prefixlen:
+            raise _address_space_error(
                 "must extend the prefix by at least one bit without exceeding the address length",
                 position,
             )
@@ -68,7 +72,7 @@ def _subnets(prefix: str, *new_bits: Decimal) -> ListOf:
         at = -(-at // size) * size
         if at + size > end:
             after = out[-1] if out else prefix
-            raise _no_room(
+            raise _address_space_error(
                 f"not enough remaining address space for a subnet with a prefix of {length} bits after {after}",
                 position,
             )
@@ -77,8 +81,8 @@ def _subnets(prefix: str, *new_bits: Decimal) -> ListOf:
     return ListOf(out)
 
 
-def _no_room(why: str, position: int) -> ArgumentError:
-    return ArgumentError(f'Invalid value for "newbits" parameter: {why}.', position)
+def _address_space_error(reason: str, position: int) -> ArgumentError:
+    return ArgumentError(f'Invalid value for "newbits" parameter: {reason}.', position)
 
 
 FUNCTIONS = [

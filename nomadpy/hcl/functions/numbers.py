@@ -64,8 +64,8 @@ def _extreme(name: str) -> Function:
     return Function(name, run, rest=number("numbers"))
 
 
-def _rounded(how: str) -> Any:
-    return lambda value: value.to_integral_value(how) if value.is_finite() else value
+def _rounded(rounding: str) -> Any:
+    return lambda value: value.to_integral_value(rounding) if value.is_finite() else value
 
 
 _NUM = (number("num"),)

@@ -10,14 +10,14 @@ from nomadpy.hcl.functions.signature import Function, FunctionError, number, tex
 
 _COST = 10
 _MAX_COST = 12
-"""Each step doubles the time; this one takes a quarter of a second."""
+"""Each increment doubles the time. This cost takes a quarter of a second."""
 _STEPS = 20_000
 _PLAIN = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 _OWN = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
 
 def bcrypt(random_bytes: Callable[[int], bytes]) -> Function:
-    """Return the function; random_bytes makes its salts."""
+    """Return the function. `random_bytes` generates its salts."""
 
     def run(password: str, *costs: Decimal) -> str:
         import bcrypt as library

@@ -57,10 +57,10 @@ class Function(NamedTuple):
     rest: Parameter | None = None
     bounded: bool = False
     steps: int = 0
-    """Return the cost of a call, excluding the size of its arguments (nomadpy/hcl/budget.py)."""
+    """The cost of a call, excluding the size of its arguments (nomadpy/hcl/budget.py)."""
 
     def call(self, values: Sequence[Any], limit: int) -> Any:
-        """The result. Raises ArgumentError, FunctionError or ConversionError."""
+        """Call the function. Raises ArgumentError, FunctionError or ConversionError."""
         wanted = len(self.parameters)
         if len(values) < wanted:
             missing = self.parameters[len(values)].name
@@ -75,15 +75,15 @@ class Function(NamedTuple):
                 wanted,
                 "Too many function arguments",
             )
-        given = [
+        arguments = [
             _argument(value, self.parameters[at] if at < wanted else self.rest, at)
             for at, value in enumerate(values)
         ]
-        return self.run(*given, limit=limit) if self.bounded else self.run(*given)
+        return self.run(*arguments, limit=limit) if self.bounded else self.run(*arguments)
 
 
 def _argument(value: Any, parameter: Parameter | None, at: int) -> Any:
-    assert parameter is not None  # the caller counted
+    assert parameter is not None  # the caller checked the count
     if value is None:
         if parameter.nullable:
             return None
@@ -101,22 +101,22 @@ def _argument(value: Any, parameter: Parameter | None, at: int) -> Any:
 
 
 def text(name: str) -> Parameter:
-    """A parameter of text."""
+    """Return a string parameter."""
     return Parameter(name, STRING)
 
 
 def number(name: str) -> Parameter:
-    """A parameter that is a number."""
+    """Return a number parameter."""
     return Parameter(name, NUMBER)
 
 
 def flag(name: str) -> Parameter:
-    """A parameter that is true or false."""
+    """Return a Boolean parameter."""
     return Parameter(name, BOOL)
 
 
 def whole(value: Any, what: str = "number") -> int:
-    """A number without a fraction. Raises FunctionError."""
+    """Convert a number to an integer. Raises FunctionError if it has a fractional part."""
     if value != value.to_integral_value() or abs(value) > 1 << 63:
         raise FunctionError(f"{what} must be a whole number")
     return int(value)

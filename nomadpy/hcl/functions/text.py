@@ -21,7 +21,7 @@ from nomadpy.hcl.values import ListOf
 _TOO_LONG = "the result is too long"
 
 
-def _bounded(length: int, limit: int) -> None:
+def _check_length(length: int, limit: int) -> None:
     if length > limit:
         raise FunctionError(_TOO_LONG)
 
@@ -48,17 +48,17 @@ def _indent(spaces: Decimal, value: str, *, limit: int) -> str:
     width = whole(spaces, "spaces")
     if width < 0:
         raise FunctionError("the number of spaces must not be negative")
-    _bounded(len(value) + width * value.count("\n"), limit)
+    _check_length(len(value) + width * value.count("\n"), limit)
     return value.replace("\n", "\n" + " " * width)
 
 
 def _join(separator: str, *lists: tuple[str, ...], limit: int) -> str:
-    items = [item for one in lists for item in one]
+    items = [item for sequence in lists for item in sequence]
     if not lists:
         raise FunctionError("at least one list is required")
     if None in items:
         raise FunctionError("cannot join a list that contains a null value")
-    _bounded(len(separator) * len(items) + sum(map(len, items)), limit)
+    _check_length(len(separator) * len(items) + sum(map(len, items)), limit)
     return separator.join(items)
 
 
@@ -69,7 +69,7 @@ def _split(separator: str, value: str) -> ListOf:
 
 
 def _replace(value: str, old: str, new: str, *, limit: int) -> str:
-    _bounded(len(value) + value.count(old) * len(new), limit)
+    _check_length(len(value) + value.count(old) * len(new), limit)
     return value.replace(old, new)
 
 
@@ -83,7 +83,7 @@ def _regex_replace(value: str, pattern: str, new: str, *, limit: int) -> str:
     pieces, length = [], 0
     for piece in regexp.replaced(compiled, value, new):
         length += len(piece)
-        _bounded(length, limit)
+        _check_length(length, limit)
         pieces.append(piece)
     return "".join(pieces)
 

@@ -42,7 +42,6 @@ class _Reader:
         self._left = limit
 
     def value(self, node: Any, depth: int) -> Any:
-        """The value of a node."""
         self._left -= 1
         if self._left < 0 or depth < 0:
             raise FunctionError("the input is too large or nested too deeply")
@@ -76,17 +75,19 @@ def _scalar(node: Any) -> Any:
 
 
 def _is_marked(node: Any, word: str) -> bool:
-    """Whether `!!str` stands before a value that would be something else."""
+    """Whether an explicit `!!str` tag overrides the value's implicit type."""
     return bool(node.end_mark.index - node.start_mark.index > len(word))
 
 
 def _encode(value: Any) -> str:
-    shown = _shown(value, 0)
+    rendered = _render(value, 0)
     # A document that is one unquoted scalar gets an end marker.
-    return shown.removeprefix("\n") + ("\n" if isinstance(value, str | tuple | dict) else "\n...\n")
+    return rendered.removeprefix("\n") + (
+        "\n" if isinstance(value, str | tuple | dict) else "\n...\n"
+    )
 
 
-def _shown(value: Any, indent: int) -> str:
+def _render(value: Any, indent: int) -> str:
     """The text after a key or dash; blocks begin with a line break."""
     pad = "  " * indent
     if isinstance(value, str) and "\n" in value.rstrip("\n") and not value.startswith((" ", "\n")):
@@ -96,20 +97,20 @@ def _shown(value: Any, indent: int) -> str:
         return mark + "".join(f"\n{inner}{line}" if line else "\n" for line in lines)
     if isinstance(value, dict) and value:
         return "".join(
-            f"\n{pad}{json_text(key, escape_html=False)}:{_spaced(_shown(value[key], _below(value[key], indent)))}"
+            f"\n{pad}{json_text(key, escape_html=False)}:{_spaced(_render(value[key], _child_indent(value[key], indent)))}"
             for key in sorted(value)
         )
     if isinstance(value, tuple) and value:
-        return "".join(f"\n{pad}- {_shown(item, indent + 1).lstrip()}" for item in value)
+        return "".join(f"\n{pad}- {_render(item, indent + 1).lstrip()}" for item in value)
     return json_text(value, escape_html=False)
 
 
-def _below(value: Any, indent: int) -> int:
+def _child_indent(value: Any, indent: int) -> int:
     return indent if isinstance(value, tuple) else indent + 1
 
 
-def _spaced(shown: str) -> str:
-    return shown if shown.startswith("\n") else f" {shown}"
+def _spaced(rendered: str) -> str:
+    return rendered if rendered.startswith("\n") else f" {rendered}"
 
 
 FUNCTIONS = [

@@ -22,16 +22,16 @@ class AppendFile(Protocol):
         ...
 
     def sync(self) -> None:
-        """Make the contents durable. After an error nothing is known of them: do not retry, stop."""
+        """Make the contents durable. After an error their state is unknown, so stop instead of retrying."""
         ...
 
     def close(self) -> None:
-        """Give the handle back; makes nothing durable."""
+        """Close the file without syncing it."""
         ...
 
 
 class NoteFile(Protocol):
-    """A small file that is overwritten in place. Its contents become durable at some time, or never."""
+    """A small file that is overwritten in place, with no durability guarantee."""
 
     def write(self, data: bytes) -> None:
         """Overwrite the beginning of the file."""
@@ -46,35 +46,35 @@ class Files(Protocol):
     """A file system."""
 
     def make_directory(self, path: str) -> None:
-        """Create the directory and its parents, durably; fine when it exists."""
+        """Durably create the directory and its parents, unless it exists."""
         ...
 
     def list(self, directory: str) -> list[str]:
-        """Sorted names; empty when there is no such directory."""
+        """Return the sorted filenames, or an empty list if the directory does not exist."""
         ...
 
     def size(self, path: str) -> int:
-        """Bytes in the file; FileNotFoundError."""
+        """Return the size in bytes. Raises FileNotFoundError."""
         ...
 
     def read(self, path: str, offset: int = 0, limit: int = -1) -> bytes:
-        """Up to `limit` bytes (all when negative) from `offset`; FileNotFoundError."""
+        """Read up to `limit` bytes from `offset`, or all if it is negative. Raises FileNotFoundError."""
         ...
 
     def append(self, path: str) -> AppendFile:
-        """Open for appending, created when missing."""
+        """Open a file for appending, and create it if it is missing."""
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Give a file another name, atomically replacing `target`."""
+        """Rename a file, atomically replacing `target`."""
         ...
 
     def remove(self, path: str) -> None:
-        """Remove a name; fine when there is none."""
+        """Remove a file if it exists."""
         ...
 
     def truncate(self, path: str, size: int) -> None:
-        """Cut the file, durably."""
+        """Truncate the file durably."""
         ...
 
     def write_again(self, path: str, offset: int, data: bytes) -> None:
@@ -110,7 +110,7 @@ class RealFiles:
     """The real file system. New files are readable only by their owner."""
 
     def make_directory(self, path: str) -> None:
-        """Create the directory and its parents, durably; fine when it exists."""
+        """Durably create the directory and its parents, unless it exists."""
         path = os.path.abspath(path)
         if os.path.isdir(path):
             return
@@ -118,44 +118,43 @@ class RealFiles:
         if not os.path.exists(above):
             self.make_directory(above)
         os.mkdir(path, mode=0o700)
-        # Each name is in the directory above it, and a name that is lost takes everything below with it.
+        # Sync each parent, because losing a directory entry loses everything under it.
         self.sync_directory(above)
 
     def list(self, directory: str) -> list[str]:
-        """Sorted names; empty when there is no such directory."""
+        """Return the sorted filenames, or an empty list if the directory does not exist."""
         try:
             return sorted(os.listdir(directory))
         except FileNotFoundError:
             return []
 
     def size(self, path: str) -> int:
-        """Bytes in the file."""
+        """Return the size in bytes."""
         return os.stat(path).st_size
 
     def read(self, path: str, offset: int = 0, limit: int = -1) -> bytes:
-        """Up to `limit` bytes from `offset`."""
+        """Read up to `limit` bytes from `offset`."""
         with open(path, "rb") as file:
             if offset:
                 file.seek(offset)
             return file.read(limit)
 
     def append(self, path: str) -> AppendFile:
-        """Open for appending, created when missing."""
+        """Open a file for appending, and create it if it is missing."""
         return _RealAppendFile(path)
 
     def rename(self, source: str, target: str) -> None:
-        """Give a file another name."""
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
-        """Remove a name; fine when there is none."""
+        """Remove a file if it exists."""
         try:
             os.unlink(path)
         except FileNotFoundError:
             return
 
     def truncate(self, path: str, size: int) -> None:
-        """Cut the file, durably."""
+        """Truncate the file durably."""
         descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             os.ftruncate(descriptor, size)

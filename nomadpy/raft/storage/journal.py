@@ -39,7 +39,7 @@ LogEntry = tuple[bytes, int, int]
 """(command, index, term): the shape PySyncObj works with."""
 
 SENTINEL = b"\x01"
-"""The command of an entry that only marks where the log begins: a no-op of the core."""
+"""The no-op command of an entry that only marks the start of the log."""
 
 _MAGIC = b"NRB1"
 _SEGMENT = struct.Struct("<4sIQ")
@@ -70,7 +70,7 @@ class Journal:
     def __init__(
         self, files: Files, directory: str, *, segment_bytes: int = 64 << 20, fsync: bool = True
     ) -> None:
-        """Read what is there. Raises CorruptionError when it is damaged by more than a torn end."""
+        """Load the journal. Raises CorruptionError for any damage other than a torn final write."""
         self.entries: list[LogEntry] = []
         self.term = 0
         self.vote: str | None = None
@@ -90,16 +90,16 @@ class Journal:
         self._note: NoteFile | None = None
         files.make_directory(directory)
         self._last_batch: tuple[str, int, bytes] | None = None
-        found = self._load_hard_state()
+        has_hard_state = self._load_hard_state()
         self._durable = self._load_synced()
         self._load_segments()
-        if not found and self.entries and self.entries[-1][2] > 0:
+        if not has_hard_state and self.entries and self.entries[-1][2] > 0:
             raise CorruptionError(
                 f"{self._hard_state_path}: missing, though the log has entries of term {self.entries[-1][2]}; "
                 f"without its vote this server could vote twice. {_ADVICE}"
             )
         if self._fsync:
-            self._make_certain(hard_state=found)
+            self._rewrite_latest(hard_state=has_hard_state)
 
     # ---- the log in memory
 
@@ -119,19 +119,19 @@ class Journal:
         return self.entries[-1][2] if self.entries else 0
 
     def term_at(self, index: int) -> int | None:
-        """Term of the entry at `index`; None when the log does not hold it."""
+        """Return the term of the entry at `index`, or None if it is not in the log."""
         offset = index - self.first_index
         if 0 <= offset < len(self.entries):
             return self.entries[offset][2]
         return None
 
     def slice(self, first: int, last: int) -> list[LogEntry]:
-        """Entries first..last inclusive, as far as the log holds them."""
+        """Return the available entries from `first` to `last`, inclusive."""
         base = self.first_index
         return self.entries[max(0, first - base) : max(0, last + 1 - base)]
 
     def trailing(self, index: int, entries: int, size: int) -> int:
-        """Where a tail of the log begins that ends at `index`: at most so many entries and bytes of commands."""
+        """Return the first index of the tail that ends at `index`, with at most `entries` entries and `size` command bytes."""
         first = index
         while first > self.first_index and index - first < entries:
             size -= len(self.entries[first - self.first_index][0])
@@ -151,7 +151,7 @@ class Journal:
         self._record(_ENTRY, index, term, command)
 
     def truncate_from(self, index: int) -> None:
-        """Drop the entries at and after `index`: a leader of a newer term has others there."""
+        """Drop the entries from `index` on, because they conflict with a newer leader's log."""
         offset = index - self.first_index
         if offset <= 0:
             raise SafetyError(
@@ -163,7 +163,7 @@ class Journal:
             self._record(_TRUNCATE, index, 0)
 
     def reset(self, index: int, term: int) -> None:
-        """Forget everything: a snapshot that ends at (index, term) takes its place."""
+        """Replace the log with a snapshot that ends at (index, term)."""
         self.entries = [(SENTINEL, index, term)]
         self.command_bytes = len(SENTINEL)
         self._record(_RESET, index, term)
@@ -181,7 +181,7 @@ class Journal:
     # ---- the hard state
 
     def set_hard_state(self, term: int, vote: str | None) -> None:
-        """Record the term and this server's vote in it. Raises SafetyError on a step back."""
+        """Record the term and this server's vote in it. Raises SafetyError if either would be rolled back."""
         if term < self.term:
             raise SafetyError(f"term would fall from {self.term} to {term}")
         if term == self.term and self.vote is not None and vote != self.vote:
@@ -194,13 +194,13 @@ class Journal:
 
     @property
     def dirty(self) -> bool:
-        """Whether something waits for `sync`."""
+        """Whether there are unsynced changes."""
         return bool(self._pending or self._hard_state_dirty or self._dropped)
 
     def sync(self) -> None:
         """Make everything durable. Raises OSError; what is on disk is then unknown and the server must stop."""
         if self._hard_state_dirty:
-            # Before the log: a log with entries of a term that the hard state does not know could vote again in it.
+            # Write this before the log, or a restarted server could vote again in a term that it has entries from.
             self._write_hard_state()
         if self._pending:
             payload = b"".join(self._pending)
@@ -229,11 +229,14 @@ class Journal:
     def _note_synced(self) -> None:
         if self._note is None:
             self._note = self._files.open_note(self._synced_path)
-        self._note.write(self._how_far())
+        self._note.write(self._synced_marker())
 
-    def _make_certain(self, *, hard_state: bool) -> None:
-        """A process that died between write and sync, or of a failed sync, leaves in the page cache what may not be
-        on the disk; and after a failed sync the kernel takes the pages for clean. So write the newest again."""
+    def _rewrite_latest(self, *, hard_state: bool) -> None:
+        """Rewrite the latest data, which may exist only in the page cache.
+
+        That happens if the process died before a sync, or if a sync failed, after which the kernel marks the pages
+        clean.
+        """
         if self._last_batch is not None:
             self._files.write_again(*self._last_batch)
             self._last_batch = None
@@ -241,11 +244,11 @@ class Journal:
             self._write_hard_state()
         if self._file is not None:
             self._note_synced()
-            self._files.write_again(self._synced_path, 0, self._how_far())
+            self._files.write_again(self._synced_path, 0, self._synced_marker())
         self._files.sync_directory(self._directory)
 
-    def _how_far(self) -> bytes:
-        """The note that all of the newest segment is durable."""
+    def _synced_marker(self) -> bytes:
+        """Encode the marker that records the entire newest segment as durable."""
         assert self._file is not None
         body = struct.pack("<QQ", _number_of(self._segments[-1][1]), self._file.size)
         return _SYNCED_MAGIC + struct.pack("<I", _crc(body)) + body
@@ -300,7 +303,7 @@ class Journal:
         return True
 
     def _load_synced(self) -> tuple[int, int]:
-        """(segment, bytes of it) known to have been durable; (0, 0) when nothing is known."""
+        """Return the (segment, byte count) known to have been durable, or (0, 0) if unknown."""
         try:
             data = self._files.read(self._synced_path)
         except FileNotFoundError:
@@ -309,7 +312,7 @@ class Journal:
             return 0, 0
         magic, checksum, segment, size = _SYNCED.unpack(data)
         if magic != _SYNCED_MAGIC or _crc(data[8:]) != checksum:
-            # A note that was cut short or damaged says nothing; the log still has its own checksums.
+            # Ignore a truncated or corrupt marker. The log still has its own checksums.
             return 0, 0
         return segment, size
 
@@ -348,13 +351,13 @@ class Journal:
                 break
             lowest = self._replay(path, data, good + _BATCH.size, end)
             if good == _SEGMENT.size:
-                # The header has no checksum; so it is not believed where the first batch knows better.
+                # The header has no checksum, so it is not trusted over the first batch.
                 first_index = lowest
             self._last_batch = (path, good, data[good:end])
             good = end
         self._check_durable(path, data, good)
         if good <= _SEGMENT.size:
-            # At most a header: its first batch never was durable, and the next one may begin at another index.
+            # Only a header remains. The first batch was never durable, and the next may start at a different index.
             self._cut_torn_end(path, data, good, keep=0, is_last=is_last)
             return
         if good < len(data):
@@ -365,9 +368,9 @@ class Journal:
         segment, size = self._durable
         if _number_of(path) != segment or good >= size:
             return
-        what = "damaged" if good < len(data) else "cut off"
+        problem = "damaged" if good < len(data) else "cut off"
         raise CorruptionError(
-            f"{path}: {what} at byte {good}, although it had been synced up to byte {size}. {_ADVICE}"
+            f"{path}: {problem} at byte {good}, although it had been synced up to byte {size}. {_ADVICE}"
         )
 
     def _cut_torn_end(self, path: str, data: bytes, good: int, *, keep: int, is_last: bool) -> None:
@@ -419,7 +422,7 @@ class Journal:
 
 
 def _batch_end(data: bytes, position: int) -> int | None:
-    """Where the valid batch at `position` ends; None when there is none."""
+    """Return the end offset of the batch at `position`, or None if it is invalid."""
     if position + _BATCH.size > len(data):
         return None
     magic, length, checksum = _BATCH.unpack_from(data, position)

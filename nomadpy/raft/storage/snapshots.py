@@ -58,7 +58,7 @@ class SnapshotStore:
         return self.headers[-1] if self.headers else None
 
     def load(self) -> list[str]:
-        """At start: read and check every snapshot; return what is wrong with those that are of no use."""
+        """Verify every snapshot at startup, and return an error message for each unusable one."""
         damaged: list[str] = []
         for name in self._names():
             path = os.path.join(self._directory, name)
@@ -69,7 +69,7 @@ class SnapshotStore:
                 self._useless.append(path)
         self.headers.sort(key=lambda header: header.index)
         if self._fsync:
-            # A process that died between rename and sync leaves a name that a power cut would take back.
+            # If the process died between rename and sync, a power loss could still undo the rename.
             self._files.sync_directory(self._directory)
         return damaged
 
@@ -81,34 +81,33 @@ class SnapshotStore:
                 yield payload
 
     def path(self, header: SnapshotHeader) -> str:
-        """Where the snapshot lies."""
         return os.path.join(self._directory, f"snapshot-{header.index:020d}-{header.term}.snap")
 
     def size(self, header: SnapshotHeader) -> int:
-        """Bytes of its file; 0 when that is no longer there."""
+        """Return the file size in bytes, or 0 if the file has been deleted."""
         try:
             return self._files.size(self.path(header))
         except FileNotFoundError:
             return 0
 
     def read(self, header: SnapshotHeader, offset: int, limit: int) -> bytes | None:
-        """A piece of the file for a follower; None when the snapshot is no longer there."""
+        """Read a chunk for a follower. Returns None if the snapshot has been deleted."""
         try:
             return self._files.read(self.path(header), offset, limit)
         except FileNotFoundError:
             return None
 
-    # ---- written here (in a thread)
+    # ---- local snapshots (written in a thread)
 
     def write(self, header: SnapshotHeader, produce: Callable[[], Iterator[bytes]]) -> None:
-        """Write, check nothing, make durable, give it its name. Raises OSError or what `produce` raises."""
+        """Write, sync and rename a snapshot, without verifying it. Raises OSError or any error from `produce`."""
         staged = os.path.join(self._directory, f"local-{header.index}{_PARTIAL}")
         self._files.remove(staged)
         try:
             self._write_staged(staged, header, produce)
-            self._name(staged, header)
+            self._publish(staged, header)
         except BaseException:
-            # The next attempt has another index; on a full disk this one's room is what it needs.
+            # The next attempt uses a different filename, and needs this space if the disk is full.
             self._files.remove(staged)
             raise
 
@@ -130,7 +129,7 @@ class SnapshotStore:
             file.close()
 
     def adopt(self, header: SnapshotHeader) -> None:
-        """On the loop: count a snapshot that `write` or `install` has named, and drop the oldest beyond two."""
+        """Register a snapshot from `write` or `install`, keeping only the newest two. Runs on the event loop."""
         self.headers = sorted(
             {h.index: h for h in [*self.headers, header]}.values(), key=lambda h: h.index
         )
@@ -145,13 +144,13 @@ class SnapshotStore:
     # ---- received from a leader
 
     def receiver(self, index: int, term: int) -> Receiver:
-        """Stage a snapshot that arrives in pieces."""
+        """Stage a snapshot that arrives in chunks."""
         return Receiver(self._files, self._staged(index), index, term, fsync=self._fsync)
 
     def sync(self, receiver: Receiver) -> None:
-        """In a thread: write what has arrived; when that is all, check the whole file and set `receiver.header`.
+        """Write the received chunks. After the last one, verify the file and set `receiver.header`. Runs in a thread.
 
-        Raises CorruptionError when the file is not what was announced; then it must be discarded.
+        Raises CorruptionError if the file is not the announced snapshot, in which case it must be discarded.
         """
         receiver.sync()
         if not receiver.durable:
@@ -166,10 +165,10 @@ class SnapshotStore:
         receiver.header = header
 
     def install(self, header: SnapshotHeader) -> None:
-        """In a thread: give the checked, staged file its name, durably."""
-        self._name(self._staged(header.index), header)
+        """Durably rename the verified, staged file. Runs in a thread."""
+        self._publish(self._staged(header.index), header)
 
-    # ---- inside
+    # ---- internals
 
     def _names(self) -> list[str]:
         names = self._files.list(self._directory)
@@ -178,7 +177,7 @@ class SnapshotStore:
     def _staged(self, index: int) -> str:
         return os.path.join(self._directory, f"received-{index}{_PARTIAL}")
 
-    def _name(self, staged: str, header: SnapshotHeader) -> None:
+    def _publish(self, staged: str, header: SnapshotHeader) -> None:
         self._files.rename(staged, self.path(header))
         if self._fsync:
             self._files.sync_directory(self._directory)
@@ -198,7 +197,7 @@ class SnapshotStore:
         return header
 
     def _frames(self, path: str) -> Iterator[tuple[int, bytes]]:
-        """All frames up to and without the end; CorruptionError unless the whole file is as it was written."""
+        """Yield all frames except the end frame. Raises CorruptionError if any part of the file is damaged."""
         reader = _Reader(self._files, path)
         if reader.take(len(_PREAMBLE)) != _PREAMBLE:
             raise CorruptionError(f"{path}: not a snapshot of a known format")
@@ -246,7 +245,7 @@ class Receiver:
         return bool(self._pending) or (self.complete and not self.durable)
 
     def take(self, offset: int, data: bytes, *, last: bool) -> bool:
-        """Accept a piece when it is the next one; `expected` says which that is."""
+        """Accept a chunk if its offset matches `expected`."""
         if offset != self.expected or (self.complete and data):
             return False
         if not data:
@@ -257,7 +256,7 @@ class Receiver:
         return True
 
     def sync(self) -> None:
-        """In a thread: write what has arrived; after the last piece make it durable."""
+        """Write the received chunks, and sync after the last one. Runs in a thread."""
         if self._file is None:
             self._file = self._files.append(self._path)
         for data in self._pending:
@@ -270,13 +269,12 @@ class Receiver:
             self.durable = True
 
     def close(self) -> None:
-        """Give the file back."""
         if self._file is not None:
             self._file.close()
             self._file = None
 
     def discard(self) -> None:
-        """Another snapshot is wanted, or none."""
+        """Discard a staged snapshot that is no longer needed."""
         self.close()
         self._files.remove(self._path)
 

@@ -15,7 +15,7 @@ GET_POLICY = read("ACL.GetPolicy")
 UPSERT_POLICY = write("ACL.UpsertPolicies", acl_requests.PolicyWrite, "management")
 DELETE_POLICY = write("ACL.DeletePolicies", calls.Write, "management")
 
-# Possible once, by whoever comes first.
+# Only the first caller succeeds.
 BOOTSTRAP = write("ACL.Bootstrap", acl_requests.BootstrapWrite, authorize=open_to_all)
 LIST_TOKENS = read("ACL.ListTokens", "management")
 GET_TOKEN = read("ACL.GetToken")
@@ -23,7 +23,7 @@ SELF = read("ACL.WhoAmI")
 UPSERT_TOKEN = write("ACL.UpsertTokens", acl_requests.TokenWrite, "management")
 DELETE_TOKEN = write("ACL.DeleteTokens", calls.Write, "management")
 
-# For the caller's own token, and for whoever has the secret that came of it.
+# Authorized by the caller's own token, or by the one-time secret derived from it.
 UPSERT_ONE_TIME_TOKEN = write("ACL.UpsertOneTimeToken", calls.Write)
 EXCHANGE_ONE_TIME_TOKEN = write(
     "ACL.ExchangeOneTimeToken", acl_requests.OneTimeTokenExchange, authorize=open_to_all
@@ -35,5 +35,5 @@ GET_ROLE_BY_NAME = read("ACL.GetRoleByName")
 UPSERT_ROLE = write("ACL.UpsertRoles", acl_requests.RoleWrite, "management")
 DELETE_ROLE = write("ACL.DeleteRolesByID", calls.Write, "management")
 
-# For a node that is to join.
+# For a joining node.
 INTRODUCE = write("ACL.CreateClientIntroductionToken", calls.NodeIntroduction, "node:write")

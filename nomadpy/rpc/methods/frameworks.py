@@ -1,4 +1,4 @@
-"""Framework.* and Executor.*: two-level scheduling. Offers and streams exist on the leader only, so it answers reads too."""
+"""Framework.* and Executor.*: two-level scheduling. Offers and streams exist only on the leader, so it serves reads too."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LIST_ROLES = read("Framework.ListRoles", "operator:read", where="leader")
 UPSERT_ROLE = write("Framework.UpsertRole", own.RoleCall, "operator:write")
 DELETE_ROLE = write("Framework.DeleteRole", calls.Write, "operator:write")
 
-# The handlers demand the workload identity of an executor, with or without access control.
+# The handlers require an executor's workload identity, even if ACLs are disabled.
 EXECUTOR_STREAM = StreamMethod(name="Executor.Stream", request=calls.Read, where="any")
 EXECUTOR_UPDATE = write("Executor.Update", own.UpdateCall)
 EXECUTOR_MESSAGE = write("Executor.Message", own.MessageCall)

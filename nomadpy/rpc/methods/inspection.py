@@ -6,7 +6,7 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method, StreamMethod, on_node, stream_on_node
 
-# Reading suffices only where debugging is enabled; the node that is asked decides that.
+# Read access is enough only if debugging is enabled, which the target agent checks.
 HOST = Method(
     name="Agent.Host",
     request=calls.Inspect,

@@ -15,9 +15,9 @@ CREATE_TOKEN = write("Cluster.CreateJoinToken", joining.JoinTokenWrite, "managem
 DELETE_TOKEN = write("Cluster.DeleteJoinToken", calls.Write, "management")
 
 JOIN = write("Cluster.Join", joining.Join, authorize=open_to_all)
-"""The join token is all that its caller has."""
+"""The join token is the caller's only credential."""
 
-# The server that is asked answers, since it alone sees the certificate that is to be renewed.
+# Not forwarded, because only the receiving server sees the certificate to renew.
 RENEW = Method(
     name="Cluster.RenewCertificate",
     request=joining.Renewal,

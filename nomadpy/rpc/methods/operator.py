@@ -34,5 +34,5 @@ SNAPSHOT_RESTORE = StreamMethod(
 MONITOR = StreamMethod(
     name="Operator.Monitor", request=calls.MonitorRead, where="any", needs=("agent:read",)
 )
-"""The log of a server; the one that is asked sends the call on."""
+"""Streams a server's log. The receiving server forwards the call."""
 VAULT_IDENTITIES = read("Operator.VaultIdentities", "operator:read")

@@ -17,7 +17,7 @@ HELLO = Method(
     roles=_OTHER_REGIONS,
 )
 
-# The region that serves the call inside checks its token.
+# The target region checks the wrapped call's token.
 FORWARD = Method(
     name="Region.Forward",
     request=regions.Forwarded,
@@ -32,7 +32,7 @@ FORWARD_STREAM = StreamMethod(
     roles=AGENTS | _OTHER_REGIONS,
 )
 
-# With access control, its handler demands a management token as well.
+# If ACLs are enabled, the handler also requires a management token.
 SHARED = Method(
     name="Region.Shared",
     request=calls.Read,

@@ -1,4 +1,4 @@
-"""Status.*: how the answering server sees the cluster."""
+"""Status.*: the responding server's view of the cluster."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ class TrafficClass(enum.Enum):
     HANDSHAKES = 3
     """A step takes milliseconds. A handshake has up to three, and one may begin in each iteration (paced_socket.py)."""
     CLIENTS = 32
-    """Connections to the HTTP API. At least task_pacing.AT_ONCE: that many queries wake in one iteration and ask again."""
+    """HTTP API connections. At least task_pacing.AT_ONCE, because that many queries wake per iteration and are reissued."""
 
 
 class FairSelector(selectors.SelectSelector):

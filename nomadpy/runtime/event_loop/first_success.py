@@ -18,10 +18,11 @@ async def first_success(
     head_start_s: float,
     discard: Callable[[T], None],
 ) -> T | list[NomadError]:
-    """Return what the first successful attempt gives, or the errors of all of them, in their order.
+    """Return the first successful attempt's result, or all errors in order.
 
-    An attempt begins when the one before has failed, or `head_start_s` after it. The others are cancelled in the end; `discard`
-    gets what a second one has still given. An attempt raises NomadError; anything else ends all of them and is raised.
+    An attempt starts when the previous one fails, or `head_start_s` after it started. The remaining attempts are
+    canceled, and `discard` receives any extra results. Any exception other than NomadError cancels all attempts and is
+    raised.
     """
     results: list[T] = []
     errors: dict[int, NomadError] = {}

@@ -17,7 +17,7 @@ from nomadpy.runtime.clock import Clock
 
 TICK_S = 0.1
 TOLERATED_S = 0.05
-"""A tick is often a little late; that is no stall."""
+"""Ticks are often slightly late, which does not count as a stall."""
 
 
 class LoopClock:
@@ -33,7 +33,7 @@ class LoopClock:
         return self._clock.now_ns()
 
     def monotonic(self) -> float:
-        """Seconds from an arbitrary start, without stalls; never falls."""
+        """Seconds from an arbitrary start, excluding stalls. Never decreases."""
         now_s = self._clock.monotonic()
         return now_s - self._stalled_s - max(0.0, now_s - self._expected_s)
 

@@ -17,6 +17,6 @@ class ChangeNotifier:
         return self._event
 
     def beat(self) -> None:
-        """Something changed."""
+        """Wake all waiters."""
         self._event.set()
         self._event = asyncio.Event()

@@ -24,7 +24,7 @@ class PacedSocket(socket.socket):
     _paused_until_s = 0.0
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """Raises BlockingIOError also while it is too early for the next connection.
+        """Also raises BlockingIOError if it is too early for the next connection.
 
         The connection is in the HANDSHAKES traffic class until its owner reassigns it.
         """
@@ -39,7 +39,7 @@ class PacedSocket(socket.socket):
 
 
 def paced(listening: socket.socket) -> PacedSocket:
-    """Take over a socket, which is closed afterwards."""
-    taken = PacedSocket(fileno=listening.detach())
-    taken.setblocking(False)
-    return taken
+    """Take over a socket's descriptor. The original socket object becomes unusable."""
+    paced_socket = PacedSocket(fileno=listening.detach())
+    paced_socket.setblocking(False)
+    return paced_socket

@@ -24,7 +24,7 @@ class RelaySelector(selectors.EpollSelector):
     """An asyncio selector that also dispatches directly to its own handlers."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """now: seconds, as the loop's own clock."""
+        """now: returns the event loop's time, in seconds."""
         super().__init__()
         self._now = now
         self._epoll = select.epoll()
@@ -38,16 +38,16 @@ class RelaySelector(selectors.EpollSelector):
         self._epoll.register(fd, events)
 
     def change(self, fd: int, events: int) -> None:
-        """Wait for other events of a descriptor that has a handler."""
+        """Change the events that a registered descriptor waits for."""
         self._epoll.modify(fd, events)
 
     def drop(self, fd: int) -> None:
-        """Forget a descriptor, before it is closed. One without a handler is fine."""
+        """Unregister a descriptor, if it is registered. Call this before closing it."""
         if self._handlers.pop(fd, None) is not None:
             self._epoll.unregister(fd)
 
     def attend(self) -> None:
-        """Let asyncio run before anything else is waited for."""
+        """Let asyncio run before the next poll."""
         self._attend = True
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:

@@ -14,7 +14,7 @@ import socket
 import threading
 
 KEPT_S = 10.0
-"""An answer that comes after its caller has given up is still there for the next try."""
+"""How long a result is cached, so that a caller that timed out can use it on a retry."""
 MAX_UNDER_WAY = 64
 
 Addresses = list[tuple[int, tuple[str, int]]]
@@ -28,25 +28,25 @@ class Lookups:
         self._known: dict[tuple[str, int, bool], asyncio.Future[Addresses]] = {}
 
     def is_under_way(self, host: str, port: int) -> bool:
-        """Whether a lookup for dialing this name has not ended yet."""
-        found = self._known.get((host, port, False))
-        return found is not None and not found.done()
+        """Whether a lookup for dialing this name is in progress."""
+        lookup = self._known.get((host, port, False))
+        return lookup is not None and not lookup.done()
 
     async def find(self, host: str, port: int, *, passive: bool = False) -> Addresses:
-        """Return the addresses of a host. passive: to listen on, not to dial.
+        """Return a host's addresses. passive: for listening instead of dialing. The caller must set a timeout.
 
-        Raises OSError (socket.gaierror is one) when there are none, or no thread can be had; ValueError (UnicodeError is one) for
-        text that is no host name. It has no time limit: the caller sets one.
+        Raises OSError (including socket.gaierror) if there are no addresses or no thread is available, or ValueError
+        (including UnicodeError) for an invalid host name.
         """
         key = (host, port, passive)
-        found = self._known.get(key)
-        if found is None:
-            found = self._start(key)
-        # Shielded: others may wait for the same lookup, and nothing ends its thread anyway.
-        return list(await asyncio.shield(found))
+        lookup = self._known.get(key)
+        if lookup is None:
+            lookup = self._start(key)
+        # Shielded, because others may share the lookup, and its thread cannot be stopped anyway.
+        return list(await asyncio.shield(lookup))
 
     def _start(self, key: tuple[str, int, bool]) -> asyncio.Future[Addresses]:
-        if sum(not found.done() for found in self._known.values()) >= MAX_UNDER_WAY:
+        if sum(not lookup.done() for lookup in self._known.values()) >= MAX_UNDER_WAY:
             raise OSError(errno.EAGAIN, "too many host names are being looked up")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Addresses] = loop.create_future()
@@ -55,15 +55,15 @@ class Lookups:
             if isinstance(answer, Exception):
                 self._known.pop(key, None)
                 future.set_exception(answer)
-                future.exception()  # nobody may be left who waits for it
+                future.exception()  # there may be no waiters left
             else:
                 future.set_result(answer)
                 loop.call_later(KEPT_S, self._known.pop, key, None)
 
         def look_up() -> None:
-            answer = _answer(*key)
+            result = _resolve(*key)
             try:
-                loop.call_soon_threadsafe(finish, answer)
+                loop.call_soon_threadsafe(finish, result)
             except RuntimeError:
                 return  # the event loop has already closed
 
@@ -76,10 +76,10 @@ class Lookups:
         return future
 
 
-def _answer(host: str, port: int, passive: bool) -> Addresses | Exception:
+def _resolve(host: str, port: int, passive: bool) -> Addresses | Exception:
     flags = socket.AI_PASSIVE if passive else 0
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
+        records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
     except Exception as error:  # noqa: BLE001 - whatever it is, those who wait must hear of it
         return error
-    return [(int(row[0]), (str(row[4][0]), int(row[4][1]))) for row in found]
+    return [(int(row[0]), (str(row[4][0]), int(row[4][1]))) for row in records]

@@ -33,7 +33,7 @@ class Tasks:
         return task
 
     async def close(self) -> None:
-        """Cancel what runs and wait until all of it is over."""
+        """Cancel all tasks and wait for them to finish."""
         current = asyncio.current_task()
         waiting = [task for task in self._tasks if task is not current]
         for task in waiting:
@@ -57,14 +57,14 @@ class OneForEach:
         *,
         name: str,
     ) -> None:
-        """The tasks belong to `group`; an error of `work` ends it."""
+        """The tasks belong to `group`, which fails if `work` raises."""
         self._group = group
         self._work = work
         self._name = name
         self._under_way: dict[str, asyncio.Task[None]] = {}
 
     def start(self, addresses: Iterable[str]) -> None:
-        """Begin the work for each address whose last one is over."""
+        """Start the work for each address that has none in progress."""
         for address in addresses:
             if address in self._under_way:
                 continue

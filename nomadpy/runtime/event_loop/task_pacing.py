@@ -22,7 +22,7 @@ class Turns:
 
     def __init__(self) -> None:
         self._waiting: collections.deque[asyncio.Future[None]] = collections.deque()
-        self._given = 0
+        self._granted = 0
 
     async def take(self) -> None:
         """Wait for a turn. Returns immediately if there is no backlog."""
@@ -34,17 +34,17 @@ class Turns:
         """Complete a future when its turn comes. A canceled future does not use a turn."""
         if turn.done():
             return
-        if self._given >= AT_ONCE:
+        if self._granted >= AT_ONCE:
             self._waiting.append(turn)
             return
-        if not self._given:
+        if not self._granted:
             turn.get_loop().call_soon(self._next_iteration)
-        self._given += 1
+        self._granted += 1
         turn.set_result(None)
 
     def _next_iteration(self) -> None:
-        self._given = 0
-        while self._waiting and self._given < AT_ONCE:
+        self._granted = 0
+        while self._waiting and self._granted < AT_ONCE:
             self.grant(self._waiting.popleft())
 
 

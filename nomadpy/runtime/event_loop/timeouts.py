@@ -35,6 +35,6 @@ class _Timeout(asyncio.Timeout):  # type: ignore[misc]
 
 
 def repair_timeouts() -> None:
-    """For the whole process; does nothing on later versions."""
+    """Patch `asyncio.timeout` for the whole process. Does nothing on later Python versions."""
     if sys.version_info[:3] < (3, 11, 3):
         asyncio.timeouts.Timeout = _Timeout  # type: ignore[misc]

@@ -35,7 +35,7 @@ WAITED = "none: the loop was waiting for the GIL or a CPU"
 
 _SELECTING = ("/selectors.py", "/fair_selector.py")
 _IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTING)
-"""Where a thread's innermost function is while it waits for work."""
+"""The files that contain an idle thread's innermost frame."""
 
 
 class Watchdog:
@@ -50,7 +50,7 @@ class Watchdog:
         self._not_logged = 0
 
     def start(self) -> None:
-        """Begin to watch the running loop."""
+        """Start watching the running loop."""
         loop, thread_id = asyncio.get_running_loop(), threading.get_ident()
         self._thread = threading.Thread(
             target=self._watch, args=(loop, thread_id), name="watchdog", daemon=True
@@ -58,18 +58,18 @@ class Watchdog:
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread; it does not outlive the loop's next moment."""
+        """Signal the thread to exit."""
         self._ended.set()
 
     def _watch(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         try:
             while not self._ended.is_set():
-                self._ask(loop, thread_id)
+                self._ping(loop, thread_id)
         except RuntimeError:
             # The loop is closed.
             log.debug("watchdog stopped because the event loop closed")
 
-    def _ask(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
+    def _ping(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
         answered = threading.Event()
         answered_s = due_s = self._clock.monotonic() + ASK_EVERY_S
@@ -92,7 +92,7 @@ class Watchdog:
                 work = describe(frames.get(thread_id))
             if work in (UNKNOWN, WAITED):
                 work += beside(frames, thread_id)
-            # They hold whatever the stopped functions hold, up to a whole state.
+            # Frames keep their local variables alive, which can include a whole state.
             frames.clear()
             while not answered.wait(STALL_S):
                 if self._ended.is_set():
@@ -125,7 +125,7 @@ class Watchdog:
 
 
 def other_frames() -> dict[int, FrameType]:
-    """What each other thread is doing. The caller's own frame would hold the result, and so never be freed."""
+    """Return the other threads' frames. The caller's is excluded, because it would form a reference cycle with the result."""
     frames = sys._current_frames()
     del frames[threading.get_ident()]
     return frames
@@ -144,14 +144,14 @@ def beside(frames: Mapping[int, FrameType], known: int) -> str:
 
 
 def describe(frame: FrameType | None) -> str:
-    """The functions on a stack, the innermost first, as `file:line function`; asyncio's own are left out."""
+    """Format a stack as `file:line function` entries, innermost first, omitting asyncio's frames."""
     if frame is not None and frame.f_code.co_filename.endswith(_SELECTING):
         return WAITED
-    found: list[str] = []
-    while frame is not None and len(found) < FRAMES_SHOWN:
+    entries: list[str] = []
+    while frame is not None and len(entries) < FRAMES_SHOWN:
         code = frame.f_code
         if "/asyncio/" not in code.co_filename:
             file = "/".join(code.co_filename.split("/")[-2:])
-            found.append(f"{file}:{frame.f_lineno} {code.co_name}")
+            entries.append(f"{file}:{frame.f_lineno} {code.co_name}")
         frame = frame.f_back
-    return " < ".join(found) or UNKNOWN
+    return " < ".join(entries) or UNKNOWN

@@ -27,7 +27,7 @@ class CoreRequest(msgspec.Struct, frozen=True):
 
 
 def requests(tasks: Iterable[Task]) -> tuple[CoreRequest, ...]:
-    """Return what the tasks of a group ask for."""
+    """Return the core requests of a group's tasks."""
     return tuple(
         CoreRequest(
             task.name,
@@ -40,7 +40,7 @@ def requests(tasks: Iterable[Task]) -> tuple[CoreRequest, ...]:
 
 
 def numa_nodes(node: Node) -> dict[int, int]:
-    """Return the NUMA node of each core; empty when the node does not tell."""
+    """Return each core's NUMA node, or an empty dict if the node reports no topology."""
     resources = node.node_resources
     topology = resources.processors.topology if resources is not None else None
     return {core.id: core.node_id for core in (topology.cores if topology else None) or ()}
@@ -52,37 +52,36 @@ def assign(
     places: Mapping[int, int],
     pins: Mapping[str, int] | None = None,
 ) -> dict[str, list[int]] | None:
-    """Return the cores of each task, ascending, or None when not all can be met.
+    """Return each task's cores in ascending order, or None if the requests cannot all be met.
 
-    places: the NUMA node of each core; cores that are not named there belong to node 0. pins: the NUMA node that some tasks
-    must have.
+    places: each core's NUMA node, which defaults to 0. pins: the required NUMA node of some tasks.
     """
     left = sorted(free)
-    given: dict[str, list[int]] = {}
+    assigned: dict[str, list[int]] = {}
     pins = pins or {}
     # Tasks pinned to a NUMA node choose first, then those that need any single one, largest first. The rest take
     # what remains.
     order = sorted(
         asked,
-        key=lambda one: (
-            one.task not in pins,
-            one.affinity != REQUIRE,
-            one.affinity != PREFER,
-            -one.count,
+        key=lambda request: (
+            request.task not in pins,
+            request.affinity != REQUIRE,
+            request.affinity != PREFER,
+            -request.count,
         ),
     )
     for request in order:
         cores = _cores(request, left, places, pins.get(request.task))
         if cores is None:
             return None
-        taken = set(cores)
-        left = [core for core in left if core not in taken]
-        given[request.task] = cores
-    return {request.task: given[request.task] for request in asked}
+        reserved = set(cores)
+        left = [core for core in left if core not in reserved]
+        assigned[request.task] = cores
+    return {request.task: assigned[request.task] for request in asked}
 
 
 def count(taken: dict[int, int], cores: Iterable[int], by: int) -> None:
-    """Count how many hold each core: one more (by 1) or one less (-1)."""
+    """Add `by` (1 or -1) to each core's reference count."""
     for core in cores:
         left = taken.get(core, 0) + by
         if left:
@@ -92,15 +91,15 @@ def count(taken: dict[int, int], cores: Iterable[int], by: int) -> None:
 
 
 def _cores(
-    request: CoreRequest, left: list[int], places: Mapping[int, int], pin: int | None
+    request: CoreRequest, free: list[int], numa_node_of: Mapping[int, int], pin: int | None
 ) -> list[int] | None:
     if pin is not None:
-        there = [core for core in left if places.get(core, 0) == pin]
-        return there[: request.count] if len(there) >= request.count else None
+        pinned_cores = [core for core in free if numa_node_of.get(core, 0) == pin]
+        return pinned_cores[: request.count] if len(pinned_cores) >= request.count else None
     if request.affinity in (PREFER, REQUIRE):
         by_node: dict[int, list[int]] = {}
-        for core in left:
-            by_node.setdefault(places.get(core, 0), []).append(core)
+        for core in free:
+            by_node.setdefault(numa_node_of.get(core, 0), []).append(core)
         fitting = [
             (len(cores), node) for node, cores in by_node.items() if len(cores) >= request.count
         ]
@@ -108,4 +107,4 @@ def _cores(
             return by_node[min(fitting)[1]][: request.count]
         if request.affinity == REQUIRE:
             return None
-    return left[: request.count] if len(left) >= request.count else None
+    return free[: request.count] if len(free) >= request.count else None
