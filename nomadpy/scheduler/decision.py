@@ -38,7 +38,7 @@ class Decision(msgspec.Struct):
 
     @property
     def created(self) -> list[Evaluation]:
-        """The evaluations made by the pass: blocked and follow-up ones."""
+        """The blocked and follow-up evaluations that the pass created."""
         return self.evaluations[1:]
 
 
@@ -160,7 +160,7 @@ def failed(
     (`max-plan-attempts`) with no class eligibility, so that any capacity change unblocks it.
     """
     if follow_up_wait_ns:
-        again = msgspec.structs.replace(
+        retry = msgspec.structs.replace(
             follow_up(
                 evaluation,
                 trigger="failed-follow-up",
@@ -173,9 +173,9 @@ def failed(
             ),
             wait=follow_up_wait_ns,
         )
-        link = {"next_eval": again.id}
+        link = {"next_eval": retry.id}
     else:
-        again = msgspec.structs.replace(
+        retry = msgspec.structs.replace(
             blocked(
                 evaluation,
                 ClassEligibility({}, escaped=True),
@@ -187,7 +187,7 @@ def failed(
             triggered_by="max-plan-attempts",
             status_description=BLOCKED_ATTEMPTS,
         )
-        link = {"blocked_eval": again.id}
+        link = {"blocked_eval": retry.id}
     ended = msgspec.structs.replace(
         evaluation,
         status="failed",
@@ -195,4 +195,4 @@ def failed(
         modify_time=now_ns,
         **link,
     )
-    return [ended, again]
+    return [ended, retry]

@@ -29,10 +29,10 @@ class DistinctStays:
             else {}
         )
         # Most evaluations update nothing, so count lazily.
-        self._uncounted = (one for one in allocs if job and same_version(one.job, job))
+        self._uncounted = (alloc for alloc in allocs if job and same_version(alloc.job, job))
 
     def admit(self, alloc: Allocation) -> bool:
-        """Whether it may stay on its node; if so, it is counted. Ask once for each allocation."""
+        """Return whether an allocation can stay on its node, and count it if so. Call once per allocation."""
         rules = self._rules.get(alloc.task_group)
         if rules is None or (node := self._node_of(alloc)) is None:
             return True

@@ -15,7 +15,7 @@ def in_pool(job: Job, node: Node) -> bool:
 
 
 def in_datacenters(datacenter: str, patterns: list[str] | None) -> bool:
-    """Whether one of the glob patterns (`*` matches anything) names the datacenter; no patterns name all."""
+    """Whether any glob pattern (`*` matches anything) matches the datacenter. An empty list matches all."""
     if not patterns:
         return True
     return any(

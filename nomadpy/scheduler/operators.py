@@ -18,9 +18,9 @@ _ORDERED = frozenset({"<", "<=", ">", ">="})
 
 
 def holds(operator: str, left: str | None, right: str | None) -> bool:
-    """Whether `left operator right`; None is an absent value (an interpolation that found nothing).
+    """Evaluate `left operator right`. None is a missing value, from an interpolation that did not resolve.
 
-    Unknown operators never hold, so that a job of a newer version is not placed wrongly.
+    Unknown operators never match, so that a job written for a newer version is not misplaced.
     """
     if operator in _EQUAL:
         return left is not None and right is not None and left == right
@@ -49,40 +49,42 @@ def holds(operator: str, left: str | None, right: str | None) -> bool:
 
 
 def amounts_hold(operator: str, left: str | None, right: str | None) -> bool:
-    """As `holds`, but what are quantities (`11 GiB`, `16000 MB`) is compared by amount.
+    """Like `holds`, but compare quantities such as `11 GiB` and `16000 MB` numerically.
 
-    Amounts of different kinds are never one above the other.
+    Quantities with incompatible units are unordered.
     """
     if left is not None and right is not None:
-        one, other = quantity(left), quantity(right)
-        if one is not None and other is not None:
+        left_amount, right_amount = quantity(left), quantity(right)
+        if left_amount is not None and right_amount is not None:
             if operator in _EQUAL:
-                return one == other
+                return left_amount == right_amount
             if operator in _UNEQUAL:
-                return one != other
+                return left_amount != right_amount
             if operator in _ORDERED:
-                return one.measure == other.measure and _amounts_ordered(operator, one, other)
+                return left_amount.measure == right_amount.measure and _amounts_ordered(
+                    operator, left_amount, right_amount
+                )
     return holds(operator, left, right)
 
 
 def _ordered(operator: str, left: str, right: str) -> bool:
-    """Compare as integers when both are, else as floats when both are, else as text."""
-    one: int | float | str
-    other: int | float | str
+    """Compare as integers if possible, then as floats, and otherwise as strings."""
+    left_value: int | float | str
+    right_value: int | float | str
     try:
-        one, other = int(left), int(right)
+        left_value, right_value = int(left), int(right)
     except ValueError:
         try:
-            one, other = float(left), float(right)
+            left_value, right_value = float(left), float(right)
         except ValueError:
-            one, other = left, right
+            left_value, right_value = left, right
     if operator == "<":
-        return one < other  # type: ignore[operator]
+        return left_value < right_value  # type: ignore[operator]
     if operator == "<=":
-        return one <= other  # type: ignore[operator]
+        return left_value <= right_value  # type: ignore[operator]
     if operator == ">":
-        return one > other  # type: ignore[operator]
-    return one >= other  # type: ignore[operator]
+        return left_value > right_value  # type: ignore[operator]
+    return left_value >= right_value  # type: ignore[operator]
 
 
 def _members(text: str) -> frozenset[str]:
@@ -90,18 +92,18 @@ def _members(text: str) -> frozenset[str]:
 
 
 def _matches(pattern: str, text: str) -> bool:
-    """A pattern that does not compile matches nothing. Only jobs of releases that accepted more have one."""
+    """An invalid pattern matches nothing. Only jobs registered by a more lenient release can contain one."""
     try:
         return compile_pattern(pattern).search(text)
     except ValueError:
         return False
 
 
-def _amounts_ordered(operator: str, one: Quantity, other: Quantity) -> bool:
+def _amounts_ordered(operator: str, left: Quantity, right: Quantity) -> bool:
     if operator == "<":
-        return one.amount < other.amount
+        return left.amount < right.amount
     if operator == "<=":
-        return one.amount <= other.amount
+        return left.amount <= right.amount
     if operator == ">":
-        return one.amount > other.amount
-    return one.amount >= other.amount
+        return left.amount > right.amount
+    return left.amount >= right.amount

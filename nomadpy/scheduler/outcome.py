@@ -43,7 +43,7 @@ class Outcome(msgspec.Struct):
     refusal: str = ""
 
     def hold(self, held: Holds, missing: dict[str, int]) -> None:
-        """Record which places stay empty since their groups are held back, and why."""
+        """Record the slots that stay empty because their groups are on hold, and the reason."""
         self.waits, self.refusal = held.waits, held.failure
         if held.waits:
             for name, number in missing.items():
@@ -63,13 +63,17 @@ class Outcome(msgspec.Struct):
 
     def spare(self, alloc: Allocation) -> None:
         """Cancel the eviction of one allocation."""
-        self.evicted = [one for one in self.evicted if one.id != alloc.id]
+        self.evicted = [evicted for evicted in self.evicted if evicted.id != alloc.id]
         self.stops.pop(alloc.id, None)
         for position, placed in enumerate(self.placements):
             if alloc.id in (placed.preempted_allocations or ()):
-                left = [one for one in placed.preempted_allocations or () if one != alloc.id]
+                remaining = [
+                    alloc_id
+                    for alloc_id in placed.preempted_allocations or ()
+                    if alloc_id != alloc.id
+                ]
                 self.placements[position] = msgspec.structs.replace(
-                    placed, preempted_allocations=left or None
+                    placed, preempted_allocations=remaining or None
                 )
                 self.preemptions[placed.task_group] -= 1
 

@@ -28,7 +28,7 @@ def new_allocation(
     previous_id: str = "",
     tracker: RescheduleTracker | None = None,
 ) -> Allocation:
-    """Return the allocation that a choice of node leads to; its job is the plan's, its times come when applied."""
+    """Build the allocation for a chosen node. Its job comes from the plan, and its times are set when the plan is applied."""
     grant, node = choice.grant, choice.state.node
     return Allocation(
         id=alloc_id,

@@ -27,16 +27,16 @@ from nomadpy.models.nodes.node import NodeDevice, NodeDeviceResource
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY, amounts_hold
 
 WHOLE = 1000
-"""A device in thousandths."""
+"""One whole device, in thousandths."""
 MISSING = "missing devices"
 EXHAUSTED = "devices: no devices match request"
 
 DeviceKey = tuple[str, str, str, str]
-"""Vendor, type, model and id: one device of a node."""
+"""Identifies a device on a node by vendor, type, model and ID."""
 DeviceUse = tuple[tuple[DeviceKey, int], ...]
-"""Devices with the thousandths that are taken of each."""
+"""The thousandths in use on each device."""
 Assignment = dict[str, list[AllocatedDeviceResource]]
-"""What each task is given."""
+"""The devices assigned to each task."""
 
 
 class DeviceGroup(msgspec.Struct, frozen=True):
@@ -57,8 +57,8 @@ class DeviceGroup(msgspec.Struct, frozen=True):
 class DeviceRequest(msgspec.Struct, frozen=True):
     """One task's request for one kind of device.
 
-    milli: the share of each device, in thousandths. beside: prefer | require if the devices should be on the same
-    NUMA node as the task's cores (numa.py), otherwise "".
+    `milli` is the share of each device, in thousandths. `beside` is prefer or require if the devices should be on the
+    same NUMA node as the task's cores (numa.py), and otherwise "".
     """
 
     task: str
@@ -71,63 +71,65 @@ class DeviceRequest(msgspec.Struct, frozen=True):
 
 
 Chosen = list[tuple[DeviceRequest, DeviceGroup, list[DeviceKey]]]
-"""Which devices each request is given."""
+"""The devices assigned to each request."""
 
 
 def requests(tasks: Iterable[Task]) -> tuple[DeviceRequest, ...]:
-    """Return all that the tasks of a group ask for."""
+    """Return the device requests of a group's tasks."""
     return tuple(
-        _request(task.name, one, task.resources.numa)
+        _request(task.name, device, task.resources.numa)
         for task in tasks
         if task.resources is not None
-        for one in task.resources.devices or ()
+        for device in task.resources.devices or ()
     )
 
 
-def _request(task: str, asked: RequestedDevice, numa: NUMAResource | None) -> DeviceRequest:
-    linked = numa is not None and numa.affinity != "none" and asked.name in (numa.devices or ())
+def _request(task: str, device: RequestedDevice, numa: NUMAResource | None) -> DeviceRequest:
+    linked = numa is not None and numa.affinity != "none" and device.name in (numa.devices or ())
     return DeviceRequest(
         task=task,
         beside=numa.affinity if numa is not None and linked else "",
-        name=asked.name,
-        count=1 if asked.count is None else asked.count,
-        milli=asked.share or WHOLE,
+        name=device.name,
+        count=1 if device.count is None else device.count,
+        milli=device.share or WHOLE,
         constraints=tuple(
-            one
-            for one in asked.constraints or ()
-            if one.operand not in (DISTINCT_HOSTS, DISTINCT_PROPERTY)
+            constraint
+            for constraint in device.constraints or ()
+            if constraint.operand not in (DISTINCT_HOSTS, DISTINCT_PROPERTY)
         ),
-        affinities=tuple(asked.affinities or ()),
+        affinities=tuple(device.affinities or ()),
     )
 
 
 def device_groups(
     devices: Iterable[NodeDeviceResource] | None, buses: Mapping[str, int] | int | None = None
 ) -> tuple[DeviceGroup, ...]:
-    """Return the devices of a node as they are asked for. buses: the NUMA node of each PCI bus, by `bus_key`, or of all."""
+    """Group a node's devices by model. buses: each PCI bus's NUMA node by `bus_key`, or one NUMA node for all."""
     return tuple(
         DeviceGroup(
-            one.vendor,
-            one.type,
-            one.name,
+            resource.vendor,
+            resource.type,
+            resource.name,
             tuple(
-                (one.vendor, one.type, one.name, instance.id)
-                for instance in one.instances or ()
+                (resource.vendor, resource.type, resource.name, instance.id)
+                for instance in resource.instances or ()
                 if instance.healthy
             ),
-            {name: attribute_text(value) for name, value in (one.attributes or {}).items()},
+            {name: attribute_text(value) for name, value in (resource.attributes or {}).items()},
             ()
             if buses is None
             else tuple(
-                _numa_node(instance, buses) for instance in one.instances or () if instance.healthy
+                _numa_node(instance, buses)
+                for instance in resource.instances or ()
+                if instance.healthy
             ),
         )
-        for one in devices or ()
+        for resource in devices or ()
     )
 
 
 def bus_key(bus_id: str) -> str:
-    """A PCI bus id by which two spellings of one are equal: domains have four digits, eight, or none."""
+    """Normalize a PCI bus ID, whose domain can have four digits, eight, or none."""
     domain, colon, rest = bus_id.strip().lower().partition(":")
     if ":" not in rest:
         return f"0:{domain}{colon}{rest}"
@@ -141,20 +143,21 @@ def _numa_node(device: NodeDevice, buses: Mapping[str, int] | int) -> int:
 
 
 def accepts(request: DeviceRequest, group: DeviceGroup) -> bool:
-    """Whether devices of this model are what is asked for, whoever holds them."""
+    """Whether this device model matches the request, regardless of current usage."""
     wanted = request.name.split("/", 2)
-    have = {
+    name_parts = {
         1: [group.type],
         2: [group.vendor, group.type],
         3: [group.vendor, group.type, group.name],
     }[len(wanted)]
-    return wanted == have and all(
-        _holds(one.operand, one.l_target, one.r_target, group) for one in request.constraints
+    return wanted == name_parts and all(
+        _holds(constraint.operand, constraint.l_target, constraint.r_target, group)
+        for constraint in request.constraints
     )
 
 
 def has(asked: Iterable[DeviceRequest], groups: tuple[DeviceGroup, ...]) -> bool:
-    """Whether the node could meet all requests if nobody held anything."""
+    """Whether the node could meet all requests if no devices were in use."""
     return _choose(tuple(asked), groups, {}, {}) is not None
 
 
@@ -176,56 +179,58 @@ def assign(
 
 
 def _choose(
-    asked: tuple[DeviceRequest, ...],
+    requested: tuple[DeviceRequest, ...],
     groups: tuple[DeviceGroup, ...],
-    taken: Mapping[DeviceKey, int],
+    in_use: Mapping[DeviceKey, int],
     pins: Mapping[str, int],
 ) -> Chosen | None:
     """Satisfy the requests in order, backtracking to an earlier request's next model when one fails."""
-    if not asked:
+    if not requested:
         return []
-    request, *rest = asked
+    request, *rest = requested
     fitting = [group for group in groups if accepts(request, group)]
     if request.affinities and len(fitting) > 1:
         fitting.sort(key=lambda group: -_affinity(request, group))
     # If no later request has affinities, the first solution is as good as any.
-    picky = any(one.affinities for one in rest)
+    has_later_affinities = any(later_request.affinities for later_request in rest)
     best: Chosen | None = None
-    most: list[float] = []
+    best_affinities: list[float] = []
     for group in fitting:
-        if best is not None and _affinity(request, group) < most[0]:
+        if best is not None and _affinity(request, group) < best_affinities[0]:
             break
-        keys = _pick(request, group, taken, pins.get(request.task) if request.beside else None)
+        keys = _pick(request, group, in_use, pins.get(request.task) if request.beside else None)
         if keys is None:
             continue
-        after = dict(taken)
+        after = dict(in_use)
         for key in keys:
             after[key] = after.get(key, 0) + request.milli
         others = _choose(tuple(rest), groups, after, pins)
         if others is None:
             continue
-        found = [(request, group, keys), *others]
-        if not picky:
-            return found
-        likes = [_affinity(one, given) for one, given, _ in found]
-        if best is None or likes > most:
-            best, most = found, likes
+        solution = [(request, group, keys), *others]
+        if not has_later_affinities:
+            return solution
+        affinities = [
+            _affinity(chosen_request, chosen_group) for chosen_request, chosen_group, _ in solution
+        ]
+        if best is None or affinities > best_affinities:
+            best, best_affinities = solution, affinities
     return best
 
 
 def _pick(
-    request: DeviceRequest, group: DeviceGroup, taken: Mapping[DeviceKey, int], pin: int | None
+    request: DeviceRequest, group: DeviceGroup, in_use: Mapping[DeviceKey, int], pin: int | None
 ) -> list[DeviceKey] | None:
     keys = group.keys
     if pin is not None:
         keys = tuple(key for key, node in zip(keys, group.nodes, strict=False) if node == pin)
     if request.milli == WHOLE:
-        free = [key for key in keys if not taken.get(key)]
+        free = [key for key in keys if not in_use.get(key)]
         return free[: request.count] if len(free) >= request.count else None
     left = [
-        (WHOLE - taken.get(key, 0), place)
+        (WHOLE - in_use.get(key, 0), place)
         for place, key in enumerate(keys)
-        if WHOLE - taken.get(key, 0) >= request.milli
+        if WHOLE - in_use.get(key, 0) >= request.milli
     ]
     if len(left) < request.count:
         return None
@@ -235,10 +240,10 @@ def _pick(
 def granted(
     chosen: Chosen,
 ) -> Assignment:
-    """Return the choice as allocations carry it."""
-    found: Assignment = {}
+    """Convert the chosen devices to the form stored in allocations."""
+    assignment: Assignment = {}
     for request, group, keys in chosen:
-        found.setdefault(request.task, []).append(
+        assignment.setdefault(request.task, []).append(
             AllocatedDeviceResource(
                 vendor=group.vendor,
                 type=group.type,
@@ -247,14 +252,16 @@ def granted(
                 share=0 if request.milli == WHOLE else request.milli,
             )
         )
-    return found
+    return assignment
 
 
 def affinity_score(
     chosen: Chosen,
 ) -> float:
-    """Return the weighted share of device affinities that the chosen devices have, -1 to 1; 0 when none were named."""
-    total = sum(abs(_weight(one)) for request, _, _ in chosen for one in request.affinities)
+    """Return the weighted share of matching device affinities, from -1 to 1, or 0 if there are none."""
+    total = sum(
+        abs(_weight(affinity)) for request, _, _ in chosen for affinity in request.affinities
+    )
     if not total:
         return 0.0
     return sum(_affinity(request, group) for request, group, _ in chosen) / total
@@ -263,25 +270,25 @@ def affinity_score(
 def held(tasks: Iterable[AllocatedTaskResources]) -> DeviceUse:
     """Return the devices that the tasks of an allocation hold."""
     return tuple(
-        ((one.vendor, one.type, one.name, device_id), one.share or WHOLE)
+        ((device.vendor, device.type, device.name, device_id), device.share or WHOLE)
         for task in tasks
-        for one in task.devices or ()
-        for device_id in one.device_ids or ()
+        for device in task.devices or ()
+        for device_id in device.device_ids or ()
     )
 
 
 def devices_full(
     groups: tuple[DeviceGroup, ...], taken: Mapping[DeviceKey, int], milli: int
 ) -> float:
-    """Return the share of a node's devices that is taken once `milli` more are, 0 to 1."""
+    """Return the node's device utilization, from 0 to 1, after adding `milli` thousandths."""
     if not (taken or milli):
         return 0.0
-    have = sum(len(group.keys) for group in groups) * WHOLE
-    return min(1.0, (sum(taken.values()) + milli) / have) if have else 0.0
+    total = sum(len(group.keys) for group in groups) * WHOLE
+    return min(1.0, (sum(taken.values()) + milli) / total) if total else 0.0
 
 
 def count(taken: dict[DeviceKey, int], use: DeviceUse, by: int) -> None:
-    """Add a use to what is taken (by 1), or take it away (-1)."""
+    """Add `use` to `taken` (by=1), or subtract it (by=-1)."""
     for key, milli in use:
         left = taken.get(key, 0) + by * milli
         if left:
@@ -292,9 +299,9 @@ def count(taken: dict[DeviceKey, int], use: DeviceUse, by: int) -> None:
 
 def _affinity(request: DeviceRequest, group: DeviceGroup) -> float:
     return sum(
-        _weight(one)
-        for one in request.affinities
-        if _holds(one.operand, one.l_target, one.r_target, group)
+        _weight(affinity)
+        for affinity in request.affinities
+        if _holds(affinity.operand, affinity.l_target, affinity.r_target, group)
     )
 
 
@@ -307,7 +314,7 @@ def _holds(operator: str, left: str, right: str, group: DeviceGroup) -> bool:
 
 
 def _resolve(target: str, group: DeviceGroup) -> str | None:
-    """What a target stands for on a device: text is itself, `${device...}` is looked up, None is absent."""
+    """Resolve a target on a device: a literal as is, or `${device...}` by lookup. Returns None if it is missing."""
     if not target.startswith("${"):
         return target
     name = target.removeprefix("${").removesuffix("}")

@@ -43,7 +43,7 @@ class Amount(msgspec.Struct, frozen=True):
     devices: DeviceUse = ()
 
     def plus(self, other: Amount) -> Amount:
-        """The sum; cores unite."""
+        """Return the sum, with the union of the cores."""
         return Amount(
             self.cpu + other.cpu,
             self.memory_mb + other.memory_mb,
@@ -52,7 +52,7 @@ class Amount(msgspec.Struct, frozen=True):
         )
 
     def largest(self, other: Amount) -> Amount:
-        """The larger of each; cores unite."""
+        """Return the per-dimension maximum, with the union of the cores."""
         return Amount(
             max(self.cpu, other.cpu),
             max(self.memory_mb, other.memory_mb),
@@ -109,13 +109,13 @@ def flatten(
 
 
 def usage(alloc: Allocation) -> Amount:
-    """Return what an allocation takes from its node."""
+    """Return the resources that an allocation uses on its node."""
     resources = alloc.allocated_resources
     return Amount() if resources is None else resources_used(resources)
 
 
 def resources_used(resources: AllocatedResources) -> Amount:
-    """Return the most that the allocated resources amount to at one time."""
+    """Return the peak concurrent usage of the allocated resources."""
     tasks = {
         name: Amount(
             task.cpu.cpu_shares, task.memory.memory_mb, 0, frozenset(task.cpu.reserved_cores or ())
@@ -125,26 +125,28 @@ def resources_used(resources: AllocatedResources) -> Amount:
     devices = held((resources.tasks or {}).values())
     lifecycles = resources.task_lifecycles or {}
     if len(tasks) == 1 and not any(lifecycles.values()):
-        (only,) = tasks.values()
-        return Amount(only.cpu, only.memory_mb, resources.shared.disk_mb, only.cores, devices)
+        (sole_task,) = tasks.values()
+        return Amount(
+            sole_task.cpu, sole_task.memory_mb, resources.shared.disk_mb, sole_task.cores, devices
+        )
     peak = flatten(tasks, lifecycles, resources.shared.disk_mb)
     return msgspec.structs.replace(peak, devices=devices) if devices else peak
 
 
 def capacity(node: Node) -> Capacity:
-    """Return what the node has for allocations."""
-    have, keep = node.node_resources, node.reserved_resources
-    if have is None:
+    """Return the node's allocatable resources."""
+    total, reserved = node.node_resources, node.reserved_resources
+    if total is None:
         return Capacity(0, 0, 0, _NO_CORES, node.node_max_allocs, 0)
-    cpu, memory, disk = have.cpu.cpu_shares, have.memory.memory_mb, have.disk.disk_mb
-    cores = frozenset(have.cpu.reservable_cpu_cores or ())
-    total_cores = have.cpu.total_cpu_cores or len(cores)
+    cpu, memory, disk = total.cpu.cpu_shares, total.memory.memory_mb, total.disk.disk_mb
+    cores = frozenset(total.cpu.reservable_cpu_cores or ())
+    total_cores = total.cpu.total_cpu_cores or len(cores)
     per_core = cpu // total_cores if total_cores else 0
-    if keep is not None:
-        cpu -= keep.cpu.cpu_shares
-        memory -= keep.memory.memory_mb
-        disk -= keep.disk.disk_mb
-        cores -= frozenset(keep.cpu.reserved_cpu_cores or ())
+    if reserved is not None:
+        cpu -= reserved.cpu.cpu_shares
+        memory -= reserved.memory.memory_mb
+        disk -= reserved.disk.disk_mb
+        cores -= frozenset(reserved.cpu.reserved_cpu_cores or ())
     numa = numa_nodes(node)
     return Capacity(
         cpu,
@@ -153,14 +155,14 @@ def capacity(node: Node) -> Capacity:
         cores,
         node.node_max_allocs,
         per_core,
-        device_groups(have.devices, bus_nodes(node, numa)) if have.devices else (),
+        device_groups(total.devices, bus_nodes(node, numa)) if total.devices else (),
         numa,
     )
 
 
 def allocs_fit(node: Node, allocs: Iterable[Allocation]) -> FitResult:
     """Check whether all of `allocs` fit on the node together, ignoring terminal allocations."""
-    have = capacity(node)
+    allocatable = capacity(node)
     ports = NodePorts(node)
     cpu = memory = disk = count = 0
     cores: set[int] = set()
@@ -184,8 +186,8 @@ def allocs_fit(node: Node, allocs: Iterable[Allocation]) -> FitResult:
                 problem = problem or "device oversubscribed"
         problem = ports.add(alloc) or problem
     used = Amount(cpu, memory, disk, frozenset(cores))
-    dimension = problem or first_shortage(have, cpu, memory, disk, cores)
-    if not dimension and have.max_allocs and count > have.max_allocs:
+    dimension = problem or first_shortage(allocatable, cpu, memory, disk, cores)
+    if not dimension and allocatable.max_allocs and count > allocatable.max_allocs:
         dimension = "max allocations exceeded"
     return FitResult(not dimension, dimension, used)
 
@@ -197,7 +199,7 @@ def first_shortage(
     disk_mb: int,
     cores: set[int] | frozenset[int] = _NO_CORES,
 ) -> str:
-    """Return the first dimension in which `have` does not suffice, or ""."""
+    """Return the first dimension in which the capacity is exceeded, or ""."""
     if cores and not have.cores >= cores:
         return "cores"
     if cpu > have.cpu:

@@ -20,21 +20,21 @@ _MAX_TRIALS = 4096
 """Caps the search, because many tasks and many NUMA nodes produce too many combinations."""
 
 _Pins = dict[str, int]
-"""Task to the NUMA node that it is to have; those left out take what they get."""
+"""The required NUMA node of each task. Other tasks can use any."""
 
 
 def bus_nodes(node: Node, places: Mapping[int, int]) -> Mapping[str, int] | int:
-    """The NUMA node of each PCI bus id; one number where the node has only one NUMA node, and all is on it.
+    """Return each PCI bus ID's NUMA node, or a single number if the host has only one NUMA node.
 
-    places: the NUMA node of each core.
+    places: each core's NUMA node.
     """
     resources = node.node_resources
     topology = resources.processors.topology if resources is not None else None
-    there = set((topology.nodes if topology else None) or ()) or set(places.values())
-    if len(there) < 2:
-        return min(there, default=0)
-    found = (topology.bus_associativity if topology else None) or {}
-    return {devices.bus_key(bus): number for bus, number in found.items()}
+    numa_ids = set((topology.nodes if topology else None) or ()) or set(places.values())
+    if len(numa_ids) < 2:
+        return min(numa_ids, default=0)
+    node_by_bus = (topology.bus_associativity if topology else None) or {}
+    return {devices.bus_key(bus): number for bus, number in node_by_bus.items()}
 
 
 def assign(
@@ -46,59 +46,64 @@ def assign(
     groups: tuple[DeviceGroup, ...],
     taken: Mapping[DeviceKey, int],
 ) -> tuple[dict[str, list[int]], Chosen] | None:
-    """Return the cores and the devices of each task, or None when not all can be met.
+    """Return each task's cores and devices, or None if the requests cannot all be met.
 
-    free: cores that nobody has. places: the NUMA node of each core; cores that are not named there belong to node 0.
-    Of the NUMA nodes that suffice the one with the fewest free cores is taken, as for cores alone.
+    free: the unreserved cores. places: each core's NUMA node, which defaults to 0. As in cores.py, the NUMA node with
+    the fewest free cores that still fits is chosen.
     """
 
     def attempt(
         wanted: Sequence[CoreRequest], on: tuple[DeviceRequest, ...], pins: _Pins
     ) -> tuple[dict[str, list[int]], Chosen] | None:
-        given = cores.assign(wanted, free, places, pins)
-        if given is None:
+        assigned_cores = cores.assign(wanted, free, places, pins)
+        if assigned_cores is None:
             return None
         # Pinned tasks choose first, but the result keeps the input order.
         order = sorted(
-            range(len(on)), key=lambda place: not (on[place].beside and on[place].task in pins)
+            range(len(on)),
+            key=lambda position: not (on[position].beside and on[position].task in pins),
         )
         chosen = devices.assign(tuple(on[place] for place in order), groups, taken, pins)
         if chosen is None:
             return None
         placed = dict(zip(order, chosen, strict=True))
-        return given, [placed[place] for place in range(len(on))]
+        return assigned_cores, [placed[place] for place in range(len(on))]
 
-    linked = {one.task: one.beside for one in asked_devices if one.beside}
-    room = {number: 0 for group in groups for number in group.nodes if number >= 0}
+    linked = {request.task: request.beside for request in asked_devices if request.beside}
+    free_counts = {number: 0 for group in groups for number in group.nodes if number >= 0}
     for core in free:
         number = places.get(core, 0)
-        room[number] = room.get(number, 0) + 1
-    order = sorted(room, key=lambda number: (room[number], number))
+        free_counts[number] = free_counts.get(number, 0) + 1
+    order = sorted(free_counts, key=lambda number: (free_counts[number], number))
     choices: list[list[int | None]] = []
     for task, affinity in linked.items():
-        own_cores = [one for one in asked_cores if one.task == task]
-        own_devices = tuple(one for one in asked_devices if one.task == task)
+        task_cores = [request for request in asked_cores if request.task == task]
+        task_devices = tuple(request for request in asked_devices if request.task == task)
         # A request that does not fit on an empty node cannot fit alongside other tasks.
-        alone: list[int | None] = [
-            number for number in order if attempt(own_cores, own_devices, {task: number})
+        feasible_nodes: list[int | None] = [
+            number for number in order if attempt(task_cores, task_devices, {task: number})
         ]
         if affinity == PREFER:
-            alone.append(None)
-        if not alone:
+            feasible_nodes.append(None)
+        if not feasible_nodes:
             return None
-        choices.append(alone)
+        choices.append(feasible_nodes)
     for pins in _pins(list(linked), choices):
-        found = attempt(asked_cores, asked_devices, pins)
-        if found is not None:
-            return found
+        assignment = attempt(asked_cores, asked_devices, pins)
+        if assignment is not None:
+            return assignment
     return None
 
 
 def _pins(tasks: Sequence[str], choices: Sequence[Sequence[int | None]]) -> Iterator[_Pins]:
     """Yield every assignment of tasks to NUMA nodes, starting with those that leave the fewest unassigned."""
-    ways = list(itertools.islice(itertools.product(*choices), _MAX_TRIALS))
+    combinations = list(itertools.islice(itertools.product(*choices), _MAX_TRIALS))
     without = tuple(None for _ in tasks)
-    if len(ways) == _MAX_TRIALS and all(None in choice for choice in choices):
-        ways.append(without)
-    for way in sorted(ways, key=lambda one: one.count(None)):
-        yield {task: number for task, number in zip(tasks, way, strict=True) if number is not None}
+    if len(combinations) == _MAX_TRIALS and all(None in choice for choice in choices):
+        combinations.append(without)
+    for combination in sorted(combinations, key=lambda candidate: candidate.count(None)):
+        yield {
+            task: number
+            for task, number in zip(tasks, combination, strict=True)
+            if number is not None
+        }

@@ -24,7 +24,7 @@ class NodePlan(msgspec.Struct):
 
 
 def plan_by_node(plan: Plan) -> dict[str, NodePlan]:
-    """Return the plan cut into nodes, in the order in which it names them."""
+    """Split a plan by node, in order of appearance."""
     nodes: dict[str, NodePlan] = {}
     for alloc in plan.placements:
         wanted = nodes.get(alloc.node_id)
@@ -38,9 +38,9 @@ def plan_by_node(plan: Plan) -> dict[str, NodePlan]:
 
 
 def plan_fits_node(snapshot: Snapshot, plan: Plan, node_id: str) -> tuple[bool, str]:
-    """Whether what the plan wants on one node still holds; the reason when not.
+    """Return whether the plan still fits on one node, and the reason if it does not.
 
-    Reads the whole plan each time: for all nodes of a large one take `plan_by_node` and `node_plan_fits`.
+    Each call reads the whole plan. To check every node of a large plan, use `plan_by_node` and `node_plan_fits`.
     """
     wanted = NodePlan(
         [alloc for alloc in plan.placements if alloc.node_id == node_id],
@@ -52,17 +52,17 @@ def plan_fits_node(snapshot: Snapshot, plan: Plan, node_id: str) -> tuple[bool, 
 def node_plan_fits(
     node: Node | None, allocs: Iterable[Allocation], wanted: NodePlan
 ) -> tuple[bool, str]:
-    """Whether `wanted` still holds on the node with these allocations; the reason when not.
+    """Return whether `wanted` fits on the node with these allocations, and the reason if it does not.
 
-    Stops always hold. Updates of allocations that the node already has do not need it to take new ones.
+    Stops always fit. In-place updates do not require the node to accept new allocations.
     """
     if not wanted.placements:
         return True, ""
     if node is None:
         return False, "node does not exist"
-    there = [alloc for alloc in allocs if not client_terminal(alloc)]
-    present = {alloc.id: alloc for alloc in there if not server_terminal(alloc)}
-    leaving = {alloc.id: alloc for alloc in there if server_terminal(alloc)}
+    existing = [alloc for alloc in allocs if not client_terminal(alloc)]
+    present = {alloc.id: alloc for alloc in existing if not server_terminal(alloc)}
+    leaving = {alloc.id: alloc for alloc in existing if server_terminal(alloc)}
     refused = not_ready(node)
     if refused and any(alloc.id not in present for alloc in wanted.placements):
         return False, refused
@@ -70,7 +70,7 @@ def node_plan_fits(
         if stop.desired_status != "run" and stop.alloc_id in present:
             leaving[stop.alloc_id] = present.pop(stop.alloc_id)
     new = [alloc for alloc in wanted.placements if alloc.id not in present]
-    if not all(_devices_are_there(node, alloc) for alloc in new):
+    if not all(_devices_exist(node, alloc) for alloc in new):
         return False, "device is not there"
     present.update({alloc.id: alloc for alloc in wanted.placements})
     result = allocs_fit(node, present.values())
@@ -80,10 +80,10 @@ def node_plan_fits(
     return not held, held
 
 
-def _devices_are_there(node: Node, alloc: Allocation) -> bool:
+def _devices_exist(node: Node, alloc: Allocation) -> bool:
     """A device chosen from an older snapshot may have been removed or failed since then."""
     devices = usage(alloc).devices
     if not devices:
         return True
-    there = {key for group in capacity(node).devices for key in group.keys}
-    return all(key in there for key, _ in devices)
+    available = {key for group in capacity(node).devices for key in group.keys}
+    return all(key in available for key, _ in devices)

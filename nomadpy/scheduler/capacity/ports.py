@@ -58,26 +58,26 @@ def parse_ports(text: str) -> frozenset[int]:
 
 
 def host_addresses(node: Node) -> list[HostAddress]:
-    """Return the addresses of a node that ports can be bound on, in the node's order.
+    """Return the addresses that ports can be bound to, in the node's order.
 
-    A node that tells no aliases offers the addresses of its plain networks as the default host network.
+    If the node reports no aliases, the addresses of its networks form the default host network.
     """
     resources = node.node_resources
     if resources is None:
         return []
-    found = [
+    addresses = [
         HostAddress(
-            one.address,
+            address.address,
             network.device,
-            one.alias or DEFAULT_HOST_NETWORK,
-            _address_reserved(one.reserved_ports),
+            address.alias or DEFAULT_HOST_NETWORK,
+            _address_reserved(address.reserved_ports),
         )
         for network in resources.node_networks or ()
         if network.mode in ("", "host")
-        for one in network.addresses or ()
+        for address in network.addresses or ()
     ]
-    if found:
-        return found
+    if addresses:
+        return addresses
     return [
         HostAddress(network.ip, network.device, DEFAULT_HOST_NETWORK, frozenset())
         for network in resources.networks or ()
@@ -89,7 +89,7 @@ class NodePorts:
     """The ports in use on one node during one scheduling pass. Not shared."""
 
     def __init__(self, node: Node, *, avoid: frozenset[int] = frozenset()) -> None:
-        """avoid: ports that no task gets as a dynamic one."""
+        """avoid: ports that are never assigned dynamically."""
         self._avoid = avoid
         self._agent_ports = agent_ports(node)
         resources = node.node_resources
@@ -103,17 +103,17 @@ class NodePorts:
         self._taken: dict[str, set[int]] = {}
 
     def add(self, alloc: Allocation) -> str:
-        """Take the ports of an allocation that runs or has yet to exit; returns the collision found, or ""."""
+        """Reserve the ports of an allocation that has not exited. Returns a description of any collision, or ""."""
         collision = ""
         for address, port, label, shared in ports_of(alloc):
-            taken = self._taken.setdefault(address, set())
-            if not shared and (port in taken or port in self._reserved):
+            used = self._taken.setdefault(address, set())
+            if not shared and (port in used or port in self._reserved):
                 collision = collision or f"network: reserved port collision {label}={port}"
-            taken.add(port)
+            used.add(port)
         return collision
 
     def assign_group(self, ask: NetworkResource, entropy: Entropy) -> PortOffer:
-        """Take ports for a group's network. Raises NoPortError, and then nothing is taken."""
+        """Reserve ports for a group's network. Raises NoPortError without reserving any."""
         chosen: list[tuple[HostAddress, int]] = []
         mappings: list[PortMapping] = []
         reserved: list[Port] = []
@@ -134,7 +134,7 @@ class NodePorts:
             to = value if port.to == -1 else port.to
             mappings.append(PortMapping(label=port.label, value=value, to=to, host_ip=host.address))
             dynamic.append(msgspec.structs.replace(port, value=value, to=to))
-        self._take(chosen)
+        self._reserve(chosen)
         network = msgspec.structs.replace(
             ask,
             ip=self.addresses[0].address if self.addresses else "",
@@ -144,7 +144,7 @@ class NodePorts:
         return PortOffer(network, mappings)
 
     def assign_task(self, ask: NetworkResource, entropy: Entropy) -> NetworkResource:
-        """Take ports for a task's own network, all on one address. Raises NoPortError."""
+        """Reserve ports for a task's own network, all on one address. Raises NoPortError."""
         host = self._host("")
         chosen: list[tuple[HostAddress, int]] = []
         for port in ask.reserved_ports or ():
@@ -156,7 +156,7 @@ class NodePorts:
             chosen.append((host, value))
             to = value if port.to == -1 else port.to
             dynamic.append(msgspec.structs.replace(port, value=value, to=to))
-        self._take(chosen)
+        self._reserve(chosen)
         return msgspec.structs.replace(
             ask,
             device=host.device,
@@ -167,9 +167,9 @@ class NodePorts:
 
     def _host(self, alias: str) -> HostAddress:
         wanted = alias or DEFAULT_HOST_NETWORK
-        for one in self.addresses:
-            if one.alias == wanted:
-                return one
+        for host in self.addresses:
+            if host.alias == wanted:
+                return host
         raise NoPortError(f'network: no addresses available for "{wanted}" network')
 
     def _check_static(
@@ -177,10 +177,16 @@ class NodePorts:
     ) -> None:
         if not 0 < port.value <= _MAX_PORT:
             raise NoPortError(f"network: invalid port {port.value} (out of range)")
-        for own in self._agent_ports:
+        for agent_port in self._agent_ports:
             # The ingress port is free while no service has host names.
-            if own.port == port.value and own.use not in ON_DEMAND and own.covers(host.address):
-                raise NoPortError(f"network: port {port.value} is used for {own.description}")
+            if (
+                agent_port.port == port.value
+                and agent_port.use not in ON_DEMAND
+                and agent_port.covers(host.address)
+            ):
+                raise NoPortError(
+                    f"network: port {port.value} is used for {agent_port.description}"
+                )
         if port.ignore_collision:
             return
         if self._is_taken(host, port.value) or (host, port.value) in chosen:
@@ -197,9 +203,9 @@ class NodePorts:
     def _pick_dynamic(
         self, host: HostAddress, chosen: list[tuple[HostAddress, int]], entropy: Entropy
     ) -> int:
-        """A free port of the dynamic range: a few random tries, then a scan that misses none.
+        """Return a free dynamic port, using a few random attempts and then a full scan.
 
-        Random, because a port whose task has just ended may still linger on the host.
+        The choice is random because the port of a task that just exited may still be in use on the host.
         """
         width = self._high - self._low + 1
         start = self._low
@@ -218,10 +224,10 @@ class NodePorts:
             not self._is_taken(host, port)
             and (host, port) not in chosen
             and port not in self._avoid
-            and all(port != own.port for own in self._agent_ports)
+            and all(port != agent_port.port for agent_port in self._agent_ports)
         )
 
-    def _take(self, chosen: list[tuple[HostAddress, int]]) -> None:
+    def _reserve(self, chosen: list[tuple[HostAddress, int]]) -> None:
         for host, port in chosen:
             self._taken.setdefault(host.address, set()).add(port)
 

@@ -6,7 +6,7 @@ from nomadpy.models.nodes.node import Node, pressure_of
 
 
 def ready_for_placements(node: Node) -> bool:
-    """Whether new allocations may go to the node."""
+    """Whether the node accepts new allocations."""
     return (
         node.status == "ready"
         and node.scheduling_eligibility != "ineligible"
@@ -16,12 +16,11 @@ def ready_for_placements(node: Node) -> bool:
 
 
 def draining(node: Node) -> bool:
-    """Whether the node is being emptied."""
     return node.drain or node.drain_strategy is not None
 
 
 def not_ready(node: Node) -> str:
-    """Return why the node takes no new allocations, or ""."""
+    """Return why the node does not accept new allocations, or ""."""
     if node.status != "ready":
         return "node is not ready for placements"
     if draining(node):

@@ -18,11 +18,11 @@ from nomadpy.scheduler.snapshot import Snapshot
 RESERVED = "reserved for role"
 
 Owner = tuple[str, str]
-"""Namespace and framework id; with "" the jobs of the namespace."""
+"""A namespace and framework ID. An empty ID stands for the namespace's jobs."""
 
 
 def size_of(amount: Amount | Capacity) -> Size:
-    """Its cpu, memory and disk."""
+    """Return an amount's CPU, memory and disk."""
     return Size(amount.cpu, amount.memory_mb, amount.disk_mb)
 
 
@@ -32,7 +32,7 @@ def owner_of(work: Allocation | Job) -> Owner:
 
 
 def role_of(snapshot: Snapshot, owner: Owner) -> str:
-    """The role whose share an owner's allocations count for."""
+    """Return the role that an owner's allocations count against."""
     framework = snapshot.framework(*owner) if owner[1] else None
     return owner[0] if framework is None else framework.role
 
@@ -44,11 +44,11 @@ class Reservations:
         self._snapshot = snapshot
         self.by_node: dict[str, dict[str, Size]] = {}
         for role in snapshot.reserving_roles():
-            for one in role.reservations:
-                self.by_node.setdefault(one.node_id, {})[role.name] = one.resources
+            for reservation in role.reservations:
+                self.by_node.setdefault(reservation.node_id, {})[role.name] = reservation.resources
 
     def unused(self, node_id: str, allocs: Iterable[Allocation]) -> dict[str, Size]:
-        """Return by role what is reserved on a node and not taken by these allocations of it."""
+        """Return each role's reservation on a node, minus what these allocations use."""
         left = dict(self.by_node.get(node_id, ()))
         for alloc in allocs:
             role = role_of(self._snapshot, owner_of(alloc))
@@ -60,15 +60,15 @@ class Reservations:
         self, node_id: str, have: Capacity, live: list[Allocation], owner: Owner, more: Size
     ) -> str:
         """Return the role whose reservation prevents an owner from adding `more` to a node's `live` allocations, or ""."""
-        own = role_of(self._snapshot, owner)
+        owner_role = role_of(self._snapshot, owner)
         held = {
             role: size
             for role, size in self.unused(node_id, live).items()
-            if role != own and size != ZERO
+            if role != owner_role and size != ZERO
         }
         if not held:
             return ""
         free = size_of(have)
-        for taken in (*held.values(), *(size_of(usage(alloc)) for alloc in live)):
-            free = free.less(taken)
+        for used in (*held.values(), *(size_of(usage(alloc)) for alloc in live)):
+            free = free.less(used)
         return "" if free.covers(more) else f"{RESERVED} {', '.join(held)}"

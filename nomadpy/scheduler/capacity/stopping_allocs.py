@@ -23,11 +23,11 @@ def beyond(use: DeviceUse, successor: dict[DeviceKey, int]) -> DeviceUse:
     """
     left: list[tuple[DeviceKey, int]] = []
     for key, milli in use:
-        taken = min(milli, successor.get(key, 0))
-        if taken:
-            successor[key] -= taken
-        if milli > taken:
-            left.append((key, milli - taken))
+        inherited = min(milli, successor.get(key, 0))
+        if inherited:
+            successor[key] -= inherited
+        if milli > inherited:
+            left.append((key, milli - inherited))
     return tuple(left)
 
 
@@ -46,7 +46,7 @@ def taken_by_leaving(
     ports: dict[tuple[str, int], set[str]] = {}
     cores: dict[int, set[str]] = {}
     devices: dict[DeviceKey, int] = {}
-    own: dict[str, dict[DeviceKey, int]] = {}
+    devices_by_alloc: dict[str, dict[DeviceKey, int]] = {}
     for alloc in holders:
         successor = follows.get(alloc.id)
         heir = successor.id if successor is not None else ""
@@ -57,7 +57,7 @@ def taken_by_leaving(
             cores.setdefault(core, set()).add(heir)
         left = beyond(amount.devices, passed.get(heir, {}))
         count_devices(devices, left, 1)
-        count_devices(own.setdefault(heir, {}), left, 1)
+        count_devices(devices_by_alloc.setdefault(heir, {}), left, 1)
     if devices:
         for alloc in live:
             count_devices(devices, usage(alloc).devices, 1)
@@ -68,7 +68,9 @@ def taken_by_leaving(
         amount = usage(alloc)
         if any(cores.get(core, {alloc.id}) - {alloc.id} for core in amount.cores):
             return "cores"
-        mine = own.get(alloc.id, {})
-        if any(devices.get(key, 0) - mine.get(key, 0) > WHOLE for key, _ in amount.devices):
+        alloc_devices = devices_by_alloc.get(alloc.id, {})
+        if any(
+            devices.get(key, 0) - alloc_devices.get(key, 0) > WHOLE for key, _ in amount.devices
+        ):
             return "device oversubscribed"
     return ""

@@ -69,10 +69,10 @@ def explain_job(
     nodes_shown: int = NODES_SHOWN,
     trial: bool = False,
 ) -> JobExplanation:
-    """Return the explanation of a job on a snapshot that has it.
+    """Explain a job, which must be in the snapshot.
 
-    nodes_shown: how many verdicts a group lists.
-    trial:       the job is not registered yet; allocations that it would replace need a new place.
+    nodes_shown: how many verdicts each group lists. trial: the job is not registered yet, so allocations that it would
+    replace must be placed again.
     """
     table = NodeTable()
     table.catch_up(snapshot)
@@ -82,7 +82,7 @@ def explain_job(
     oversubscribe = effective_config(snapshot, job).memory_oversubscription_enabled
     quota = quota_room(job, snapshot, table, oversubscribe=oversubscribe)
     cluster = Cluster(snapshot, table, table.view(job), allocs, quota)
-    looker = _Looker(job, snapshot, cluster, table, entropy, trial=trial)
+    looker = _Inspector(job, snapshot, cluster, table, entropy, trial=trial)
     held = held_back(job, snapshot.allocs_by_job(job.namespace, job.id), snapshot)
     return JobExplanation(
         job_id=job.id,
@@ -102,17 +102,19 @@ def explain_job(
     )
 
 
-def _held(found: GroupExplanation, groups: frozenset[str]) -> GroupExplanation:
+def _held(explanation: GroupExplanation, groups: frozenset[str]) -> GroupExplanation:
     """If a group is on hold, report the hold instead of capacity as the cause."""
-    if found.name not in groups or not found.missing:
-        return found
-    summary = f"{found.missing} of {found.wanted} are on hold"
-    if not found.fitting_nodes:
-        return msgspec.structs.replace(found, summary=f"{summary}; after that, {found.summary}")
-    return msgspec.structs.replace(found, summary=summary, suggestions=None)
+    if explanation.name not in groups or not explanation.missing:
+        return explanation
+    summary = f"{explanation.missing} of {explanation.wanted} are on hold"
+    if not explanation.fitting_nodes:
+        return msgspec.structs.replace(
+            explanation, summary=f"{summary}; after that, {explanation.summary}"
+        )
+    return msgspec.structs.replace(explanation, summary=summary, suggestions=None)
 
 
-class _Looker:
+class _Inspector:
     """Inspects every node for one job."""
 
     def __init__(
@@ -137,8 +139,8 @@ class _Looker:
 
     def group(self, group: TaskGroup, allocs: list[Allocation], shown: int) -> GroupExplanation:
         """Explain one group. allocs: its live ones."""
-        waits = any(e.status == "blocked" for e in self._evaluations())
-        current = [a for a in allocs if self._is_current(a, waits=waits)]
+        is_blocked = any(e.status == "blocked" for e in self._evaluations())
+        current = [a for a in allocs if self._is_current(a, waits=is_blocked)]
         if len(current) < len(allocs):
             # For an update that is waiting for placement, allocations of older versions free up their capacity.
             for alloc in allocs:
@@ -157,9 +159,11 @@ class _Looker:
             by_node.setdefault(alloc.node_id, []).append(alloc.id)
         if self._job.type in ("system", "sysbatch"):
             # Nodes that already run it are not obstacles.
-            open_nodes = [one for one in verdicts if one.node_id not in by_node]
+            open_nodes = [verdict for verdict in verdicts if verdict.node_id not in by_node]
             count = len(current) + sum(
-                1 for one in open_nodes if all(o.kind in _ROOM for o in one.obstacles or ())
+                1
+                for verdict in open_nodes
+                if all(o.kind in _CAPACITY_KINDS for o in verdict.obstacles or ())
             )
             missing = count - len(current)
             if self._job.type == "sysbatch" or self._job.stop:
@@ -167,14 +171,14 @@ class _Looker:
         else:
             count = 0 if self._job.stop else group.count
             missing = max(0, count - len(current))
-            if self._job.type == "batch" and not waits:
+            if self._job.type == "batch" and not is_blocked:
                 missing = 0
             open_nodes = verdicts
-        ordered = sorted(open_nodes, key=_nearness)
-        fitting = sum(one.fits for one in verdicts)
+        ordered = sorted(open_nodes, key=_verdict_sort_key)
+        fitting = sum(verdict.fits for verdict in verdicts)
         tally: dict[str, int] = {}
-        for one in verdicts:
-            for kind in dict.fromkeys(o.kind for o in one.obstacles or ()):
+        for verdict in verdicts:
+            for kind in dict.fromkeys(o.kind for o in verdict.obstacles or ()):
                 tally[kind] = tally.get(kind, 0) + 1
         nearest = ordered[0] if ordered and not ordered[0].fits else None
         facts = suggestions.Facts(
@@ -231,33 +235,33 @@ class _Looker:
                 or not same_version(alloc.job, job)
             ):
                 continue
-            again = next_reschedule(alloc, policy_of(job, group))
-            when = (
-                f"it will be rescheduled at {gotime.from_ns(again.when_ns)}"
-                if again.eligible
+            reschedule = next_reschedule(alloc, policy_of(job, group))
+            outlook = (
+                f"it will be rescheduled at {gotime.from_ns(reschedule.when_ns)}"
+                if reschedule.eligible
                 else "it has no reschedule attempts left"
             )
-            return f"allocation {alloc.id} failed, and {when}"
+            return f"allocation {alloc.id} failed, and {outlook}"
         if any(e.status == "blocked" and job_share.held_back(e) for e in self._evaluations()):
             return suggestions.HAS_ITS_SHARE
         return ""
 
     def _held(self, group: TaskGroup, placer: GroupPlacer) -> list[str]:
-        """Sentences on the sticky volumes that the group holds, and that its next allocation must have."""
-        allowed = {one for ids in placer.volumes.aim.allowed.values() for one in ids}
-        found = []
+        """Describe the group's claimed sticky volumes, which its next allocation must use."""
+        allowed = {volume_id for ids in placer.volumes.aim.allowed.values() for volume_id in ids}
+        messages = []
         for claim in self._snapshot.volume_claims_by_job(self._job.namespace, self._job.id):
             volume = self._snapshot.host_volume(claim.namespace, claim.volume_id)
             if claim.task_group_name == group.name and claim.volume_id in allowed:
                 node = self._snapshot.node(volume.node_id) if volume is not None else None
                 where = "a node that no longer exists" if node is None else f"node {node.name}"
-                found.append(
+                messages.append(
                     f'the group has claimed volume "{claim.volume_name}" on {where}, so its next allocation '
                     "must run there. To relocate the data, use `nomadpy volume move`, or `nomadpy volume recover` "
                     "if the node is lost. To give up the data and release the claim: nomadpy volume claim "
                     f"delete{suggestions.in_namespace(claim.namespace)} {claim.id}"
                 )
-        return found
+        return messages
 
     def _is_current(self, alloc: Allocation, *, waits: bool) -> bool:
         if self._trial:
@@ -275,31 +279,33 @@ class _Looker:
         return self._table.row(node.id)
 
     def _verdict(self, node: Node, placer: GroupPlacer, wanted: Requirements) -> NodeVerdict:
-        found = [*self._lasting_obstacles(node), *_needs(node, wanted)]
+        obstacles = [*self._eligibility_obstacles(node), *_needs(node, wanted)]
         row = self._row(node)
         state = self._cluster.get(node.id) or (
             NodeState(-1, row, self._table) if row is not None else None
         )
         score, scores = 0.0, None
         if state is not None:
-            lacks = any(one.kind == _DEVICE for one in found)
-            found += [
-                one
-                for one in self._room_obstacles(state, placer)
+            lacks_devices = any(obstacle.kind == _DEVICE for obstacle in obstacles)
+            obstacles += [
+                obstacle
+                for obstacle in self._capacity_obstacles(state, placer)
                 # Do not also report missing devices as being in use.
-                if not (lacks and one.kind == "devices")
+                if not (lacks_devices and obstacle.kind == "devices")
             ]
-        if state is not None and all(one.kind != _VOLUME for one in found):
+        if state is not None and all(obstacle.kind != _VOLUME for obstacle in obstacles):
             lacking = placer.volumes.why(state)
             if lacking:
-                found.append(Obstacle(kind=_VOLUME, text=lacking))
-        if not found and state is not None and state.index >= 0:
+                obstacles.append(Obstacle(kind=_VOLUME, text=lacking))
+        if not obstacles and state is not None and state.index >= 0:
             problem = placer.forbidden(state)
             if problem.startswith(RESERVED):
-                found.append(Obstacle(kind="reservation", text=f"its free capacity is {problem}"))
+                obstacles.append(
+                    Obstacle(kind="reservation", text=f"its free capacity is {problem}")
+                )
             elif problem:
                 kind = problem.partition(":")[0]
-                found.append(
+                obstacles.append(
                     Obstacle(kind=kind, text=suggestions.distinct_text(problem, node.name))
                 )
             else:
@@ -312,22 +318,24 @@ class _Looker:
             node_name=node.name,
             datacenter=node.datacenter,
             node_pool=node.node_pool,
-            fits=not found,
-            obstacles=found,
+            fits=not obstacles,
+            obstacles=obstacles,
             score=score,
             scores=scores,
         )
 
-    def _lasting_obstacles(self, node: Node) -> list[Obstacle]:
-        """Whether the node takes anything, and this job at all."""
-        job, found = self._job, []
-        refused = not_ready(node)
-        if refused:
-            has = node.status if node.status != "ready" else refused.removeprefix("node is ")
-            found.append(Obstacle(kind="not ready", asked="ready", has=has, text=f"the {refused}"))
+    def _eligibility_obstacles(self, node: Node) -> list[Obstacle]:
+        """Return the obstacles that make the node ineligible, for this job or for all jobs."""
+        job, obstacles = self._job, []
+        reason = not_ready(node)
+        if reason:
+            actual = node.status if node.status != "ready" else reason.removeprefix("node is ")
+            obstacles.append(
+                Obstacle(kind="not ready", asked="ready", has=actual, text=f"the {reason}")
+            )
         if not in_pool(job, node):
             pool = node.node_pool or DEFAULT_POOL
-            found.append(
+            obstacles.append(
                 Obstacle(
                     kind="node pool",
                     asked=job.node_pool,
@@ -336,49 +344,51 @@ class _Looker:
                 )
             )
         if not in_datacenters(node.datacenter, job.datacenters):
-            asked = ", ".join(job.datacenters or ())
-            found.append(
+            requested = ", ".join(job.datacenters or ())
+            obstacles.append(
                 Obstacle(
                     kind="datacenter",
-                    asked=asked,
+                    asked=requested,
                     has=node.datacenter,
-                    text=f'it is in datacenter "{node.datacenter}", but the job requires {asked}',
+                    text=f'it is in datacenter "{node.datacenter}", but the job requires {requested}',
                 )
             )
-        return found
+        return obstacles
 
-    def _room_obstacles(self, state: NodeState, placer: GroupPlacer) -> list[Obstacle]:
-        """Every dimension in which the node has too little left."""
-        amount, have = placer.ask.amount(state.have), state.have
-        found: list[Obstacle] = []
-        for kind, unit, asked, used, total in (
-            ("cpu", "MHz", amount.cpu, state.cpu, have.cpu),
-            ("memory", "MiB", amount.memory_mb, state.memory_mb, have.memory_mb),
-            ("disk", "MiB", amount.disk_mb, state.disk_mb, have.disk_mb),
+    def _capacity_obstacles(self, state: NodeState, placer: GroupPlacer) -> list[Obstacle]:
+        """Return an obstacle for each exhausted dimension."""
+        amount, allocatable = placer.ask.amount(state.have), state.have
+        obstacles: list[Obstacle] = []
+        for kind, unit, requested, used, total in (
+            ("cpu", "MHz", amount.cpu, state.cpu, allocatable.cpu),
+            ("memory", "MiB", amount.memory_mb, state.memory_mb, allocatable.memory_mb),
+            ("disk", "MiB", amount.disk_mb, state.disk_mb, allocatable.disk_mb),
         ):
-            if used + asked > total:
+            if used + requested > total:
                 free = max(0, total - used)
-                found.append(
+                obstacles.append(
                     Obstacle(
                         kind=kind,
-                        asked=str(asked),
+                        asked=str(requested),
                         has=str(free),
-                        text=f"{kind}: needs {asked:,} {unit}, but only {free:,} of {total:,} is free",
+                        text=f"{kind}: needs {requested:,} {unit}, but only {free:,} of {total:,} is free",
                     )
                 )
         shortage = placer.ask.shortage(state)
         if shortage and shortage not in ("cpu", "memory", "disk"):
             kind = shortage.partition(":")[0]
             text = _SHORTAGES.get(shortage, shortage)
-            found.append(_until_exit(Obstacle(kind=kind, text=text), state))
+            obstacles.append(_until_exit(Obstacle(kind=kind, text=text), state))
         if not shortage:
             try:
                 placer.ask.grant(state, self._entropy)
             except GrantError as problem:
                 text, port = suggestions.port_text(str(problem)), str(problem).rpartition("=")[2]
-                found.append(_until_exit(Obstacle(kind="network", asked=port, text=text), state))
+                obstacles.append(
+                    _until_exit(Obstacle(kind="network", asked=port, text=text), state)
+                )
             state.forget_ports()
-        return found
+        return obstacles
 
     def _preemption_would_help(self, placer: GroupPlacer) -> bool:
         preemptor = Preemptor(self._cluster, self._job, placer)
@@ -386,8 +396,8 @@ class _Looker:
 
     def _placed(self, alloc: Allocation) -> PlacedAlloc:
         reported = (alloc.metrics.score_meta_data if alloc.metrics else None) or []
-        mine = next((one for one in reported if one.node_id == alloc.node_id), None)
-        other = next((one for one in reported if one.node_id != alloc.node_id), None)
+        chosen = next((score for score in reported if score.node_id == alloc.node_id), None)
+        other = next((score for score in reported if score.node_id != alloc.node_id), None)
         other_node = self._snapshot.node(other.node_id) if other else None
         return PlacedAlloc(
             alloc_id=alloc.id,
@@ -395,9 +405,9 @@ class _Looker:
             node_id=alloc.node_id,
             node_name=alloc.node_name,
             client_status=alloc.client_status,
-            score=mine.norm_score if mine else 0.0,
-            scores={name: value for name, value in (mine.scores or {}).items() if value}
-            if mine
+            score=chosen.norm_score if chosen else 0.0,
+            scores={name: value for name, value in (chosen.scores or {}).items() if value}
+            if chosen
             else None,
             runner_up=other_node.name if other_node else "",
             runner_up_score=other.norm_score if other else 0.0,
@@ -406,7 +416,7 @@ class _Looker:
 
 _VOLUME = "host volume"
 _DEVICE = "device"
-_ROOM = frozenset(
+_CAPACITY_KINDS = frozenset(
     {"cpu", "memory", "disk", "cores", "network", "devices", "max allocations exceeded"}
 )
 _SHORTAGES = {
@@ -418,7 +428,7 @@ _SHORTAGES = {
 
 
 def _until_exit(obstacle: Obstacle, state: NodeState) -> Obstacle:
-    """The obstacle with the allocation whose end will remove it, where one that is stopping holds the thing."""
+    """If a stopping allocation holds the resource, name it in the obstacle."""
     for alloc in filter(stopping, state.holders()):
         amount = usage(alloc)
         held = {
@@ -437,63 +447,65 @@ def _devices(node: Node, wanted: Requirements) -> list[Obstacle]:
     reported = (node.node_resources.devices if node.node_resources is not None else None) or []
     if not wanted.devices or node_devices.has(wanted.devices, node_devices.device_groups(reported)):
         return []
-    has = ", ".join(
-        f"{sum(i.healthy for i in one.instances or ())} of {len(one.instances or ())} "
-        f"{one.vendor}/{one.type}/{one.name}"
-        for one in reported
+    actual = ", ".join(
+        f"{sum(i.healthy for i in resource.instances or ())} of {len(resource.instances or ())} "
+        f"{resource.vendor}/{resource.type}/{resource.name}"
+        for resource in reported
     )
-    asked = ", ".join(f"{one.count} {one.name}" for one in wanted.devices)
+    requested = ", ".join(f"{request.count} {request.name}" for request in wanted.devices)
     return [
         Obstacle(
             kind=_DEVICE,
-            asked=asked,
-            has=has,
-            text=f"devices: needs {asked}"
-            + (f"; healthy on this node: {has}" if has else ", but the node has none"),
+            asked=requested,
+            has=actual,
+            text=f"devices: needs {requested}"
+            + (f"; healthy on this node: {actual}" if actual else ", but the node has none"),
         )
     ]
 
 
 def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
     """Drivers, constraints, volumes and networks that the node does not have."""
-    found: list[Obstacle] = []
+    obstacles: list[Obstacle] = []
     for driver in wanted.drivers:
         if not has_driver(node, driver):
             info = (node.drivers or {}).get(driver)
-            sick = info is not None and info.detected
+            is_unhealthy = info is not None and info.detected
             detail = f": {info.health_description}" if info and info.health_description else ""
-            found.append(
+            obstacles.append(
                 Obstacle(
                     kind="driver",
                     asked=driver,
                     has=", ".join(drivers_of(node)),
                     text=f'its "{driver}" driver is unhealthy{detail}'
-                    if sick
+                    if is_unhealthy
                     else f'it does not have the "{driver}" driver',
                 )
             )
-    for one in wanted.constraints:
-        left, right = resolve(one.l_target, node), resolve(one.r_target, node)
-        if not holds(one.operand or "=", left, right):
-            asked = f"{one.l_target} {one.operand or '='} {one.r_target}".strip()
+    for constraint in wanted.constraints:
+        left, right = resolve(constraint.l_target, node), resolve(constraint.r_target, node)
+        if not holds(constraint.operand or "=", left, right):
+            expression = (
+                f"{constraint.l_target} {constraint.operand or '='} {constraint.r_target}".strip()
+            )
             value = "not set" if left is None else f'"{left}"'
-            found.append(
+            obstacles.append(
                 Obstacle(
                     kind="constraint",
-                    asked=asked,
+                    asked=expression,
                     has=left or "",
-                    text=f"constraint {asked}: the node's value is {value}",
+                    text=f"constraint {expression}: the node's value is {value}",
                 )
             )
-    found += _devices(node, wanted)
+    obstacles += _devices(node, wanted)
     for source, read_only in wanted.host_volumes:
         volume = (node.host_volumes or {}).get(source)
         if volume is None:
-            found.append(
+            obstacles.append(
                 Obstacle(kind=_VOLUME, asked=source, text=f'it has no host volume "{source}"')
             )
         elif volume.read_only and not read_only:
-            found.append(
+            obstacles.append(
                 Obstacle(
                     kind=_VOLUME,
                     asked=source,
@@ -501,38 +513,40 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
                     text=f'its host volume "{source}" is read-only',
                 )
             )
-    found += [
+    obstacles += [
         Obstacle(kind="network mode", asked=mode, text=f'it has no "{mode}" network')
         for mode in wanted.network_modes
         if not has_network(node, mode)
     ]
-    if not found:
+    if not obstacles:
         # For anything not covered above, use the scheduler's own reason.
         problem = Feasibility(wanted).problem(node)
         if problem:
-            found.append(Obstacle(kind="requirement", asked=problem, text=problem))
-    return found
+            obstacles.append(Obstacle(kind="requirement", asked=problem, text=problem))
+    return obstacles
 
 
 def _next_index(allocs: list[Allocation]) -> int:
     """The lowest index that none of a group's allocations has."""
-    there = {index_of(alloc.name) for alloc in allocs}
-    return next(index for index in range(len(there) + 1) if index not in there)
+    used = {index_of(alloc.name) for alloc in allocs}
+    return next(index for index in range(len(used) + 1) if index not in used)
 
 
 def drivers_of(node: Node) -> list[str]:
-    """The drivers that work on a node, by name."""
-    names = {name for name, one in (node.drivers or {}).items() if one.detected and one.healthy}
+    """Return the names of a node's healthy drivers."""
+    names = {
+        name for name, driver in (node.drivers or {}).items() if driver.detected and driver.healthy
+    }
     for name, value in (node.attributes or {}).items():
         if name.startswith("driver.") and name.count(".") == 1 and value in ("1", "true"):
             names.add(name[7:])
     return sorted(names)
 
 
-def _nearness(verdict: NodeVerdict) -> tuple[bool, int, float, str]:
+def _verdict_sort_key(verdict: NodeVerdict) -> tuple[bool, int, float, str]:
     """Nodes that fit, best first; then the fewest obstacles, then the smallest shortage."""
     short = 0.0
-    for one in verdict.obstacles or ():
-        if one.asked.isdigit() and one.has.isdigit() and int(one.asked):
-            short += 1 - int(one.has) / int(one.asked)
+    for obstacle in verdict.obstacles or ():
+        if obstacle.asked.isdigit() and obstacle.has.isdigit() and int(obstacle.asked):
+            short += 1 - int(obstacle.has) / int(obstacle.asked)
     return (not verdict.fits, len(verdict.obstacles or ()), short - verdict.score, verdict.node_id)

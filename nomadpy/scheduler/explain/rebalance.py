@@ -37,7 +37,7 @@ PACK = "pack"
 SPREAD_OUT = "spread"
 MIN_GAIN = 0.001
 LOOKED_AT = 5_000
-"""Allocations that are tried, those on the emptiest nodes (pack) or the fullest ones (spread) first."""
+"""The maximum number of allocations to try, starting with the emptiest nodes (pack) or the fullest (spread)."""
 
 
 def rebalance(
@@ -71,9 +71,9 @@ def rebalance(
 
 
 def still_allowed(snapshot: Snapshot, moves: Iterable[Move], *, now_ns: int) -> list[Move]:
-    """Return the moves that can still be made: others may have moved allocations since these were found."""
+    """Return the moves that are still allowed, because other allocations may have moved since they were proposed."""
     budgets: dict[tuple[str, str, str], Budget | None] = {}
-    found = []
+    allowed = []
     for move in moves:
         alloc = snapshot.alloc(move.alloc_id)
         if alloc is None or is_moving(alloc) or snapshot.job(move.namespace, move.job_id) is None:
@@ -86,8 +86,8 @@ def still_allowed(snapshot: Snapshot, moves: Iterable[Move], *, now_ns: int) -> 
             if not budget.allows(alloc):
                 continue
             budget.take(alloc)
-        found.append(move)
-    return found
+        allowed.append(move)
+    return allowed
 
 
 def _budget_of(snapshot: Snapshot, key: tuple[str, str, str], now_ns: int) -> Budget | None:
@@ -121,15 +121,15 @@ class _Search:
         self._spent: dict[tuple[str, str], int] = {}
 
     def moves(self, rows: list[NodeRow]) -> list[Move]:
-        """The moves, each counted in the table before the next is looked for."""
-        found: list[Move] = []
+        """Return the moves. Each is applied to the table before the search for the next."""
+        moves: list[Move] = []
         sign = 1 if self._goal == PACK else -1
         ordered = sorted(rows, key=lambda row: (sign * _load(row), row.node.id))
         looked = 0
         for row in ordered:
             for alloc in self._movable(row):
-                if len(found) >= self._request.max_moves or looked >= LOOKED_AT:
-                    return found
+                if len(moves) >= self._request.max_moves or looked >= LOOKED_AT:
+                    return moves
                 key = (alloc.namespace, alloc.job_id)
                 if self._spent.get(key, 0) >= self._request.max_per_job:
                     continue
@@ -142,18 +142,18 @@ class _Search:
                     if budget is not None:
                         budget.take(alloc)
                     self._spent[key] = self._spent.get(key, 0) + 1
-                    found.append(move)
-        return found
+                    moves.append(move)
+        return moves
 
     def _budget(self, alloc: Allocation) -> Budget | None:
-        """How many of its group may still leave by the group's availability block."""
+        """Return the remaining disruption budget of the allocation's group."""
         key = (alloc.namespace, alloc.job_id, alloc.task_group)
         if key not in self._budgets:
             self._budgets[key] = _budget_of(self._snapshot, key, self._now_ns)
         return self._budgets[key]
 
     def _movable(self, row: NodeRow) -> Iterable[Allocation]:
-        """The allocations of a node that may be moved: running, of a job that is at rest, the oldest first."""
+        """Return a node's running allocations whose jobs are in a steady state, oldest first."""
         request = self._request
         chosen = [
             alloc
@@ -176,7 +176,7 @@ class _Search:
         group = find_group(job, alloc.task_group)
         disk = group.ephemeral_disk if group else None
         if disk is not None and disk.sticky:
-            # Its data would have to be carried along.
+            # Its data would have to be migrated.
             return False
         if group is not None and keeps_data(group):
             return False
@@ -222,7 +222,7 @@ class _Search:
     def _gain(
         self, row: NodeRow, target: NodeRow, old: Allocation, new: Allocation, before: float
     ) -> float:
-        """How much nearer the goal is after the move."""
+        """Return how much the move improves the goal."""
         row.add(usage(old), -1)
         target.add(usage(new), 1)
         after = _worth(row) + _worth(target)
@@ -241,16 +241,16 @@ class _Search:
 
 
 def _goal_of(snapshot: Snapshot) -> str:
-    """What the cluster's algorithm is after."""
+    """Return the goal that matches the cluster's scheduler algorithm."""
     return SPREAD_OUT if snapshot.scheduler_config().scheduler_algorithm == SPREAD else PACK
 
 
 def _load(row: NodeRow) -> float:
-    """The node's use, 0 to 1, of cpu and memory alike."""
+    """Return the node's utilization from 0 to 1, weighting CPU and memory equally."""
     parts = [
-        used / have
-        for used, have in ((row.cpu, row.have.cpu), (row.memory_mb, row.have.memory_mb))
-        if have > 0
+        used / total
+        for used, total in ((row.cpu, row.have.cpu), (row.memory_mb, row.have.memory_mb))
+        if total > 0
     ]
     return sum(parts) / len(parts) if parts else 0.0
 
@@ -264,7 +264,7 @@ def _used(rows: Iterable[NodeRow]) -> int:
 
 
 def _score(rows: list[NodeRow], goal: str) -> float:
-    """0 to 1: the use of the used nodes (pack), or how even all of them are (spread)."""
+    """Return the utilization of the nodes in use (pack), or the evenness of all nodes (spread), from 0 to 1."""
     if goal == PACK:
         used = [row for row in rows if row.count]
         return sum(map(_load, used)) / len(used) if used else 1.0

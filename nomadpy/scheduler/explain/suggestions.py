@@ -54,7 +54,7 @@ class Facts(msgspec.Struct, frozen=True):
 
 
 def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -> str:
-    """One sentence on how the group stands."""
+    """Summarize the group's status in one sentence."""
     total = len(facts.verdicts)
     if facts.job.stop:
         return "the job is stopped, so there is nothing to place"
@@ -92,7 +92,7 @@ def suggest(facts: Facts) -> list[str]:
         return [
             "no clients have registered; start one: nomadpy agent -config FILE (with client { enabled = true })"
         ]
-    found = [
+    suggestions = [
         *_halted(facts),
         *_quota(facts),
         *_pools(facts),
@@ -106,22 +106,22 @@ def suggest(facts: Facts) -> list[str]:
         *_eligibility(facts),
         *_preemption(facts),
     ]
-    if not found and not any(one.fits for one in facts.verdicts):
-        found.append(
+    if not suggestions and not any(verdict.fits for verdict in facts.verdicts):
+        suggestions.append(
             "each requirement is met by at least one node, but no node meets all of them; see the nodes below"
         )
-    return found
+    return suggestions
 
 
 def distinct_text(problem: str, node: str) -> str:
-    """The sentence for a node that other allocations of the job forbid."""
+    """Describe a node that the job's other allocations rule out."""
     if problem == "distinct_hosts":
         return f"distinct_hosts: the job already has an allocation on {node}"
     return problem
 
 
 def port_text(problem: str) -> str:
-    """The sentence for a network that could not be granted."""
+    """Describe a network request that could not be satisfied."""
     if "reserved port collision" in problem:
         port = problem.rpartition("=")[2]
         return f"port {port} is in use"
@@ -141,32 +141,36 @@ def _room(fitting: int, total: int) -> str:
 
 
 def _listed(words: Iterable[str]) -> str:
-    """At most a few words, the rest as a number."""
+    """List the first few words, and count the rest."""
     ordered = list(words)
-    more = f" and {len(ordered) - _SHOWN} more" if len(ordered) > _SHOWN else ""
-    return ", ".join(ordered[:_SHOWN]) + more
+    suffix = f" and {len(ordered) - _SHOWN} more" if len(ordered) > _SHOWN else ""
+    return ", ".join(ordered[:_SHOWN]) + suffix
 
 
 def _pools(facts: Facts) -> list[str]:
     pool = facts.job.node_pool
-    there = sorted({node.node_pool or "default" for node in facts.nodes})
-    if pool in ("", ALL_POOL) or pool in there:
+    available = sorted({node.node_pool or "default" for node in facts.nodes})
+    if pool in ("", ALL_POOL) or pool in available:
         return []
-    return [f'no node is in node pool "{pool}"; available: {_listed(there)}.{near(pool, there)}']
+    return [
+        f'no node is in node pool "{pool}"; available: {_listed(available)}.{near(pool, available)}'
+    ]
 
 
 def _datacenters(facts: Facts) -> list[str]:
     blocked = [v for v in facts.verdicts if any(o.kind == "datacenter" for o in v.obstacles or ())]
     if len(blocked) < len(facts.verdicts):
         return []
-    asked = facts.job.datacenters or []
-    there = sorted({node.datacenter for node in facts.nodes})
-    hint = near(asked[0], there) if asked else ""
-    return [f"no node is in datacenter {_listed(asked)}; available: {_listed(there)}.{hint}"]
+    requested = facts.job.datacenters or []
+    available = sorted({node.datacenter for node in facts.nodes})
+    hint = near(requested[0], available) if requested else ""
+    return [
+        f"no node is in datacenter {_listed(requested)}; available: {_listed(available)}.{hint}"
+    ]
 
 
 def _drivers(facts: Facts) -> list[str]:
-    found: list[str] = []
+    suggestions: list[str] = []
     for driver in facts.wanted.drivers:
         if any(has_driver(node, driver) for node in facts.nodes):
             continue
@@ -174,19 +178,21 @@ def _drivers(facts: Facts) -> list[str]:
             {
                 name
                 for node in facts.nodes
-                for name, one in (node.drivers or {}).items()
-                if one.detected and one.healthy
+                for name, info in (node.drivers or {}).items()
+                if info.detected and info.healthy
             }
         )
-        sick = [
+        unhealthy = [
             node.name
             for node in facts.nodes
-            if (one := (node.drivers or {}).get(driver)) is not None
-            and one.detected
-            and not one.healthy
+            if (info := (node.drivers or {}).get(driver)) is not None
+            and info.detected
+            and not info.healthy
         ]
-        if sick:
-            found.append(f'driver "{driver}" is detected but unhealthy on {_listed(sick)}')
+        if unhealthy:
+            suggestions.append(
+                f'driver "{driver}" is detected but unhealthy on {_listed(unhealthy)}'
+            )
         else:
             available = _listed(there) or "none"
             hint = near(driver, there)
@@ -196,42 +202,44 @@ def _drivers(facts: Facts) -> list[str]:
                 and (other := near(driver, _KNOWN_DRIVERS))
             ):
                 hint = f"{other} No node has that driver either"
-            found.append(f'no node has driver "{driver}"; available: {available}.{hint}')
-    return found
+            suggestions.append(f'no node has driver "{driver}"; available: {available}.{hint}')
+    return suggestions
 
 
 def _constraints(facts: Facts) -> list[str]:
-    found: list[str] = []
-    for one in facts.wanted.constraints:
-        operator = one.operand or "="
+    suggestions: list[str] = []
+    for constraint in facts.wanted.constraints:
+        operator = constraint.operand or "="
         values: dict[str, int] = {}
-        met = unset = 0
+        matching = unset = 0
         for node in facts.nodes:
-            left = resolve(one.l_target, node)
-            met += holds(operator, left, resolve(one.r_target, node))
+            left = resolve(constraint.l_target, node)
+            matching += holds(operator, left, resolve(constraint.r_target, node))
             if left is None:
                 unset += 1
             else:
                 values[left] = values.get(left, 0) + 1
-        if met:
+        if matching:
             continue
-        asked = f"{one.l_target} {operator} {one.r_target}".strip()
+        expression = f"{constraint.l_target} {operator} {constraint.r_target}".strip()
         if unset == len(facts.nodes):
-            name = one.l_target.removeprefix("${").removesuffix("}")
+            name = constraint.l_target.removeprefix("${").removesuffix("}")
             hint = near(name, _targets(facts.nodes))
-            found.append(f"no node has {one.l_target}, which is used in constraint {asked}.{hint}")
+            suggestions.append(
+                f"no node has {constraint.l_target}, which is used in constraint {expression}.{hint}"
+            )
             continue
-        there = _listed(
+        available = _listed(
             f'"{value}" ({number} {"node" if number == 1 else "nodes"})'
             for value, number in sorted(values.items(), key=lambda pair: (-pair[1], pair[0]))
         )
-        hint = near(one.r_target, values) if operator in ("=", "==", "is") else ""
-        found.append(f"no node meets constraint {asked}; nodes have: {there}.{hint}")
-    return found
+        hint = near(constraint.r_target, values) if operator in ("=", "==", "is") else ""
+        suggestions.append(f"no node meets constraint {expression}; nodes have: {available}.{hint}")
+    return suggestions
 
 
 def _targets(nodes: Sequence[Node]) -> set[str]:
-    """All that constraints may look at."""
+    """Return every target that a constraint can refer to."""
     names = {"node.datacenter", "node.class", "node.pool", "node.unique.id", "node.unique.name"}
     for node in nodes:
         names.update(f"attr.{name}" for name in node.attributes or ())
@@ -240,26 +248,26 @@ def _targets(nodes: Sequence[Node]) -> set[str]:
 
 
 def _volumes(facts: Facts) -> list[str]:
-    there: dict[str, list[str]] = {}
+    available: dict[str, list[str]] = {}
     for node in facts.nodes:
         for name in node.host_volumes or ():
-            there.setdefault(name, []).append(node.name)
-    told_of = _listed(f"{name} ({_listed(sorted(there[name]))})" for name in sorted(there))
-    found = [
-        f'no node has host volume "{source}"; available: {told_of or "none"}.{near(source, sorted(there))}'
+            available.setdefault(name, []).append(node.name)
+    told_of = _listed(f"{name} ({_listed(sorted(available[name]))})" for name in sorted(available))
+    suggestions = [
+        f'no node has host volume "{source}"; available: {told_of or "none"}.{near(source, sorted(available))}'
         for source, _ in facts.wanted.host_volumes
-        if source not in there
+        if source not in available
     ]
-    if found:
-        return [*facts.held, *found]
+    if suggestions:
+        return [*facts.held, *suggestions]
     # Volumes with these names exist, but none is usable.
     reasons: dict[str, list[str]] = {}
     for verdict in facts.verdicts:
         if verdict.fits:
             return []
-        for one in verdict.obstacles or ():
-            if one.kind == "host volume":
-                reasons.setdefault(one.text, []).append(verdict.node_name)
+        for obstacle in verdict.obstacles or ():
+            if obstacle.kind == "host volume":
+                reasons.setdefault(obstacle.text, []).append(verdict.node_name)
     descriptions = [
         f"node {names[0]}{f' and {len(names) - 1} more' if len(names) > 1 else ''}: {text}"
         for text, names in reasons.items()
@@ -272,7 +280,7 @@ def _volumes(facts: Facts) -> list[str]:
 
 
 def _sizes(facts: Facts) -> list[str]:
-    """What is too large for every node, and what would go in."""
+    """Report the requests that are too large for every node, and the size that would fit."""
     usable = {
         verdict.node_id
         for verdict in facts.verdicts
@@ -281,35 +289,35 @@ def _sizes(facts: Facts) -> list[str]:
     rows = [row for row in facts.rows if row.node.id in usable] or list(facts.rows)
     if not rows or any(verdict.fits for verdict in facts.verdicts):
         return []
-    found: list[str] = []
+    suggestions: list[str] = []
     for name, setting, unit in (
         ("cpu", "cpu", "MHz"),
         ("memory_mb", "memory", "MiB"),
         ("disk_mb", "ephemeral_disk size", "MiB"),
     ):
         free = {row.node.name: getattr(row.have, name) - getattr(row, name) for row in rows}
-        asked = min(getattr(facts.ask.amount(row.have), name) for row in rows)
-        most = max(free.values())
-        if asked <= most:
+        requested = min(getattr(facts.ask.amount(row.have), name) for row in rows)
+        max_free = max(free.values())
+        if requested <= max_free:
             continue
         largest = max(rows, key=lambda row: getattr(row.have, name))
-        whole = getattr(largest.have, name)
-        if asked > whole:
+        total = getattr(largest.have, name)
+        if requested > total:
             text = (
-                f"{setting} {asked:,} {unit} exceeds the capacity of every "
-                f"node: the largest, {largest.node.name}, has {whole:,}"
+                f"{setting} {requested:,} {unit} exceeds the capacity of every "
+                f"node: the largest, {largest.node.name}, has {total:,}"
             )
         elif not usable:
             # Something else rules out every node, so free capacity is irrelevant.
             continue
         else:
             roomiest = max(free, key=lambda node: (free[node], node))
-            text = f"no node has {asked:,} {unit} of {setting} free: {roomiest} has the most, with {max(most, 0):,}"
-        found.append(
-            f"{text}. It would fit with {setting} <= {max(most, 0):,}" if most > 0 else text
+            text = f"no node has {requested:,} {unit} of {setting} free: {roomiest} has the most, with {max(max_free, 0):,}"
+        suggestions.append(
+            f"{text}. It would fit with {setting} <= {max(max_free, 0):,}" if max_free > 0 else text
         )
     if (
-        not found
+        not suggestions
         and usable
         and all(
             any(o.kind in ("cpu", "memory", "disk") for o in v.obstacles or ())
@@ -317,10 +325,10 @@ def _sizes(facts: Facts) -> list[str]:
             if v.node_id in usable
         )
     ):
-        found.append(
+        suggestions.append(
             "no single node has enough of every resource; add a node or request less (see the closest nodes)"
         )
-    return found
+    return suggestions
 
 
 def in_namespace(name: str) -> str:
@@ -359,18 +367,20 @@ def _exits(facts: Facts) -> list[str]:
     """Suggest waiting if a node will become usable once a stopping allocation exits."""
     if any(verdict.fits for verdict in facts.verdicts):
         return []
-    waits = [
+    messages = [
         f"{verdict.node_name}: {(verdict.obstacles or [])[0].text}"
         for verdict in facts.verdicts
-        if verdict.obstacles and all(one.has == STOPPING for one in verdict.obstacles)
+        if verdict.obstacles and all(obstacle.has == STOPPING for obstacle in verdict.obstacles)
     ]
     return (
-        [f"no action needed; the group will be placed shortly. {_listed(waits)}"] if waits else []
+        [f"no action needed; the group will be placed shortly. {_listed(messages)}"]
+        if messages
+        else []
     )
 
 
 def _ports(facts: Facts) -> list[str]:
-    taken = sorted(
+    in_use = sorted(
         {
             o.text
             for verdict in facts.verdicts
@@ -378,32 +388,32 @@ def _ports(facts: Facts) -> list[str]:
             if o.kind == "network" and o.text.startswith("port ") and o.has != STOPPING
         }
     )
-    if not taken or any(verdict.fits for verdict in facts.verdicts):
+    if not in_use or any(verdict.fits for verdict in facts.verdicts):
         return []
     return [
-        f"{_listed(taken)} on every node that could otherwise run the group; "
+        f"{_listed(in_use)} on every node that could otherwise run the group; "
         "use a dynamic port so that the scheduler can pick a free one"
     ]
 
 
 def _eligibility(facts: Facts) -> list[str]:
-    """Nodes that only need to be let back in."""
-    only = [
+    """Suggest restoring eligibility where that is a node's only obstacle."""
+    ineligible = [
         verdict
         for verdict in facts.verdicts
         if verdict.obstacles and all(o.kind == "not ready" for o in verdict.obstacles)
     ]
     by_state: dict[str, list[str]] = {}
-    for verdict in only:
+    for verdict in ineligible:
         by_state.setdefault((verdict.obstacles or [])[0].has, []).append(verdict.node_name)
-    found: list[str] = []
+    suggestions: list[str] = []
     for state, names in sorted(by_state.items()):
         help_ = {
             "not eligible": "; to enable scheduling: nomadpy node eligibility -enable NODE",
             "draining": "; to cancel the drain: nomadpy node drain -disable NODE",
         }.get(state, "")
-        found.append(f"{_listed(names)} could run the group but {_is(names)} {state}{help_}")
-    return found
+        suggestions.append(f"{_listed(names)} could run the group but {_is(names)} {state}{help_}")
+    return suggestions
 
 
 def _is(names: Sequence[str]) -> str:

@@ -97,8 +97,10 @@ class World:
         }
 
     def change(self, request: WhatIfRequest, changed: list[Job]) -> None:
-        """Make the changes, and note who is affected."""
-        self._all_exit(sorted(alloc.id for alloc in _all_of(self._before) if stopping(alloc)))
+        """Apply the changes, and record the affected jobs."""
+        self._simulate_exits(
+            sorted(alloc.id for alloc in _all_allocs(self._before) if stopping(alloc))
+        )
         with self.entry() as tx:
             for name in request.nodes_down or ():
                 node = self._node(name)
@@ -116,10 +118,10 @@ class World:
                 jobs.register(tx, job)
                 self._due[(job.namespace, job.id)] = None
             for name in request.jobs_stopped or ():
-                found = [job for job in self._before.jobs(None) if job.id == name]
-                if not found:
+                matches = [job for job in self._before.jobs(None) if job.id == name]
+                if not matches:
                     raise NotFoundError(f'job "{name}" not found')
-                for job in found:
+                for job in matches:
                     jobs.deregister(tx, job.namespace, job.id, purge=False)
                     self._due[(job.namespace, job.id)] = None
         if request.nodes_added:
@@ -131,7 +133,7 @@ class World:
     def settle(self) -> bool:
         """Evaluate every job until nothing changes. Return False if one does not converge."""
         rounds: dict[_Key, int] = {}
-        calm = True
+        converged = True
         # Priorities do not change from here on, so a heap of ranks stays in order.
         heap = [self._rank(key) for key in self._due]
         heapq.heapify(heap)
@@ -147,7 +149,7 @@ class World:
             del self._due[key]
             rounds[key] = rounds.get(key, 0) + 1
             if rounds[key] > _ROUNDS:
-                calm = False
+                converged = False
                 continue
             decision = self.schedule_job(key)
             if decision is None:
@@ -159,7 +161,7 @@ class World:
             plan = decision.plan
             if plan is None:
                 continue
-            self._all_exit([stop.alloc_id for stop in plan.stops])
+            self._simulate_exits([stop.alloc_id for stop in plan.stops])
             for stop in plan.stops:
                 alloc = self._before.alloc(stop.alloc_id)
                 if stop.desired_status == "evict" and alloc is not None:
@@ -169,19 +171,19 @@ class World:
             if plan.stops:
                 schedule_again({*self._failed, *self._waiting})
             schedule_again([key])
-        return calm
+        return converged
 
     def outcome(self, *, settled: bool) -> WhatIfResponse:
-        """Compare what there is with what there was."""
+        """Compare the final state with the original."""
         after = self._store.snapshot()
-        gone, new, touched = self._changes(after)
+        removed, new, touched = self._changes(after)
         successor: dict[tuple[str, str, str], list[Allocation]] = {}
         for alloc in sorted(new.values(), key=_by_name):
             successor.setdefault((alloc.namespace, alloc.job_id, alloc.name), []).append(alloc)
         moved: list[Move] = []
         stopped: list[Move] = []
         evicted: list[Move] = []
-        for alloc in sorted(gone, key=_by_name):
+        for alloc in sorted(removed, key=_by_name):
             ended = after.alloc(alloc.id)
             if ended is not None and ended.desired_status == "evict":
                 evicted.append(move_of(alloc, self._name(alloc), ""))
@@ -214,7 +216,7 @@ class World:
         )
 
     def snapshot(self) -> Snapshot:
-        """The copy as it is now."""
+        """Return the current state of the copy."""
         return self._store.snapshot()
 
     def entry(self) -> Transaction:
@@ -223,15 +225,15 @@ class World:
 
     def _node(self, name: str) -> Node:
         exact = self._before.node(name)
-        found = (
+        matches = (
             [exact]
             if exact is not None
             else [n for n in self._before.nodes() if n.name == name or n.id.startswith(name)]
         )
-        if len(found) != 1:
-            many = f"{len(found)} nodes are" if found else "no node is"
-            raise NotFoundError(f'{many} named "{name}"')
-        return found[0]
+        if len(matches) != 1:
+            subject = f"{len(matches)} nodes are" if matches else "no node is"
+            raise NotFoundError(f'{subject} named "{name}"')
+        return matches[0]
 
     def _touch(self, node: Node) -> None:
         for alloc in self._before.allocs_by_node(node.id):
@@ -252,14 +254,21 @@ class World:
                     "specify an existing node to use as a template for the new nodes"
                 )
             model = min(ready, key=lambda node: node.id)
-        have = model.node_resources
-        assert have is not None, "a registered node reports its resources"
+        model_resources = model.node_resources
+        assert model_resources is not None, "a registered node reports its resources"
         replace = msgspec.structs.replace
-        have = replace(
-            have,
-            cpu=replace(have.cpu, cpu_shares=added.cpu or have.cpu.cpu_shares),
-            memory=replace(have.memory, memory_mb=added.memory_mb or have.memory.memory_mb),
-            disk=replace(have.disk, disk_mb=added.disk_mb or have.disk.disk_mb),
+        model_resources = replace(
+            model_resources,
+            cpu=replace(
+                model_resources.cpu, cpu_shares=added.cpu or model_resources.cpu.cpu_shares
+            ),
+            memory=replace(
+                model_resources.memory,
+                memory_mb=added.memory_mb or model_resources.memory.memory_mb,
+            ),
+            disk=replace(
+                model_resources.disk, disk_mb=added.disk_mb or model_resources.disk.disk_mb
+            ),
         )
         for number in range(1, added.count + 1):
             nodes.register(
@@ -271,7 +280,7 @@ class World:
                     name=f"{model.name}-added-{number}",
                     datacenter=added.datacenter or model.datacenter,
                     node_pool=added.node_pool or model.node_pool,
-                    node_resources=have,
+                    node_resources=model_resources,
                     status="ready",
                     scheduling_eligibility="eligible",
                     drain_strategy=None,
@@ -311,15 +320,17 @@ class World:
                 evals.upsert(tx, decision.evaluations)
         return decision
 
-    def _all_exit(self, alloc_ids: list[str]) -> None:
-        """Let those of the allocations that are to stop exit: what they hold is free then."""
+    def _simulate_exits(self, alloc_ids: list[str]) -> None:
+        """Simulate the exit of the stopping allocations, which frees their resources."""
         with self.entry() as tx:
-            found = [alloc for one in alloc_ids if (alloc := tx.alloc(one)) is not None]
+            existing = [
+                alloc for alloc_id in alloc_ids if (alloc := tx.alloc(alloc_id)) is not None
+            ]
             alloc_writes.update_from_clients(
                 tx,
                 [
                     msgspec.structs.replace(alloc, client_status="complete")
-                    for alloc in found
+                    for alloc in existing
                     if stopping(alloc)
                 ],
             )
@@ -335,7 +346,7 @@ class World:
                 )
                 for alloc in tx.allocs_by_job(*key)
                 if not (
-                    client_terminal(alloc) or alloc.client_status == "unknown" or _is_well(alloc)
+                    client_terminal(alloc) or alloc.client_status == "unknown" or _is_healthy(alloc)
                 )
             ]
             alloc_writes.update_from_clients(tx, reports)
@@ -350,58 +361,62 @@ class World:
         Most of a large state is unchanged, so only changes are kept and sorted. Calling `sorted` on all allocations
         would hold the GIL for a quarter of a second.
         """
-        gone: list[Allocation] = []
+        removed: list[Allocation] = []
         new: dict[str, Allocation] = {}
         touched: set[str] = set()
-        for is_now in _all_of(after):
-            was = self._before.alloc(is_now.id)
-            if was is is_now:
+        for current in _all_allocs(after):
+            previous = self._before.alloc(current.id)
+            if previous is current:
                 continue
-            if was is None or _held(was) != _held(is_now):
-                touched.add(is_now.node_id)
-            counted, counts = was is not None and _counts(was), _counts(is_now)
+            if previous is None or _held(previous) != _held(current):
+                touched.add(current.node_id)
+            counted, counts = previous is not None and _counts(previous), _counts(current)
             if counts and not counted:
-                new[is_now.id] = is_now
-            elif was is not None and counted and not counts:
-                gone.append(was)
-        return gone, new, touched
+                new[current.id] = current
+            elif previous is not None and counted and not counts:
+                removed.append(previous)
+        return removed, new, touched
 
     def _loads(self, after: Snapshot, touched: set[str]) -> list[NodeLoad]:
-        found: list[NodeLoad] = []
-        there = [node for node in after.nodes() if node.id in touched]
-        for node in sorted(there, key=lambda one: (one.name, one.id)):
-            was = NodeRow(node, self._before.allocs_by_node(node.id))
+        loads: list[NodeLoad] = []
+        touched_nodes = [node for node in after.nodes() if node.id in touched]
+        for node in sorted(touched_nodes, key=lambda node: (node.name, node.id)):
+            previous = NodeRow(node, self._before.allocs_by_node(node.id))
             now = NodeRow(node, after.allocs_by_node(node.id))
-            if (was.cpu, was.memory_mb, was.count) == (now.cpu, now.memory_mb, now.count):
+            if (previous.cpu, previous.memory_mb, previous.count) == (
+                now.cpu,
+                now.memory_mb,
+                now.count,
+            ):
                 continue
-            found.append(
+            loads.append(
                 NodeLoad(
                     node=node.name,
                     cpu_total=now.have.cpu,
                     memory_total_mb=now.have.memory_mb,
-                    cpu_before=was.cpu,
+                    cpu_before=previous.cpu,
                     cpu_after=now.cpu,
-                    memory_before_mb=was.memory_mb,
+                    memory_before_mb=previous.memory_mb,
                     memory_after_mb=now.memory_mb,
-                    allocs_before=was.count,
+                    allocs_before=previous.count,
                     allocs_after=now.count,
                 )
             )
-        return found
+        return loads
 
 
-def _all_of(snapshot: Snapshot) -> Iterator[Allocation]:
-    """All allocations, in no order that means anything."""
+def _all_allocs(snapshot: Snapshot) -> Iterator[Allocation]:
+    """Yield all allocations, in arbitrary order."""
     return (alloc for _, alloc in snapshot.tables[ALLOCS.name].items())
 
 
 def _held(alloc: Allocation) -> tuple[bool, bool, AllocatedResources | None]:
-    """What its node's load depends on."""
+    """Return the fields that affect the load on an allocation's node."""
     return client_terminal(alloc), server_terminal(alloc), alloc.allocated_resources
 
 
-def _is_well(alloc: Allocation) -> bool:
-    """Whether it runs as it should, and its deployment knows."""
+def _is_healthy(alloc: Allocation) -> bool:
+    """Whether it is running as desired, and its deployment has marked it healthy."""
     status = alloc.deployment_status
     reported = not alloc.deployment_id or (status is not None and status.healthy is True)
     return alloc.client_status == "running" and not server_terminal(alloc) and reported

@@ -29,7 +29,7 @@ MODEL_KEPT_S = 86_400
 """How long a removed node serves as the template for new ones. After that, the script may create different machines."""
 
 Unneeded = Mapping[str, int]
-"""Since when each node has been little used, by id."""
+"""When each node became underutilized, by ID."""
 
 
 def decide(
@@ -68,10 +68,10 @@ def _keep_needed_node(pool: Pool, entropy: Entropy) -> Step | None:
 
 def _grow(pool: Pool, entropy: Entropy) -> Step | None:
     rules, last = pool.rules, pool.scaling.addition
-    most = min(rules.max - len(pool.present), rules.max_step)
-    if most <= 0 or pool.now_ns < pool.scaling.add_after or (last and last.phase != "failed"):
+    limit = min(rules.max - len(pool.present), rules.max_step)
+    if limit <= 0 or pool.now_ns < pool.scaling.add_after or (last and last.phase != "failed"):
         return None
-    count, why = _needed(pool, most, entropy)
+    count, reason = _needed(pool, limit, entropy)
     if not count:
         return None
     if last is None:
@@ -81,35 +81,35 @@ def _grow(pool: Pool, entropy: Entropy) -> Step | None:
     else:
         # Keep the ID so that a broken image does not create machines without limit.
         addition = replace(last, phase="asking", count=pool.joined(last) + count)
-    return pool.step(f"requesting {count} more: {why}", "add", addition=addition)
+    return pool.step(f"requesting {count} more: {reason}", "add", addition=addition)
 
 
 def _replace_missing(pool: Pool, entropy: Entropy) -> Step | None:
-    """When only some machines joined in time, ask for more, as far as the missing ones leave room below the maximum."""
+    """If only some machines joined in time, request more. The missing ones still count toward the maximum."""
     rules, last = pool.rules, pool.scaling.addition
     if last is None or last.phase != "joining" or pool.now_ns < last.until:
         return None
     missing = last.count - pool.joined(last)
-    most = min(rules.max - len(pool.present) - missing, rules.max_step)
-    if most <= 0 or not 0 < missing < last.count:
+    limit = min(rules.max - len(pool.present) - missing, rules.max_step)
+    if limit <= 0 or not 0 < missing < last.count:
         return None
-    count, why = _needed(pool, most, entropy)
+    count, reason = _needed(pool, limit, entropy)
     if not count:
         return None
     addition = replace(last, phase="asking", count=last.count + count)
-    message = f"requesting {count} more: {missing} did not join, and {why}"
+    message = f"requesting {count} more: {missing} did not join, and {reason}"
     return pool.step(message, "add", error=True, addition=addition)
 
 
-def _needed(pool: Pool, most: int, entropy: Entropy) -> tuple[int, str]:
-    """How many more nodes the pool needs, up to `most`, and why."""
+def _needed(pool: Pool, limit: int, entropy: Entropy) -> tuple[int, str]:
+    """Return how many more nodes the pool needs, up to `limit`, and the reason."""
     return max(
-        (min(most, pool.rules.min - len(pool.present)), "the pool is below its minimum size"),
-        (_lacking(pool, most, entropy), "allocations are waiting for capacity"),
+        (min(limit, pool.rules.min - len(pool.present)), "the pool is below its minimum size"),
+        (_lacking(pool, limit, entropy), "allocations are waiting for capacity"),
     )
 
 
-def _lacking(pool: Pool, most: int, entropy: Entropy) -> int:
+def _lacking(pool: Pool, limit: int, entropy: Entropy) -> int:
     blocked = blocked_jobs(pool.snapshot, pool.rules.name)
     if not blocked:
         return 0
@@ -117,11 +117,11 @@ def _lacking(pool: Pool, most: int, entropy: Entropy) -> int:
     if model is None:
         # The only way to learn what the script creates is to add a first node.
         return 0 if pool.present else 1
-    return nodes_lacking(pool.snapshot, blocked, model, most, now_ns=pool.now_ns, entropy=entropy)
+    return nodes_lacking(pool.snapshot, blocked, model, limit, now_ns=pool.now_ns, entropy=entropy)
 
 
 def _model(pool: Pool) -> Node | None:
-    """The node that new ones are assumed to be like: the newest."""
+    """Return the newest node, as the template for new ones."""
     if pool.ready:
         return max(pool.ready, key=lambda node: node.create_index)
     last = pool.scaling.last_node
@@ -149,8 +149,16 @@ def _shrink(
     ]
     if not due or pool.scaling.removal is not None or now_ns < pool.scaling.remove_after:
         return None, since
-    # Empty nodes first, then in turn: one whose work fits nowhere else goes to the end of the line.
-    node = min(due, key=lambda one: (loads[one.id] > 0, since[one.id], loads[one.id], one.id))
+    # Empty nodes first, then round-robin: a node whose work fits nowhere else goes to the back of the queue.
+    node = min(
+        due,
+        key=lambda candidate: (
+            loads[candidate.id] > 0,
+            since[candidate.id],
+            loads[candidate.id],
+            candidate.id,
+        ),
+    )
     del since[node.id]
     if _wanted_by_blocked_work(pool, node, entropy) or not fits_elsewhere(
         pool.snapshot, node, now_ns=now_ns, entropy=entropy

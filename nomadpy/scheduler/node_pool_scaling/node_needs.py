@@ -30,7 +30,7 @@ _EVERY_NODE = ("system", "sysbatch")
 
 
 def blocked_jobs(snapshot: Snapshot, pool: str) -> list[Job]:
-    """The blocked jobs that may use the pool. Those of the pool `all` make one pool grow at a time."""
+    """Return the blocked jobs that can use the pool. Jobs in the pool `all` grow one pool at a time."""
     growing = any(
         row.pool != pool and row.addition and row.addition.phase != "failed"
         for row in values(snapshot.rows(POOL_SCALING))
@@ -85,7 +85,7 @@ def _still_blocked(world: World, keys: list[JobKey]) -> list[JobKey]:
 
 
 def _new_node(model: Node, node_id: str) -> Node:
-    """A copy without what belongs to one machine."""
+    """Copy a node without its machine-specific data."""
 
     def own(facts: dict[str, str] | None) -> dict[str, str]:
         return {
@@ -103,12 +103,14 @@ def _new_node(model: Node, node_id: str) -> Node:
         scheduling_eligibility="eligible",
         attributes=own(model.attributes),
         meta=own(model.meta),
-        host_volumes={name: one for name, one in (model.host_volumes or {}).items() if not one.id},
+        host_volumes={
+            name: volume for name, volume in (model.host_volumes or {}).items() if not volume.id
+        },
     )
 
 
 def removable_load(snapshot: Snapshot, node: Node) -> float | None:
-    """The larger of the shares of CPU and memory that are allocated, without system jobs; None if the node must stay."""
+    """Return the higher of CPU and memory utilization, excluding system jobs, or None if the node must stay."""
     if (
         not ready_for_placements(node)
         or KEEP in (node.meta or {})
@@ -142,7 +144,7 @@ def _work_on(snapshot: Snapshot, node: Node) -> list[Allocation]:
 
 
 def _can_move(alloc: Allocation) -> bool:
-    """Batch work would start again, and data on the node would be lost with it."""
+    """Moving would restart batch work, and lose any data that is stored on the node."""
     group = find_group(alloc.job, alloc.task_group)
     if alloc.job is None or alloc.job.type != "service" or group is None:
         return False

@@ -27,7 +27,7 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.state.engine.snapshot import Snapshot
 
 DRAIN_MARK = "autoscaler_request"
-"""The key in a drain's meta that has the id of the removal."""
+"""The drain metadata key that holds the removal's ID."""
 EVENTS_KEPT = 30
 _S = 1_000_000_000
 LONGEST_BACKOFF_NS = 1800 * _S
@@ -108,7 +108,7 @@ class Pool:
 
 
 def continue_addition(pool: Pool) -> Step | None:
-    """The next step of the addition under way; None while there is none, or it waits."""
+    """Return the next step of the current addition, or None if there is none or it is waiting."""
     addition = pool.scaling.addition
     if addition is None:
         return None
@@ -120,21 +120,21 @@ def continue_addition(pool: Pool) -> Step | None:
     if addition.phase == "asking":
         return pool.step("retrying the request: the outcome of the last attempt is unknown", "add")
     if addition.phase == "joining" and pool.now_ns >= addition.until:
-        why = f"only {description} within node_timeout; the rest count toward max until you delete them"
+        reason = f"only {description} within node_timeout; the rest count toward max until you delete them"
         # If the script creates working nodes, retry without backoff.
-        return _addition_failed(pool, replace(addition, failures=0) if joined else addition, why)
+        return _addition_failed(pool, replace(addition, failures=0) if joined else addition, reason)
     return None
 
 
-def _addition_failed(pool: Pool, addition: NodeAddition, why: str) -> Step:
+def _addition_failed(pool: Pool, addition: NodeAddition, reason: str) -> Step:
     failed = replace(addition, phase="failed", failures=addition.failures + 1)
     return pool.step(
-        why, error=True, addition=failed, add_after=pool.after_backoff(addition.failures)
+        reason, error=True, addition=failed, add_after=pool.after_backoff(addition.failures)
     )
 
 
 def continue_removal(pool: Pool) -> Step | None:
-    """The next step of the removal under way; None while there is none, or it waits."""
+    """Return the next step of the current removal, or None if there is none or it is waiting."""
     removal = pool.scaling.removal
     if removal is None:
         return None
@@ -161,15 +161,15 @@ def continue_removal(pool: Pool) -> Step | None:
     if removal.phase == "leaving":
         return _leaving(pool, removal, node)
     if removal.phase == "draining" or due:
-        asking = replace(removal, phase="asking", until=0)
+        updated = replace(removal, phase="asking", until=0)
         return pool.step(
-            f"{name} is drained; requesting its removal", "remove", node, removal=asking
+            f"{name} is drained; requesting its removal", "remove", node, removal=updated
         )
     return None
 
 
 def taken_over(node: Node, removal: NodeRemoval) -> bool:
-    """Whether an operator has ended the removal, by making the node eligible or by changing its drain."""
+    """Whether an operator has canceled the removal, by making the node eligible or changing its drain."""
     if node.scheduling_eligibility == "eligible":
         return True
     # Later drains may be the agent's own, as it shuts down.
@@ -200,19 +200,19 @@ def _leaving(pool: Pool, removal: NodeRemoval, node: Node) -> Step | None:
     return None
 
 
-def _removal_failed(pool: Pool, removal: NodeRemoval, why: str) -> Step:
-    """The node stays ineligible: the machine may still be switched off by the call that failed."""
-    again = replace(
+def _removal_failed(pool: Pool, removal: NodeRemoval, reason: str) -> Step:
+    """The node stays ineligible, because the failed call may still shut down the machine."""
+    retry = replace(
         removal,
         phase="asking",
         until=pool.after_backoff(removal.failures),
         failures=removal.failures + 1,
     )
-    return pool.step(why, error=True, removal=again)
+    return pool.step(reason, error=True, removal=retry)
 
 
 def cancel_drain(pool: Pool, node: Node, why: str, *, error: bool = False) -> Step:
-    """Give up a removal for which the script was not yet called."""
+    """Cancel a removal before the script has been called."""
     return pool.step(
         f"keeping {node.name}: {why}",
         "undrain",

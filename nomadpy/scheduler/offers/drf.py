@@ -19,10 +19,10 @@ from nomadpy.scheduler.placement.resource_request import NodeUse
 from nomadpy.scheduler.snapshot import Snapshot
 
 SMALLEST_OFFER = Size(1, 10, 1)
-"""No task can ask for less."""
+"""The smallest possible task request."""
 UNLIMITED = sys.maxsize
 EVERYTHING = Size(UNLIMITED, UNLIMITED, UNLIMITED)
-"""As a value of `Claimant.refused`: nothing of that node."""
+"""In `Claimant.refused`, declines every offer from a node."""
 _STEP = 0.001
 """Tasks smaller than this share of the cluster are granted several at a time, which bounds the number of steps."""
 
@@ -50,7 +50,7 @@ class Room(msgspec.Struct):
     reserved: dict[str, Size] = {}
 
     def open_to(self, role: str) -> Size:
-        """What a role may take."""
+        """Return the resources available to a role."""
         left = self.free
         for name, size in self.reserved.items():
             if name != role:
@@ -58,14 +58,14 @@ class Room(msgspec.Struct):
         return left
 
     def take(self, role: str, size: Size) -> None:
-        """Give a part to a role, from its reservation first."""
+        """Allocate resources to a role, from its reservation first."""
         self.free = self.free.less(size)
         if role in self.reserved:
             self.reserved[role] = self.reserved[role].less(size)
 
 
 def free_of(use: NodeUse) -> Size:
-    """What no live allocation takes of a node; nothing when it may have no further allocation."""
+    """Return a node's unallocated resources, or nothing if it has reached its allocation limit."""
     if use.have.max_allocs and use.count >= use.have.max_allocs:
         return ZERO
     return size_of(use.have).less(Size(use.cpu, use.memory_mb, use.disk_mb))
@@ -73,16 +73,18 @@ def free_of(use: NodeUse) -> Size:
 
 def dominant_share(used: Size, total: Size) -> float:
     """The largest share of any resource."""
-    return max((mine / whole for mine, whole in _pairs(used, total) if whole > 0), default=0.0)
+    return max(
+        (amount / capacity for amount, capacity in _pairs(used, total) if capacity > 0), default=0.0
+    )
 
 
 def units_in(size: Size, unit: Size) -> int:
     """How many whole units an amount holds."""
-    return min((have // need for have, need in _pairs(size, unit) if need > 0), default=0)
+    return min((available // need for available, need in _pairs(size, unit) if need > 0), default=0)
 
 
-def _pairs(one: Size, other: Size) -> tuple[tuple[int, int], ...]:
-    return (one.cpu, other.cpu), (one.memory_mb, other.memory_mb), (one.disk_mb, other.disk_mb)
+def _pairs(left: Size, right: Size) -> tuple[tuple[int, int], ...]:
+    return (left.cpu, right.cpu), (left.memory_mb, right.memory_mb), (left.disk_mb, right.disk_mb)
 
 
 class Usage:
@@ -103,38 +105,43 @@ class Usage:
         self.by_role[role] = self.by_role.get(role, ZERO).plus(size, times)
 
     def of_role(self, name: str) -> float:
-        """The dominant share of a role per weight."""
+        """Return a role's dominant share divided by its weight."""
         role = self._snapshot.framework_role(name)
         share = dominant_share(self.by_role.get(name, ZERO), self.total)
         return share if role is None else share / role.weight
 
     def of_claimant(self, claimant: Claimant) -> float:
-        """The dominant share of a claimant per weight."""
+        """Return a claimant's dominant share divided by its weight."""
         return dominant_share(self.by_owner.get(claimant.owner, ZERO), self.total) / claimant.weight
 
 
 Grants = dict[tuple[Owner, str], Size]
-"""Owner and node id to what the owner gets there."""
+"""The granted resources, by owner and node ID."""
 
 
 def fill(claimants: list[Claimant], rooms: list[Room], usage: Usage) -> Grants:
-    """Divide the rooms, and count the grants in `rooms` and `usage`. Of equal members of a role, the earlier is first."""
+    """Divide the free resources, and record the grants in `rooms` and `usage`. Ties within a role go to the earlier member."""
     members: dict[str, list[tuple[float, int, Claimant, Iterator[tuple[str, Size]]]]] = {}
     # A sole claimant has nobody to share with.
     share = _STEP if len(claimants) > 1 else 1.0
-    for order, one in enumerate(claimants):
-        entry = (usage.of_claimant(one), order, one, _steps(one, rooms, usage.total, share))
-        heapq.heappush(members.setdefault(one.role, []), entry)
+    for order, claimant in enumerate(claimants):
+        entry = (
+            usage.of_claimant(claimant),
+            order,
+            claimant,
+            _steps(claimant, rooms, usage.total, share),
+        )
+        heapq.heappush(members.setdefault(claimant.role, []), entry)
     roles = sorted((usage.of_role(role), role) for role in members)
     grants: Grants = {}
     while roles:
         _, role = heapq.heappop(roles)
-        _, order, one, steps = heapq.heappop(members[role])
+        _, order, claimant, steps = heapq.heappop(members[role])
         if (step := next(steps, None)) is not None:
             node_id, size = step
-            grants[one.owner, node_id] = grants.get((one.owner, node_id), ZERO).plus(size)
-            usage.add(one.owner, size)
-            heapq.heappush(members[role], (usage.of_claimant(one), order, one, steps))
+            grants[claimant.owner, node_id] = grants.get((claimant.owner, node_id), ZERO).plus(size)
+            usage.add(claimant.owner, size)
+            heapq.heappush(members[role], (usage.of_claimant(claimant), order, claimant, steps))
         if members[role]:
             heapq.heappush(roles, (usage.of_role(role), role))
     return grants
@@ -143,9 +150,9 @@ def fill(claimants: list[Claimant], rooms: list[Room], usage: Usage) -> Grants:
 def _steps(
     claimant: Claimant, rooms: list[Room], total: Size, share: float
 ) -> Iterator[tuple[str, Size]]:
-    """Take the claimant's next grant each time it has its turn. Rooms only shrink, so none is visited twice.
+    """Yield the claimant's next grant on each turn. Free capacity only shrinks, so no node is visited twice.
 
-    share: of the total, that one grant of several units may reach.
+    share: the maximum fraction of the total in one multi-unit grant.
     """
     unit = claimant.unit
     at_once = max(1, int(share / (dominant_share(unit or total, total) or 1)))

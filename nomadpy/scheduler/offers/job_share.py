@@ -23,7 +23,7 @@ from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 
 FAIR_SHARE = "fair share: offered to frameworks first"
-"""The reason in the metrics of a group that is held back."""
+"""The reason shown in a throttled group's metrics."""
 
 
 class Contention(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class Contention(msgspec.Struct, frozen=True):
 def held_back(evaluation: Evaluation) -> bool:
     """Whether a blocked evaluation has left resources to frameworks."""
     metrics = (evaluation.failed_tg_allocs or {}).values()
-    return any(FAIR_SHARE in (one.constraint_filtered or ()) for one in metrics)
+    return any(FAIR_SHARE in (metric.constraint_filtered or ()) for metric in metrics)
 
 
 def allowance(
@@ -47,9 +47,9 @@ def allowance(
     placer: GroupPlacer,
     planned: Iterable[tuple[Allocation | None, Allocation | None]],
 ) -> int:
-    """Return how many more allocations of the placer's group are the job's fair part; UNLIMITED when all that fit are.
+    """Return how many more allocations the job's fair share allows the placer's group, or UNLIMITED for all that fit.
 
-    planned: allocations before and after the changes that the snapshot does not have yet.
+    planned: (before, after) pairs for the allocation changes that are not in the snapshot yet.
     """
     reservations = Reservations(cluster.snapshot)
     states = [cluster.state(index) for index in range(len(cluster.view.rows))]
@@ -68,15 +68,19 @@ def allowance(
             room.reserved = reservations.unused(room.node.id, state.wanted())
     unit = size_of(placer.ask.amount(states[-1].have))
     refused = {room.node.id: drf.EVERYTHING for room in rooms if room.node.id not in usable}
-    own = drf.Claimant(owner=owner_of(job), role=job.namespace, unit=unit, refused=refused)
-    alone = sum(drf.units_in(room.open_to(own.role), unit) for room in rooms[len(refused) :])
+    job_claimant = drf.Claimant(owner=owner_of(job), role=job.namespace, unit=unit, refused=refused)
+    uncontended_units = sum(
+        drf.units_in(room.open_to(job_claimant.role), unit) for room in rooms[len(refused) :]
+    )
     used = drf.Usage(cluster.snapshot, contention.total, contention.used)
     for before, after in planned:
         for alloc, times in ((before, -1), (after, 1)):
             if alloc is not None and not terminal(alloc):
                 used.add(owner_of(alloc), size_of(usage(alloc)), times)
-    grants = drf.fill([own, *contention.frameworks], rooms, used)
+    grants = drf.fill([job_claimant, *contention.frameworks], rooms, used)
     fair = sum(
-        drf.units_in(size, unit) for (owner, _), size in grants.items() if owner == own.owner
+        drf.units_in(size, unit)
+        for (owner, _), size in grants.items()
+        if owner == job_claimant.owner
     )
-    return fair if fair < alone else drf.UNLIMITED
+    return fair if fair < uncontended_units else drf.UNLIMITED

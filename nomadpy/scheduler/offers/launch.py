@@ -40,37 +40,37 @@ def launch_plan(
     table: NodeTable,
     entropy: Entropy,
 ) -> Plan:
-    """Return the plan that launches all tasks or none. table: at the snapshot.
+    """Return a plan that launches all tasks or none. `table` must be up to date with the snapshot.
 
-    Raises InvalidRequestError when they need more than was offered, ConflictError when the node cannot run one.
+    Raises InvalidRequestError if they need more than was offered, or ConflictError if the node cannot run one of them.
     """
     row = table.row(offer.node_id)
     assert row is not None, "offers are removed along with their node"
     needed = ZERO
-    for one in launches:
-        needed = needed.plus(size_of(GroupAsk(one.group, oversubscribe=False).amount(row.have)))
+    for launch in launches:
+        needed = needed.plus(size_of(GroupAsk(launch.group, oversubscribe=False).amount(row.have)))
     if not offer.resources.covers(needed):
         raise InvalidRequestError(
             f"the tasks need {needed}, but the offer has only {offer.resources}; launch fewer or smaller tasks"
         )
     cluster = Cluster(snapshot, table, NodeView([row], 1, {row.node.datacenter: 1}), [])
-    placements = [_place(cluster, one, entropy) for one in launches]
+    placements = [_place(cluster, launch, entropy) for launch in launches]
     return Plan(
         eval_id=launches[0].evaluation.id,
         priority=framework.priority,
         snapshot_index=snapshot.index,
         all_at_once=True,
         placements=placements,
-        evaluations=[one.evaluation for one in launches],
+        evaluations=[launch.evaluation for launch in launches],
         tasks=[
             FrameworkTask(
                 namespace=framework.namespace,
                 framework_id=framework.id,
-                status=TaskStatus(task_id=one.task_id, alloc_id=alloc.id, node_id=alloc.node_id),
+                status=TaskStatus(task_id=launch.task_id, alloc_id=alloc.id, node_id=alloc.node_id),
                 offer_id=offer.id,
-                executor=one.executor,
+                executor=launch.executor,
             )
-            for one, alloc in zip(launches, placements, strict=True)
+            for launch, alloc in zip(launches, placements, strict=True)
         ],
     )
 
@@ -80,8 +80,10 @@ def _place(cluster: Cluster, launch: Launch, entropy: Entropy) -> Allocation:
     placer = GroupPlacer(cluster, job, group, effective_config(cluster.snapshot, job), entropy)
     choice = placer.try_node(state)
     if choice is None:
-        why = placer.node_failure(state)
-        reasons = ", ".join([*(why.constraint_filtered or ()), *(why.dimension_exhausted or ())])
+        failure = placer.node_failure(state)
+        reasons = ", ".join(
+            [*(failure.constraint_filtered or ()), *(failure.dimension_exhausted or ())]
+        )
         raise ConflictError(
             f'task "{launch.task_id}" cannot run on node "{state.node.name}": {reasons}'
         )

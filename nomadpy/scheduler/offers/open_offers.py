@@ -56,7 +56,7 @@ class Demand(msgspec.Struct):
     filters: dict[str, _Filter] = {}
 
     def claimant(self, now_s: float, *, first_pass: bool) -> drf.Claimant:
-        """What it wants in one pass."""
+        """Return the framework's demand for one pass."""
         framework = self.framework
         return drf.Claimant(
             owner=(framework.namespace, framework.id),
@@ -65,9 +65,9 @@ class Demand(msgspec.Struct):
             weight=framework.weight,
             node_pool=framework.node_pool,
             refused={
-                node_id: one.size
-                for node_id, one in self.filters.items()
-                if now_s < (one.last_until_s if first_pass else one.until_s)
+                node_id: node_filter.size
+                for node_id, node_filter in self.filters.items()
+                if now_s < (node_filter.last_until_s if first_pass else node_filter.until_s)
             },
         )
 
@@ -82,7 +82,7 @@ class OpenOffer(msgspec.Struct):
     accepted: bool = False
 
     def unanswered_for(self, limit_s: float, now_s: float) -> bool:
-        """Whether it has waited so long."""
+        """Whether the offer has gone unanswered for `limit_s`."""
         return not self.accepted and now_s - self.made_s >= limit_s
 
 
@@ -99,66 +99,73 @@ class OfferBook:
 
     def contenders(self, now_s: float) -> list[drf.Claimant]:
         """The claimants of the first pass; jobs compete with these only."""
-        wanting = [one for one in self._in_turn() if not one.stalled]
-        return [one.claimant(now_s, first_pass=True) for one in wanting]
+        active = [demand for demand in self._round_robin() if not demand.stalled]
+        return [demand.claimant(now_s, first_pass=True) for demand in active]
 
     def make(
         self, rooms: list[drf.Room], usage: drf.Usage, now_s: float, new_id: Callable[[], str]
     ) -> tuple[list[OpenOffer], list[OpenOffer]]:
-        """Offer what is free. Returns the new offers, and the overdue ones that were withdrawn for them.
+        """Offer the free resources. Returns the new offers, and the overdue ones that they displaced.
 
-        Open offers count for their owners' shares.
+        Open offers count toward their owners' shares.
         """
         overdue: list[tuple[drf.Room, OpenOffer]] = []
         offered: dict[FrameworkKey, Size] = {}
         for room in rooms:
-            for one in self.by_node.get(room.node.id, {}).values():
-                if one.unanswered_for(OFFER_TIMEOUT_S, now_s):
-                    overdue.append((room, one))
+            for open_offer in self.by_node.get(room.node.id, {}).values():
+                if open_offer.unanswered_for(OFFER_TIMEOUT_S, now_s):
+                    overdue.append((room, open_offer))
                 else:
-                    room.take(one.role, one.offer.resources)
-                    offered[one.owner] = offered.get(one.owner, ZERO).plus(one.offer.resources)
+                    room.take(open_offer.role, open_offer.offer.resources)
+                    offered[open_offer.owner] = offered.get(open_offer.owner, ZERO).plus(
+                        open_offer.offer.resources
+                    )
         for owner, size in offered.items():
             usage.add(owner, size)
-        turns = self._in_turn()
+        turns = self._round_robin()
         grants = list(drf.fill(self.contenders(now_s), _not_full(rooms), usage).items())
         grants += _second_pass(
-            [one for one in turns if one.filters and not one.stalled], rooms, usage, now_s
+            [demand for demand in turns if demand.filters and not demand.stalled],
+            rooms,
+            usage,
+            now_s,
         )
-        displaced = self.close([one.offer.id for room, one in overdue if not _keep(room, one)])
-        grants += _second_pass([one for one in turns if one.stalled], rooms, usage, now_s)
+        displaced = self.close(
+            [open_offer.offer.id for room, open_offer in overdue if not _keep(room, open_offer)]
+        )
+        grants += _second_pass([demand for demand in turns if demand.stalled], rooms, usage, now_s)
         nodes = {room.node.id: room.node for room in rooms}
-        made = []
+        new_offers = []
         for (owner, node_id), size in grants:
             demand = self.demands[owner]
             demand.turn_s = now_s
             offer = _offer(new_id(), nodes[node_id], size, demand.framework.task_size)
-            one = OpenOffer(offer, owner, demand.framework.role, now_s)
-            self.open[offer.id] = self.by_node.setdefault(node_id, {})[offer.id] = one
-            made.append(one)
-        return made, displaced
+            open_offer = OpenOffer(offer, owner, demand.framework.role, now_s)
+            self.open[offer.id] = self.by_node.setdefault(node_id, {})[offer.id] = open_offer
+            new_offers.append(open_offer)
+        return new_offers, displaced
 
     def find(self, owner: FrameworkKey, offer_ids: list[str]) -> Offer:
-        """Return offers of one node as one, under the first id. Raises ConflictError, InvalidRequestError."""
-        found = self._own(owner, offer_ids)
+        """Merge offers for one node under the first ID. Raises ConflictError, InvalidRequestError."""
+        owned = self._own(owner, offer_ids)
         for offer_id in offer_ids:
-            if offer_id not in found:
+            if offer_id not in owned:
                 raise ConflictError(
                     f'offer "{offer_id[:36]}" is no longer valid: it was used, declined, '
                     "rescinded, or sent on an earlier stream. Wait for the next offer"
                 )
-        if len({one.offer.node_id for one in found.values()}) != 1:
+        if len({open_offer.offer.node_id for open_offer in owned.values()}) != 1:
             raise InvalidRequestError(
                 "OfferIDs must list one or more offers, all for the same node"
             )
         total = ZERO
-        for one in found.values():
-            total = total.plus(one.offer.resources)
-        return msgspec.structs.replace(found[offer_ids[0]].offer, resources=total)
+        for open_offer in owned.values():
+            total = total.plus(open_offer.offer.resources)
+        return msgspec.structs.replace(owned[offer_ids[0]].offer, resources=total)
 
     def accept(self, merged: Offer, offer_ids: list[str]) -> None:
-        """Keep what `find` returned out of other offers, until it is closed."""
-        self.close(one for one in offer_ids if one != merged.id)
+        """Withhold the result of `find` from other offers until it is closed."""
+        self.close(offer_id for offer_id in offer_ids if offer_id != merged.id)
         kept = self.open[merged.id]
         kept.offer, kept.accepted = merged, True
         demand = self.demands[kept.owner]
@@ -168,24 +175,27 @@ class OfferBook:
     def decline(
         self, owner: FrameworkKey, offer_ids: list[str], refuse_s: float, now_s: float
     ) -> None:
-        """Take offers back and filter their nodes. Offers that are not open are ignored."""
-        for one in self.close(self._own(owner, offer_ids)):
+        """Close declined offers and filter their nodes. Offers that are not open are ignored."""
+        for open_offer in self.close(self._own(owner, offer_ids)):
             demand = self.demands[owner]
             demand.stalled = False
             # Without a task size the offer may have been too small, so a larger one passes the filter.
-            size = drf.EVERYTHING if one.offer.slots else one.offer.resources
+            size = drf.EVERYTHING if open_offer.offer.slots else open_offer.offer.resources
             last_until_s = now_s + max(refuse_s, SECOND_PASS_S)
-            demand.filters[one.offer.node_id] = _Filter(size, now_s + refuse_s, last_until_s)
+            demand.filters[open_offer.offer.node_id] = _Filter(size, now_s + refuse_s, last_until_s)
 
     def revive(self, owner: FrameworkKey, now_s: float) -> None:
-        """End a framework's suppression and its filters."""
+        """Clear a framework's suppression and filters."""
         demand = self.demands[owner]
         demand.suppressed = False
         if demand.filters and not demand.revived:
             demand.filters, demand.revived = {}, True
-        # One that revives after every decline stays in the second pass, or it would starve the others.
-        for one in demand.filters.values():
-            one.until_s, one.last_until_s = now_s, min(one.last_until_s, now_s + SECOND_PASS_S)
+        # A framework that revives after every decline stays in the second pass, or it would starve the others.
+        for node_filter in demand.filters.values():
+            node_filter.until_s, node_filter.last_until_s = (
+                now_s,
+                min(node_filter.last_until_s, now_s + SECOND_PASS_S),
+            )
 
     def withdraw(self, owner: FrameworkKey) -> list[OpenOffer]:
         """Withdraw the offers of one framework."""
@@ -193,54 +203,70 @@ class OfferBook:
 
     def expire(self, now_s: float) -> list[OpenOffer]:
         """Mark frameworks with overdue offers, rescind expired offers, and drop expired filters."""
-        late = [one for one in self.open.values() if one.unanswered_for(OFFER_TIMEOUT_S, now_s)]
-        for one in late:
-            self.demands[one.owner].stalled = True
+        overdue = [
+            open_offer
+            for open_offer in self.open.values()
+            if open_offer.unanswered_for(OFFER_TIMEOUT_S, now_s)
+        ]
+        for open_offer in overdue:
+            self.demands[open_offer.owner].stalled = True
         for demand in self.demands.values():
             demand.filters = {
-                key: one for key, one in demand.filters.items() if now_s < one.last_until_s
+                key: node_filter
+                for key, node_filter in demand.filters.items()
+                if now_s < node_filter.last_until_s
             }
-        return self.close(one.offer.id for one in late if one.unanswered_for(OFFER_LIFE_S, now_s))
+        return self.close(
+            open_offer.offer.id
+            for open_offer in overdue
+            if open_offer.unanswered_for(OFFER_LIFE_S, now_s)
+        )
 
     def fit(self, node_id: str, room: drf.Room | None) -> list[OpenOffer]:
-        """Withdraw the offers of a node that no longer fit; older ones stay first. room: None when the node takes nothing."""
+        """Withdraw a node's offers that no longer fit, keeping the oldest. `room` is None if the node accepts no work."""
         offers = self.by_node.get(node_id, {})
-        unfit = [key for key, one in offers.items() if not _keep(room, one) and not one.accepted]
+        unfit = [
+            key
+            for key, open_offer in offers.items()
+            if not _keep(room, open_offer) and not open_offer.accepted
+        ]
         return self.close(unfit)
 
     def close(self, offer_ids: Iterable[str]) -> list[OpenOffer]:
-        """Remove offers, as far as they are open."""
+        """Remove offers, ignoring those that are not open."""
         closed = [self.open.pop(offer_id) for offer_id in offer_ids if offer_id in self.open]
-        for one in closed:
-            of_node = self.by_node[one.offer.node_id]
-            del of_node[one.offer.id]
+        for open_offer in closed:
+            of_node = self.by_node[open_offer.offer.node_id]
+            del of_node[open_offer.offer.id]
             if not of_node:
-                del self.by_node[one.offer.node_id]
+                del self.by_node[open_offer.offer.node_id]
         return closed
 
     def _own(self, owner: FrameworkKey, offer_ids: Iterable[str]) -> dict[str, OpenOffer]:
-        found = (self.open.get(offer_id) for offer_id in offer_ids)
+        offers = (self.open.get(offer_id) for offer_id in offer_ids)
         return {
-            one.offer.id: one for one in found if one and one.owner == owner and not one.accepted
+            open_offer.offer.id: open_offer
+            for open_offer in offers
+            if open_offer and open_offer.owner == owner and not open_offer.accepted
         }
 
-    def _in_turn(self) -> list[Demand]:
-        wanting = (one for one in self.demands.values() if not one.suppressed)
-        return sorted(wanting, key=lambda one: one.turn_s)
+    def _round_robin(self) -> list[Demand]:
+        active = (demand for demand in self.demands.values() if not demand.suppressed)
+        return sorted(active, key=lambda demand: demand.turn_s)
 
 
-def _keep(room: drf.Room | None, one: OpenOffer) -> bool:
-    """Take an offer out of the room, if it fits."""
-    if room is None or not room.open_to(one.role).covers(one.offer.resources):
+def _keep(room: drf.Room | None, open_offer: OpenOffer) -> bool:
+    """Subtract an offer from the node's free resources, if it fits."""
+    if room is None or not room.open_to(open_offer.role).covers(open_offer.offer.resources):
         return False
-    room.take(one.role, one.offer.resources)
+    room.take(open_offer.role, open_offer.offer.resources)
     return True
 
 
 def _second_pass(
     demands: list[Demand], rooms: list[drf.Room], usage: drf.Usage, now_s: float
 ) -> Iterator[tuple[tuple[FrameworkKey, str], Size]]:
-    """Give each in turn all that it wants of the rest."""
+    """Give each framework in turn as much of the remainder as it wants."""
     for demand in demands:
         if rooms := _not_full(rooms):
             yield from drf.fill([demand.claimant(now_s, first_pass=False)], rooms, usage).items()
@@ -259,7 +285,7 @@ def _offer(offer_id: str, node: Node, size: Size, unit: Size | None) -> Offer:
         node_name=node.name,
         datacenter=node.datacenter,
         node_class=node.node_class,
-        drivers=sorted(name for name, one in (node.drivers or {}).items() if one.healthy),
+        drivers=sorted(name for name, driver in (node.drivers or {}).items() if driver.healthy),
         attributes=node.attributes or {},
         meta=node.meta or {},
     )

@@ -72,7 +72,7 @@ class NodeState:
         self.have: Capacity = row.have
         self.cpu, self.memory_mb, self.disk_mb = row.cpu, row.memory_mb, row.disk_mb
         self.count = row.count
-        # The row's own until the first change.
+        # Shared with the row until the first change.
         self.cores, self.devices = row.cores, row.devices
         self.groups: dict[str, int] = {}
         self._table = table
@@ -84,7 +84,7 @@ class NodeState:
         self._ports: NodePorts | None = None
 
     def ports(self) -> NodePorts:
-        """The node's ports as they are now; assigning takes from it."""
+        """Return the node's current port usage. Assigning ports updates it."""
         if self._ports is None:
             self._ports = NodePorts(self.node, avoid=self._table.proxied_ports())
             for alloc in self.holders():
@@ -92,7 +92,7 @@ class NodeState:
         return self._ports
 
     def forget_ports(self) -> None:
-        """Undo assignments that no allocation came to hold."""
+        """Undo port assignments that no allocation ended up using."""
         self._ports = None
 
     def come(self, alloc: Allocation, amount: Amount) -> None:
@@ -103,7 +103,7 @@ class NodeState:
         self._came[alloc.id] = alloc
 
     def leave(self, alloc: Allocation, amount: Amount) -> None:
-        """The pass stops an allocation."""
+        """Record that the pass stops an allocation."""
         self._count(amount, -1)
         self._leaving[alloc.id] = amount.devices
 
@@ -115,7 +115,7 @@ class NodeState:
         self._hold(_NO_CORES, amount.devices, 1)
 
     def give_way(self, alloc: Allocation, amount: Amount) -> bool:
-        """Free what a stopped allocation holds until it has exited; False when the pass has not stopped it."""
+        """Release the resources that a stopped allocation holds until it exits. Returns False if the pass has not stopped it."""
         if alloc.id not in self._leaving or alloc.id in self._away:
             return False
         self._hold(amount.cores, self._leaving[alloc.id], -1)
@@ -182,7 +182,7 @@ class Cluster:
         job_allocs: Iterable[Allocation],
         quota: QuotaRoom | None = None,
     ) -> None:
-        """quota: what the job's allocations count against; it follows what the pass does."""
+        """quota: the quota that the job's allocations count against. It is updated as the pass proceeds."""
         self.snapshot = snapshot
         self.quota = quota
         self._table = table
@@ -202,12 +202,12 @@ class Cluster:
                 state.groups[alloc.task_group] = state.groups.get(alloc.task_group, 0) + 1
 
     def state(self, index: int) -> NodeState:
-        """The state of the node at a place of the view."""
-        found = self._states.get(index)
-        if found is None:
-            found = NodeState(index, self.view.rows[index], self._table)
-            self._states[index] = found
-        return found
+        """Return the state of the node at this index in the view."""
+        state = self._states.get(index)
+        if state is None:
+            state = NodeState(index, self.view.rows[index], self._table)
+            self._states[index] = state
+        return state
 
     def get(self, node_id: str) -> NodeState | None:
         """The state of a ready node."""
@@ -215,7 +215,7 @@ class Cluster:
         return None if index is None else self.state(index)
 
     def touched(self) -> list[int]:
-        """Places, ascending, of all nodes that may differ from what the view says of them."""
+        """Return the sorted indexes of all nodes that may differ from the view."""
         return sorted(self._states)
 
     def place(self, state: NodeState, alloc: Allocation, amount: Amount) -> None:
@@ -233,7 +233,7 @@ class Cluster:
             self._hold_again(state, dict(amount.devices))
 
     def remove(self, alloc: Allocation) -> None:
-        """The pass stops an allocation of the job; one that is not counted is ignored."""
+        """Stop one of the job's allocations. It is ignored if it was not counted."""
         if self.quota is not None:
             self.quota.leave(alloc)
         held = self.job_allocs.pop(alloc.id, None)
@@ -267,12 +267,12 @@ class Cluster:
             self._hold_again(None, {})
 
     def evict(self, state: NodeState, alloc: Allocation) -> None:
-        """The pass evicts an allocation of another job, for the next one that is placed."""
+        """Evict another job's allocation in favor of the next placement."""
         state.leave(alloc, usage(alloc))
         if self.quota is not None:
             self.quota.leave(alloc)
         if not self.give_way(alloc):
-            # Counted for no group: what the job's own allocations forbid stays as it is.
+            # Not counted for any group, because the job's own placement rules are unaffected.
             self._changed(state)
 
     def keep(self, state: NodeState, alloc: Allocation) -> None:
@@ -283,7 +283,7 @@ class Cluster:
         self._changed(state)
 
     def restore(self, alloc: Allocation) -> None:
-        """Undo `remove`: the allocation stays after all. One that had ended already was never counted."""
+        """Undo `remove`. An allocation that was already terminal was never counted."""
         self.end_turn()
         if self.quota is not None:
             self.quota.stay(alloc)

@@ -28,7 +28,7 @@ class CSIRules:
     """The CSI requirements of a group's next allocation."""
 
     def __init__(self, snapshot: Snapshot, job: Job, group: TaskGroup, index: int) -> None:
-        """index: of the allocation, for per_alloc."""
+        """index: the allocation's index, for per_alloc."""
         self._snapshot = snapshot
         self._job = job
         self._volumes: list[tuple[StoredVolume, list[tuple[str, Claim]], Claim]] = []
@@ -45,8 +45,8 @@ class CSIRules:
         if self._unmet:
             return self._unmet
         for volume, holders, claim in self._volumes:
-            if found := self._plugin_problem(state, volume):
-                return found
+            if problem := self._plugin_problem(state, volume):
+                return problem
             for node_id, held in holders:
                 if conflict(claim, held, same_node=node_id == state.node.id):
                     return f"CSI volume {volume.id} is in use by allocation {held.alloc_id[:8]}"
@@ -92,18 +92,22 @@ class CSIRules:
         if not is_accessible(volume, info.accessible_topology):
             return f"CSI volume {volume.id} is not accessible from the node's topology"
         if info.max_volumes > 0:
-            wanted = {one.key for one, _, _ in self._volumes if one.plugin_id == plugin.id}
+            wanted = {
+                requested.key
+                for requested, _, _ in self._volumes
+                if requested.plugin_id == plugin.id
+            }
             if len(wanted | self._in_use(state.holders(), plugin.id)) > info.max_volumes:
                 return f"CSI plugin {plugin.id} has the maximum number of volumes on the node"
         return ""
 
     def _in_use(self, allocs: Iterable[Allocation], plugin_id: str) -> set[tuple[str, str]]:
-        found = set()
+        volume_keys = set()
         for alloc in allocs:
             job = alloc.job or self._snapshot.job(alloc.namespace, alloc.job_id)
             for request in csi_requests(find_group(job, alloc.task_group)):
                 key = (alloc.namespace, source_of(request, index_of(alloc.name)))
                 volume = self._snapshot.csi_volume(*key)
                 if volume is not None and volume.plugin_id == plugin_id:
-                    found.add(key)
-        return found
+                    volume_keys.add(key)
+        return volume_keys

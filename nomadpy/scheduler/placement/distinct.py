@@ -24,7 +24,7 @@ class PropertyLimit:
         self.counts: dict[str, int] = {}
 
     def count(self, node: Node, group: str, change: int) -> None:
-        """Add an allocation (change 1) or take one away (-1)."""
+        """Add an allocation (change=1) or remove one (change=-1)."""
         if self.group and self.group != group:
             return
         value = resolve(self.target, node)
@@ -32,7 +32,7 @@ class PropertyLimit:
             self.counts[value] = self.counts.get(value, 0) + change
 
     def problem(self, node: Node) -> str:
-        """Why no further allocation may go to the node, or ""."""
+        """Return why the node cannot take another allocation, or ""."""
         value = resolve(self.target, node)
         if value is None:
             return f"missing property {self.target}"
@@ -47,41 +47,46 @@ class DistinctRules:
 
     def __init__(self, job: Job, group: TaskGroup) -> None:
         job_constraints = job.constraints or []
-        own = [*(group.constraints or ())]
+        group_constraints = [*(group.constraints or ())]
         for task in group.tasks or ():
-            own.extend(task.constraints or ())
+            group_constraints.extend(task.constraints or ())
         self._group = group.name
-        self._job_hosts = any(_wants_hosts(one.operand, one.r_target) for one in job_constraints)
-        self._group_hosts = any(_wants_hosts(one.operand, one.r_target) for one in own)
+        self._job_hosts = any(
+            _wants_hosts(constraint.operand, constraint.r_target) for constraint in job_constraints
+        )
+        self._group_hosts = any(
+            _wants_hosts(constraint.operand, constraint.r_target)
+            for constraint in group_constraints
+        )
         self.limits = [
-            PropertyLimit(one.l_target, _limit(one.r_target), "")
-            for one in job_constraints
-            if one.operand == DISTINCT_PROPERTY
+            PropertyLimit(constraint.l_target, _limit(constraint.r_target), "")
+            for constraint in job_constraints
+            if constraint.operand == DISTINCT_PROPERTY
         ]
         self.limits += [
-            PropertyLimit(one.l_target, _limit(one.r_target), group.name)
-            for one in own
-            if one.operand == DISTINCT_PROPERTY
+            PropertyLimit(constraint.l_target, _limit(constraint.r_target), group.name)
+            for constraint in group_constraints
+            if constraint.operand == DISTINCT_PROPERTY
         ]
 
     def __bool__(self) -> bool:
         return self._job_hosts or self._group_hosts or bool(self.limits)
 
     def count(self, node: Node, group: str, change: int) -> None:
-        """Add an allocation of the job (change 1) or take one away (-1)."""
+        """Add one of the job's allocations (change=1) or remove one (change=-1)."""
         for limit in self.limits:
             limit.count(node, group, change)
 
     def problem(self, node: Node, job_allocs: dict[str, int]) -> str:
-        """Why no further allocation may go to the node, or ""; job_allocs: group name to how many are there."""
+        """Return why the node cannot take another allocation, or "". job_allocs: its allocation count per group."""
         if self._job_hosts and any(job_allocs.values()):
             return DISTINCT_HOSTS
         if self._group_hosts and job_allocs.get(self._group):
             return DISTINCT_HOSTS
         for limit in self.limits:
-            found = limit.problem(node)
-            if found:
-                return found
+            problem = limit.problem(node)
+            if problem:
+                return problem
         return ""
 
 
@@ -91,14 +96,14 @@ class SpreadScore:
     def __init__(self, job: Job, group: TaskGroup) -> None:
         self._group = group.name
         spreads: list[Spread] = [*(group.spreads or ()), *(job.spreads or ())]
-        self._rules = [_SpreadRule(one, group.count) for one in spreads]
+        self._rules = [_SpreadRule(spread, group.count) for spread in spreads]
         self._total_weight = sum(rule.weight for rule in self._rules)
 
     def __bool__(self) -> bool:
         return bool(self._rules) and self._total_weight > 0
 
     def count(self, node: Node, group: str, change: int) -> None:
-        """Add an allocation of the job (change 1) or take one away (-1)."""
+        """Add one of the job's allocations (change=1) or remove one (change=-1)."""
         if group != self._group:
             return
         for rule in self._rules:
@@ -124,9 +129,9 @@ class _SpreadRule:
         self.weight = 50 if spread.weight is None else spread.weight
         self.counts: dict[str, int] = {}
         targets = spread.spread_target or []
-        self._desired = {one.value: one.percent / 100 * count for one in targets}
-        rest = 100 - sum(one.percent for one in targets)
-        # Values that no target names share what the targets leave.
+        self._desired = {target.value: target.percent / 100 * count for target in targets}
+        rest = 100 - sum(target.percent for target in targets)
+        # Values without a target share the remaining percentage.
         self._rest = rest / 100 * count if targets and rest > 0 else None
 
     def boost(self, value: str | None) -> float:
@@ -140,13 +145,13 @@ class _SpreadRule:
         return self._even(value)
 
     def _even(self, value: str) -> float:
-        """Without targets every value is wanted equally often."""
+        """Without targets, spread evenly across all values."""
         used = [number for number in self.counts.values() if number > 0]
         if not used:
             return 0.0
-        low, high, own = min(used), max(used), self.counts.get(value, 0)
-        if own != low:
-            return (low - own) / low
+        low, high, current = min(used), max(used), self.counts.get(value, 0)
+        if current != low:
+            return (low - current) / low
         if low == high:
             return -1.0
         return (high - low) / low
@@ -157,5 +162,5 @@ def _wants_hosts(operand: str, value: str) -> bool:
 
 
 def _limit(text: str) -> int:
-    """How many allocations may share a value: 1 unless the constraint says another number."""
+    """Return how many allocations can share a value. The default is 1."""
     return int(text) if text.isdecimal() and int(text) > 0 else 1

@@ -92,13 +92,15 @@ def pool_nodes(snapshot: Snapshot, pool: str) -> Iterable[Node]:
 
 
 def requirements(job: Job, group: TaskGroup, index: int = 0) -> Requirements:
-    """Return what the group asks of a node. index: of the allocation, whose volumes are its own with per_alloc."""
+    """Return the group's node requirements. index: the allocation's index, for per_alloc volumes."""
     gathered = [*(job.constraints or ()), *(group.constraints or ())]
     tasks = group.tasks or []
     for task in tasks:
         gathered.extend(task.constraints or ())
     constraints = tuple(
-        one for one in gathered if one.operand not in (DISTINCT_HOSTS, DISTINCT_PROPERTY)
+        constraint
+        for constraint in gathered
+        if constraint.operand not in (DISTINCT_HOSTS, DISTINCT_PROPERTY)
     )
     return Requirements(
         constraints=constraints,
@@ -111,7 +113,10 @@ def requirements(job: Job, group: TaskGroup, index: int = 0) -> Requirements:
         host_volumes=tuple(
             (source_of(volume, index), volume.read_only) for volume in host_requests(group)
         ),
-        escaped=any("unique." in one.l_target or "unique." in one.r_target for one in constraints)
+        escaped=any(
+            "unique." in constraint.l_target or "unique." in constraint.r_target
+            for constraint in constraints
+        )
         or any(csi_requests(group)),
         devices=devices.requests(tasks),
         proxied=any(
@@ -132,11 +137,11 @@ class Feasibility:
         self._wanted = wanted
         self._by_class: dict[str, str] = {}
         self.eligibility: dict[str, bool] = {}
-        # Nodes of one class have different volumes, and those come and go.
+        # Volumes differ between nodes of the same class, and change over time.
         self.escaped = wanted.escaped or bool(wanted.host_volumes)
 
     def copy(self) -> Feasibility:
-        """The same answers so far; what either learns from now on is its own."""
+        """Return an independent copy with the results cached so far."""
         twin = Feasibility(self._wanted)
         twin._by_class = dict(self._by_class)
         twin.eligibility = dict(self.eligibility)
@@ -144,14 +149,14 @@ class Feasibility:
 
     def problem(self, node: Node) -> str:
         """Return why the node may not run the group, or ""."""
-        found = self._node_problem(node) or self._constraint_problem(node)
+        problem = self._node_problem(node) or self._constraint_problem(node)
         if node.computed_class:
             # One eligible node makes its class eligible.
-            if not found:
+            if not problem:
                 self.eligibility[node.computed_class] = True
             else:
                 self.eligibility.setdefault(node.computed_class, False)
-        return found
+        return problem
 
     def _constraint_problem(self, node: Node) -> str:
         key = node.computed_class
@@ -163,7 +168,7 @@ class Feasibility:
         return known
 
     def _node_problem(self, node: Node) -> str:
-        """What a class does not tell: the health of drivers, host volumes, networks."""
+        """Check what the node class does not cover: driver health, host volumes and networks."""
         for driver in self._wanted.drivers:
             if not has_driver(node, driver):
                 return "missing drivers"
@@ -185,27 +190,35 @@ class Feasibility:
 
 def failed_constraint(constraints: tuple[Constraint, ...], node: Node) -> str:
     """Return the first unsatisfied constraint as text, or an empty string."""
-    for one in constraints:
-        if not holds(one.operand or "=", resolve(one.l_target, node), resolve(one.r_target, node)):
-            return f"{one.l_target} {one.operand or '='} {one.r_target}"
+    for constraint in constraints:
+        if not holds(
+            constraint.operand or "=",
+            resolve(constraint.l_target, node),
+            resolve(constraint.r_target, node),
+        ):
+            return f"{constraint.l_target} {constraint.operand or '='} {constraint.r_target}"
     return ""
 
 
 def affinity_score(affinities: tuple[Affinity, ...], node: Node) -> float:
     """Return the weighted share of affinities that the node has, -1 to 1."""
-    total = sum(abs(_weight(one)) for one in affinities)
+    total = sum(abs(_weight(affinity)) for affinity in affinities)
     if not total:
         return 0.0
-    met = sum(
-        _weight(one)
-        for one in affinities
-        if holds(one.operand or "=", resolve(one.l_target, node), resolve(one.r_target, node))
+    matched_weight = sum(
+        _weight(affinity)
+        for affinity in affinities
+        if holds(
+            affinity.operand or "=",
+            resolve(affinity.l_target, node),
+            resolve(affinity.r_target, node),
+        )
     )
-    return met / total
+    return matched_weight / total
 
 
 def resolve(target: str, node: Node) -> str | None:
-    """Return what a constraint target stands for on this node: text is itself, `${...}` is looked up, None is absent."""
+    """Resolve a constraint target on a node: a literal as is, or `${...}` by lookup. Returns None if it is missing."""
     if not target.startswith("${"):
         return target
     name = target[2:-1] if target.endswith("}") else target[2:]
@@ -229,11 +242,11 @@ def _node_id(node: Node) -> str:
 
 
 def has_driver(node: Node, driver: str) -> bool:
-    """Whether the node has a driver, and it works."""
+    """Whether the driver is present and healthy on the node."""
     info = (node.drivers or {}).get(driver)
     if info is not None:
         return info.detected and info.healthy
-    # Nodes that report no driver details tell it as an attribute.
+    # Nodes without driver details report the driver as an attribute.
     return (node.attributes or {}).get(f"driver.{driver}", "") in ("1", "true")
 
 
@@ -242,6 +255,6 @@ def has_network(node: Node, mode: str) -> bool:
     resources = node.node_resources
     if resources is None:
         return False
-    return any(one.mode == mode for one in resources.node_networks or ()) or any(
-        one.mode == mode for one in resources.networks or ()
+    return any(network.mode == mode for network in resources.node_networks or ()) or any(
+        network.mode == mode for network in resources.networks or ()
     )

@@ -22,7 +22,7 @@ from nomadpy.scheduler.capacity.devices import WHOLE
 _STEPS = 4
 """Steps per doubling of typical usage. Coarse steps keep the value stable, so dependent scores can be cached."""
 _FULLNESS = 0.1
-"""Devices that a node may strand more than another whose cpu, memory or devices are empty where the other's are full."""
+"""The weight of fullness, in stranded devices: the advantage of a node with full CPU, memory or devices over an empty one."""
 _NO_DEVICES_WANTED = 2.0
 """How much emptier a node without devices may be and still come first for a task that wants none."""
 
@@ -42,7 +42,7 @@ class Beside(NamedTuple):
     milli: int = 0
 
     def plus(self, cpu: int, memory_mb: int, milli: int) -> Beside:
-        """The sum with one more, or, with negative numbers, one less."""
+        """Return the totals with these amounts added. Negative amounts subtract."""
         return Beside(self.cpu + cpu, self.memory_mb + memory_mb, self.milli + milli)
 
 

@@ -69,7 +69,7 @@ class GroupPlacer:
         claims: GroupClaims | None = None,
         lane: Lane | None = None,
     ) -> None:
-        """index: of the allocations that are placed, which counts with per_alloc. claims: of the group, in this pass."""
+        """index: the index of the allocations to place, for per_alloc. claims: the group's volume claims in this pass."""
         self._cluster = cluster
         self._job = job
         self._group = group
@@ -112,7 +112,7 @@ class GroupPlacer:
         self._packing_only = not (self._affinity or self._spreads or self.ask.prefers_devices)
         self._excluded = Refusals()
         self._penalised: frozenset[int] = frozenset()
-        # The cached ranking holds for the places that are not in `_moved`, `_own` for those that are.
+        # The cached ranking applies to nodes that are not in `_moved`, and `_own` to those that are.
         self._moved: set[int] = set()
         self._own = Order()
         # Each node's metrics and score components, cached until it is rescored.
@@ -121,19 +121,19 @@ class GroupPlacer:
         self._by_use: dict[tuple[int, ...], tuple[float, dict[str, float]]] = {}
         # The metrics other than scores, and the rejection change count when they were computed.
         self._metric: tuple[tuple[int, int, int], AllocationMetric] | None = None
-        self._passed = 0  # how many of the ranking's keys, from the best on, have been moved
+        self._passed = 0  # how many of the ranking's leading keys have moved
         self._ranked = SpreadOrder()
         self._log_position = len(cluster.log)
         if self._spread or self._distinct.limits:
-            # What stands in the way of one node may depend on any other.
+            # One node's obstacles may depend on any other node.
             self._base: list[tuple[float, int]] = []
             self._exhausted = Refusals()
-            own = known.feasible
+            to_rescore = known.feasible
         else:
             self._base = known.order.keys
             self._exhausted = Refusals(known.exhausted)
-            own = cluster.touched()
-        for index in own:
+            to_rescore = cluster.touched()
+        for index in to_rescore:
             if not self._filtered.reason(index):
                 self._refresh(index)
 
@@ -160,9 +160,10 @@ class GroupPlacer:
         return None
 
     def in_turn(self) -> Iterator[tuple[NodeState, AllocationMetric]]:
-        """Yield what `select` would choose again and again, in fewer steps; nothing for a group with rules or own grants.
+        """Yield the choices of repeated `select` calls, faster. Yields nothing for a group with rules or per-allocation
+        grants.
 
-        The caller places one allocation on each node, and changes nothing else, before it takes the next.
+        Between iterations, the caller must place one allocation on the node and change nothing else.
         """
         if self._rules or self._spreads or self._sticky or self.ask.shared_grant is None:
             return
@@ -179,7 +180,7 @@ class GroupPlacer:
             self.aim_at(self._claims.aims(self._group, None)[-1])
 
     def aim_at(self, aim: Aim) -> None:
-        """From now on only these sticky volumes will do."""
+        """Accept only these sticky volumes from now on."""
         if aim != self.volumes.aim:
             self.volumes.aim = aim
             for index in self._excluded.places():
@@ -210,7 +211,7 @@ class GroupPlacer:
         return choice
 
     def try_node(self, state: NodeState) -> Choice | None:
-        """Return the choice of this very node, or None when it cannot hold an allocation of the group."""
+        """Choose this specific node, or return None if it cannot hold one of the group's allocations."""
         self._catch_up()
         index = state.index
         problem = self._rule(state) if self._rules else ""
@@ -242,7 +243,7 @@ class GroupPlacer:
         )
 
     def over_quota(self, limits: list[str]) -> AllocationMetric:
-        """Return that a quota stands in the way, whatever the nodes have. limits: those that do not suffice."""
+        """Return a failure caused by a quota, regardless of node capacity. limits: the exceeded limits."""
         view = self._cluster.view
         return AllocationMetric(
             nodes_evaluated=len(view.rows),
@@ -265,26 +266,26 @@ class GroupPlacer:
         )
 
     def node_failure(self, state: NodeState) -> AllocationMetric:
-        """Return why this node alone could not be chosen; for groups that want each node."""
+        """Return why this node could not be chosen, for groups that run on every node."""
         filtered, exhausted = Refusals(), Refusals()
-        for mine, theirs in (
+        for node_rejections, all_rejections in (
             (filtered, self._filtered),
             (filtered, self._excluded),
             (exhausted, self._exhausted),
         ):
-            reason = theirs.reason(state.index)
+            reason = all_rejections.reason(state.index)
             if reason:
-                mine.add(state.index, state.node, reason)
+                node_rejections.add(state.index, state.node, reason)
         return self._metric_of(1, [filtered], exhausted, None)
 
     def is_exhausted(self, state: NodeState) -> bool:
-        """Whether the node may run the group but lacked room when last looked at."""
+        """Whether the node is feasible but was out of capacity when last checked."""
         return bool(self._exhausted.reason(state.index))
 
-    # -- trials of nodes with less on them, for preemption.py ---------------------------------------------
+    # -- trials with allocations removed, for preemption.py ------------------------------------------------
 
     def without_room(self) -> list[int]:
-        """The places, ascending, of nodes that may run the group and lack room."""
+        """Return the sorted indexes of feasible nodes that are out of capacity."""
         self._catch_up()
         return self._exhausted.places()
 
@@ -293,19 +294,19 @@ class GroupPlacer:
         return self._rule(state) if self._rules else ""
 
     def lacks(self, state: NodeState) -> tuple[Amount, bool]:
-        """What is missing (0 where nothing is) of cpu, memory and disk, and of the number of allocations."""
-        amount, have = self.ask.amount(state.have), state.have
+        """Return the shortfall in CPU, memory and disk (0 if none), and whether the allocation limit is reached."""
+        amount, allocatable = self.ask.amount(state.have), state.have
         return (
             Amount(
-                max(0, state.cpu + amount.cpu - have.cpu),
-                max(0, state.memory_mb + amount.memory_mb - have.memory_mb),
-                max(0, state.disk_mb + amount.disk_mb - have.disk_mb),
+                max(0, state.cpu + amount.cpu - allocatable.cpu),
+                max(0, state.memory_mb + amount.memory_mb - allocatable.memory_mb),
+                max(0, state.disk_mb + amount.disk_mb - allocatable.disk_mb),
             ),
-            bool(have.max_allocs) and state.count >= have.max_allocs,
+            bool(allocatable.max_allocs) and state.count >= allocatable.max_allocs,
         )
 
     def trial(self, state: NodeState) -> dict[str, float] | None:
-        """The parts of the node's score as its state is now, None when it cannot hold one more. Takes nothing."""
+        """Return the node's current score components, or None if the allocation does not fit. Reserves nothing."""
         problem = self._rule(state) if self._rules else ""
         if problem or self.ask.shortage(state):
             return None
@@ -333,13 +334,13 @@ class GroupPlacer:
 
     def _rule(self, state: NodeState) -> str:
         """Return why the job's other allocations, volumes, or reservations keep the group off a node, or ""."""
-        found = self._distinct.problem(state.node, state.groups) if self._distincts else ""
-        if not found and state.node.id in self._reservations.by_node:
-            more, owner = size_of(self.ask.amount(state.have)), owner_of(self._job)
-            found = self._reservations.problem(
-                state.node.id, state.have, state.wanted(), owner, more
+        problem = self._distinct.problem(state.node, state.groups) if self._distincts else ""
+        if not problem and state.node.id in self._reservations.by_node:
+            requested, owner = size_of(self.ask.amount(state.have)), owner_of(self._job)
+            problem = self._reservations.problem(
+                state.node.id, state.have, state.wanted(), owner, requested
             )
-        return found or (self.volumes.problem(state) if self.volumes else "")
+        return problem or (self.volumes.problem(state) if self.volumes else "")
 
     def _select_best(self) -> Choice | None:
         while True:
@@ -368,7 +369,7 @@ class GroupPlacer:
             return None
 
     def _top(self) -> list[tuple[float, int]]:
-        """The best few nodes as keys in order: of the ranking's that have not moved, and of those that have."""
+        """Return the sort keys of the best few nodes, merging the cached ranking with the rescored nodes."""
         base, moved = self._base, self._moved
         passed, end = self._passed, len(base)
         while passed < end and base[passed][1] in moved:
@@ -388,7 +389,7 @@ class GroupPlacer:
         return top[:_TOP_SCORES]
 
     def _catch_up(self) -> None:
-        """Refresh the nodes that changed since the last look."""
+        """Refresh the nodes that changed since the last call."""
         log, start = self._cluster.log, self._log_position
         if start == len(log):
             return
@@ -456,18 +457,18 @@ class GroupPlacer:
         self._ranked.discard(index)
 
     def _score(self, state: NodeState) -> float:
-        """The average of the parts; `_parts` names them, and they are kept for `_metrics`."""
+        """Return the average of the score components from `_parts`, which are cached for `_metrics`."""
         if self._packing_only and not self._penalised:
-            have, same = state.have, state.groups.get(self._group.name, 0)
-            if not have.devices and self._wanted.lane is None:
+            allocatable, colocated = state.have, state.groups.get(self._group.name, 0)
+            if not allocatable.devices and self._wanted.lane is None:
                 # The common case. Nodes with the same size and usage share a score and its components.
                 use = (
-                    have.cpu,
-                    have.memory_mb,
-                    have.mhz_per_core,
+                    allocatable.cpu,
+                    allocatable.memory_mb,
+                    allocatable.mhz_per_core,
                     state.cpu,
                     state.memory_mb,
-                    same,
+                    colocated,
                 )
                 known = self._by_use.get(use)
                 if known is None:
@@ -497,7 +498,7 @@ class GroupPlacer:
         return parts
 
     def _metrics(self, top: list[tuple[float, int]]) -> AllocationMetric:
-        """top: keys of the nodes that are told of."""
+        """top: the sort keys of the nodes to report."""
         if self._spreads:
             self._reported_scores.clear()
         known = self._reported_scores
@@ -549,7 +550,7 @@ class GroupPlacer:
     def _resources_exhausted(
         self, dimensions: dict[str, int] | None
     ) -> dict[str, Resources] | None:
-        """What each task asked of the dimensions that ran out."""
+        """Return each task's request in the exhausted dimensions."""
         cpu, memory = "cpu" in (dimensions or ()), "memory" in (dimensions or ())
         if not cpu and not memory:
             return None

@@ -27,7 +27,7 @@ from nomadpy.scheduler.placement.resource_request import GroupAsk, NodeUse
 from nomadpy.scheduler.placement.score_order import Order
 
 NodeScore = Callable[[NodeUse], float]
-"""A node with what is taken of it, to a score from 0 to 1."""
+"""Maps a node and its usage to a score from 0 to 1."""
 
 
 class Wanted(msgspec.Struct, frozen=True):
@@ -51,25 +51,30 @@ class Wanted(msgspec.Struct, frozen=True):
 
     @property
     def score(self) -> NodeScore:
-        """The score of what a node becomes with one more, as the algorithm has it."""
+        """Return the algorithm's function that scores a node after one more allocation."""
         if self.per_device is not None:
             return _gpu_aware(self.ask, self.per_device)
         pack, ask = PACK_SCORES.get(self.algorithm, pack_score), self.ask
-        milli = sum(one.count * one.milli for one in ask.devices)
+        milli = sum(request.count * request.milli for request in ask.devices)
 
         def score(use: NodeUse) -> float:
-            have, amount = use.have, ask.amount(use.have)
-            found = pack(
-                use.cpu + amount.cpu, use.memory_mb + amount.memory_mb, have.cpu, have.memory_mb
+            allocatable, amount = use.have, ask.amount(use.have)
+            packing = pack(
+                use.cpu + amount.cpu,
+                use.memory_mb + amount.memory_mb,
+                allocatable.cpu,
+                allocatable.memory_mb,
             )
-            if not have.devices:
-                return found
-            return with_devices(found, devices_full(have.devices, use.devices, milli), pack)
+            if not allocatable.devices:
+                return packing
+            return with_devices(
+                packing, devices_full(allocatable.devices, use.devices, milli), pack
+            )
 
         return score
 
     def key(self) -> bytes:
-        """Equal for groups whose nodes stand alike."""
+        """Return a cache key that is equal for groups with the same ranking."""
         return msgspec.msgpack.encode(
             (
                 self.requirements,
@@ -82,21 +87,21 @@ class Wanted(msgspec.Struct, frozen=True):
         )
 
 
-def _gpu_aware(ask: GroupAsk, beside: PerDevice) -> NodeScore:
-    devices = sum(one.count * one.milli for one in ask.devices) / WHOLE
+def _gpu_aware(ask: GroupAsk, per_device: PerDevice) -> NodeScore:
+    devices = sum(request.count * request.milli for request in ask.devices) / WHOLE
 
     def score(use: NodeUse) -> float:
-        have, amount = use.have, ask.amount(use.have)
-        count = sum(len(group.keys) for group in have.devices)
+        allocatable, amount = use.have, ask.amount(use.have)
+        count = sum(len(group.keys) for group in allocatable.devices)
         node = gpu_aware.Node(
-            have.cpu,
-            have.memory_mb,
+            allocatable.cpu,
+            allocatable.memory_mb,
             count,
-            have.cpu - use.cpu,
-            have.memory_mb - use.memory_mb,
+            allocatable.cpu - use.cpu,
+            allocatable.memory_mb - use.memory_mb,
             max(0.0, count - sum(use.devices.values()) / WHOLE),
         )
-        return gpu_aware.score(node, amount.cpu, amount.memory_mb, devices, beside)
+        return gpu_aware.score(node, amount.cpu, amount.memory_mb, devices, per_device)
 
     return score
 
@@ -138,7 +143,7 @@ class NodeRanking:
         self.exhausted = Refusals()
         self._read = len(view.log)
         rows, shortage_of = view.rows, wanted.ask.shortage
-        plain = not self.affinity and not wanted.ask.prefers_devices
+        packing_only = not self.affinity and not wanted.ask.prefers_devices
         scores: list[tuple[int, float]] = []
         for place in self.feasible:
             row = rows[place]
@@ -146,11 +151,13 @@ class NodeRanking:
             if shortage:
                 self.exhausted.add(place, row.node, shortage)
             else:
-                scores.append((place, self._packing(row) if plain else self._score(place, row)))
+                scores.append(
+                    (place, self._packing(row) if packing_only else self._score(place, row))
+                )
         self.order = Order(scores)
 
     def catch_up(self) -> None:
-        """Look again at the nodes whose use changed."""
+        """Rerank the nodes whose usage changed."""
         log = self._log
         if self._read == len(log):
             return
@@ -187,21 +194,21 @@ class NodeRanking:
         return (score + affinity + devices) / (1 + bool(affinity) + bool(devices))
 
 
-def _able(view: NodeView, wanted: Wanted) -> Able:
+def _feasible_nodes(view: NodeView, wanted: Wanted) -> Able:
     key = msgspec.msgpack.encode((wanted.requirements, wanted.affinities))
-    found = view.ranking(key)
-    if not isinstance(found, Able):
-        found = Able(view, wanted)
-        view.keep(key, found)
-    return found
+    cached = view.ranking(key)
+    if not isinstance(cached, Able):
+        cached = Able(view, wanted)
+        view.keep(key, cached)
+    return cached
 
 
 def node_ranking(view: NodeView, wanted: Wanted) -> NodeRanking:
     """Return the current ranking, cached or new."""
     key = wanted.key()
-    found = view.ranking(key)
-    if not isinstance(found, NodeRanking):
-        found = NodeRanking(view, wanted, _able(view, wanted))
-        view.keep(key, found)
-    found.catch_up()
-    return found
+    cached = view.ranking(key)
+    if not isinstance(cached, NodeRanking):
+        cached = NodeRanking(view, wanted, _feasible_nodes(view, wanted))
+        view.keep(key, cached)
+    cached.catch_up()
+    return cached

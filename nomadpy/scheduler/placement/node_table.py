@@ -79,7 +79,7 @@ class NodeRow:
                 self.add(usage(alloc), 1)
 
     def add(self, amount: Amount, by: int) -> None:
-        """Count an allocation (by 1) or no longer (-1)."""
+        """Add an allocation (by=1) or remove one (by=-1)."""
         self.cpu += by * amount.cpu
         self.memory_mb += by * amount.memory_mb
         self.disk_mb += by * amount.disk_mb
@@ -87,10 +87,10 @@ class NodeRow:
         if amount.cores or amount.devices:
             self.hold(amount, by)
         if amount.devices:
-            self.beside = _with(self.beside, amount, by)
+            self.beside = _add_amount(self.beside, amount, by)
 
     def hold(self, amount: Amount, by: int) -> None:
-        """Count only what an allocation has for itself: all that one that is stopping still takes."""
+        """Count only exclusive resources, which are all that a stopping allocation still holds."""
         if amount.cores:
             count_cores(self.cores, amount.cores, by)
         if amount.devices:
@@ -121,14 +121,14 @@ class NodeView:
         self._rankings: dict[Hashable, Any] = {}
 
     def ranking(self, key: Hashable) -> Any:
-        """Return what is kept under a key, or None."""
-        found = self._rankings.pop(key, None)
-        if found is not None:
-            self._rankings[key] = found
-        return found
+        """Return the cached ranking for a key, or None."""
+        cached = self._rankings.pop(key, None)
+        if cached is not None:
+            self._rankings[key] = cached
+        return cached
 
     def keep(self, key: Hashable, ranking: object) -> None:
-        """Keep something; what was not asked for the longest goes."""
+        """Cache a ranking, evicting the least recently used."""
         while len(self._rankings) >= _RANKINGS_KEPT:
             del self._rankings[next(iter(self._rankings))]
         self._rankings[key] = ranking
@@ -138,12 +138,12 @@ class NodeView:
         return usual(self._held, self._there)
 
     def changed(self, node_id: str, amount: Amount, by: int, *, live: bool) -> None:
-        """Note that an amount came to the row of a node (by 1) or went from it (-1). live: not of one that is stopping."""
+        """Record that an amount was added to a node (by=1) or removed (by=-1). live: the allocation is not stopping."""
         place = self.place.get(node_id)
         if place is None:
             return
         if live and amount.devices:
-            self._held = _with(self._held, amount, by)
+            self._held = _add_amount(self._held, amount, by)
         if len(self.log) >= _LOG_LIMIT:
             self._rankings.clear()
             self.log.clear()
@@ -163,9 +163,9 @@ class NodeTable:
         self._views: dict[tuple[str, tuple[str, ...] | None], NodeView] = {}
         self._proxied: tuple[int, frozenset[int]] = (-2, frozenset())
         self._assumed: list[tuple[Allocation | None, Allocation | None]] = []
-        # By node: allocations as assumed, by id.
+        # Assumed allocations, by node ID and allocation ID.
         self._instead: dict[str, dict[str, Allocation]] = {}
-        # What was last looked at, and what was found: allocations of one plan often share their resources.
+        # Cache the last lookup, because a plan's allocations often share one resources object.
         self._amount: tuple[AllocatedResources | None, Amount] = (None, Amount())
         self._sums_do: tuple[AllocatedResources | None, bool] = (None, False)
 
@@ -174,20 +174,20 @@ class NodeTable:
         if changes.restored or len(self._feed) >= FEED_LIMIT:
             self._gap = changes.index
         else:
-            kept = [one for one in changes.changes if one.table in ("allocs", "nodes")]
+            kept = [change for change in changes.changes if change.table in ("allocs", "nodes")]
             if kept:
                 self._feed.append((changes.index, kept))
         self._noted = changes.index
 
     def clear(self) -> None:
-        """Forget everything but what has been noted since."""
+        """Clear the table, keeping only the queued changes."""
         self._gap = max(self._gap, self._index)
         self._index = -1
         self._rows.clear()
         self._views.clear()
 
     def catch_up(self, snapshot: Snapshot) -> bool:
-        """Move on to a snapshot; False, and nothing is done, when the table is past it."""
+        """Advance to a snapshot. Returns False without changes if the table is already past it."""
         index = snapshot.index
         if index < self._index:
             return False
@@ -203,18 +203,18 @@ class NodeTable:
                 changed += self._apply(changes)
         self._index, self._snapshot = index, snapshot
         for node_id in changed:
-            # Now rather than in the next pass, which would meet all new nodes at once.
+            # Do this now, or the next pass would have to process all new nodes together.
             self.row(node_id)
         return True
 
     def proxied_ports(self) -> frozenset[int]:
-        """Ports at which every node answers for a service."""
+        """Return the service ports that every node listens on."""
         if self._proxied[0] != self._index:
             self._proxied = (self._index, self._state.proxied_ports())
         return self._proxied[1]
 
     def view(self, job: Job) -> NodeView:
-        """Return the nodes that a job may use at all."""
+        """Return the nodes that a job is allowed to use."""
         datacenters = None if job.datacenters is None else tuple(job.datacenters)
         key = (job.node_pool, datacenters)
         view = self._views.get(key)
@@ -246,7 +246,7 @@ class NodeTable:
             return node_plan_fits(node, self.allocs(node_id), wanted)
         row = self._row(node)
         cpu, memory_mb, disk_mb, count = row.cpu, row.memory_mb, row.disk_mb, row.count
-        gone = {
+        stopped = {
             stop.alloc_id: self.alloc(node_id, stop.alloc_id)
             for stop in wanted.stops
             if stop.desired_status != "run"
@@ -257,16 +257,20 @@ class NodeTable:
             if present is None or present.node_id != node_id or terminal(present):
                 new = True
             else:
-                gone[alloc.id] = present
+                stopped[alloc.id] = present
             if not terminal(alloc):
                 amount = self._usage(alloc)
                 cpu += amount.cpu
                 memory_mb += amount.memory_mb
                 disk_mb += amount.disk_mb
                 count += 1
-        for one in gone.values():
-            if one is not None and one.node_id == node_id and not terminal(one):
-                amount = usage(one)
+        for stopped_alloc in stopped.values():
+            if (
+                stopped_alloc is not None
+                and stopped_alloc.node_id == node_id
+                and not terminal(stopped_alloc)
+            ):
+                amount = usage(stopped_alloc)
                 cpu -= amount.cpu
                 memory_mb -= amount.memory_mb
                 disk_mb -= amount.disk_mb
@@ -279,14 +283,14 @@ class NodeTable:
         return not shortage, shortage
 
     def alloc(self, node_id: str, alloc_id: str) -> Allocation | None:
-        """Return an allocation of a node with what is assumed of it."""
+        """Return an allocation on a node, including assumed changes."""
         instead = self._instead.get(node_id)
         if instead is not None and alloc_id in instead:
             return instead[alloc_id]
         return self._state.alloc(alloc_id)
 
     def allocs(self, node_id: str) -> list[Allocation]:
-        """Return the allocations of a node, terminal ones included, with what is assumed of them."""
+        """Return a node's allocations, including terminal ones and assumed changes."""
         present = list(self._state.allocs_by_node(node_id))
         instead = self._instead.get(node_id)
         if not instead:
@@ -310,11 +314,11 @@ class NodeTable:
 
     @property
     def assumed(self) -> Sequence[tuple[Allocation | None, Allocation | None]]:
-        """What is assumed of allocations, in order: before and after."""
+        """The assumed allocation changes as (before, after) pairs, in order."""
         return self._assumed
 
     def forget_assumed(self) -> None:
-        """Take back everything that was assumed."""
+        """Discard all assumed changes."""
         self._instead.clear()
         for before, after in reversed(self._assumed):
             self._count(after, before)
@@ -345,7 +349,7 @@ class NodeTable:
         return nodes
 
     def _count(self, before: Allocation | None, after: Allocation | None) -> None:
-        """Move the sums from one state of an allocation to the next."""
+        """Update the totals for a change to an allocation."""
         old = None if before is None or before.client_status in CLIENT_TERMINAL else before
         new = None if after is None or after.client_status in CLIENT_TERMINAL else after
         if (
@@ -376,7 +380,7 @@ class NodeTable:
             view.changed(alloc.node_id, amount, by, live=live)
 
     def _usage(self, alloc: Allocation) -> Amount:
-        """What an allocation takes; those of one plan often share one object that says so."""
+        """Return an allocation's usage. A plan's allocations often share one resources object."""
         resources, amount = self._amount
         if resources is None or alloc.allocated_resources is not resources:
             amount = usage(alloc)
@@ -397,14 +401,14 @@ class NodeTable:
         return row
 
 
-def _with(beside: Beside, amount: Amount, by: int) -> Beside:
+def _add_amount(totals: Beside, amount: Amount, by: int) -> Beside:
     milli = sum(milli for _, milli in amount.devices)
-    return beside.plus(by * amount.cpu, by * amount.memory_mb, by * milli)
+    return totals.plus(by * amount.cpu, by * amount.memory_mb, by * milli)
 
 
-def _summed(all_of_them: Iterable[Beside]) -> Beside:
+def _summed(amounts: Iterable[Beside]) -> Beside:
     total = Beside()
-    for one in all_of_them:
-        if one.milli:
-            total = total.plus(*one)
+    for amount in amounts:
+        if amount.milli:
+            total = total.plus(*amount)
     return total

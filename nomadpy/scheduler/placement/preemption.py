@@ -61,15 +61,15 @@ class Harm(msgspec.Struct, frozen=True, order=True):
 
 
 def may_evict(job: Job, alloc: Allocation) -> bool:
-    """Whether an allocation may be evicted for `job`: another job's, and that of much lower priority."""
+    """Whether `job` can preempt an allocation, which must belong to another job with a much lower priority."""
     if alloc.job is None or (alloc.namespace, alloc.job_id) == (job.namespace, job.id):
         return False
     return alloc.job.priority + PRIORITY_GAP <= job.priority
 
 
 def candidates(job: Job, allocs: Iterable[Allocation]) -> list[Candidate]:
-    """Return those that may be evicted, the least important first."""
-    found = [
+    """Return the preemptible allocations, lowest priority first."""
+    preemptible = [
         Candidate(
             alloc,
             alloc.job.priority if alloc.job else 0,
@@ -80,17 +80,24 @@ def candidates(job: Job, allocs: Iterable[Allocation]) -> list[Candidate]:
         for alloc in allocs
         if may_evict(job, alloc)
     ]
-    return sorted(found, key=lambda one: (one.priority, one.alloc.create_index, one.alloc.id))
+    return sorted(
+        preemptible,
+        key=lambda candidate: (
+            candidate.priority,
+            candidate.alloc.create_index,
+            candidate.alloc.id,
+        ),
+    )
 
 
 def net_priority(evicted: Sequence[Candidate]) -> float:
-    """Return the highest priority, and a part for all the others; 0 for none."""
-    highest = max((one.priority for one in evicted), default=0)
-    return highest + sum(one.priority for one in evicted) / highest if highest else 0.0
+    """Return the highest priority plus the sum of all priorities divided by it, or 0 for an empty set."""
+    highest = max((candidate.priority for candidate in evicted), default=0)
+    return highest + sum(candidate.priority for candidate in evicted) / highest if highest else 0.0
 
 
 def preemption_score(net: float) -> float:
-    """Return the part of a node's score for what is evicted there: near 1, and less the more harm is done."""
+    """Return the preemption component of a node's score, which starts near 1 and falls as the harm grows."""
     return 1.0 / (1.0 + math.exp(_RATE * (net - _ORIGIN)))
 
 
@@ -98,14 +105,16 @@ def harm(evicted: Sequence[Candidate], need: Amount, gone: dict[tuple[str, str, 
     """Return the harm of a set. gone: how many of each group the pass has evicted already."""
     groups: dict[tuple[str, str, str], int] = {}
     beyond = 0
-    for one in evicted:
-        count = groups[one.group] = groups.get(one.group, gone.get(one.group, 0)) + 1
-        beyond += count > one.parallel
+    for candidate in evicted:
+        count = groups[candidate.group] = (
+            groups.get(candidate.group, gone.get(candidate.group, 0)) + 1
+        )
+        beyond += count > candidate.parallel
     surplus = 0.0
     for freed, wanted in (
-        (sum(one.amount.cpu for one in evicted), need.cpu),
-        (sum(one.amount.memory_mb for one in evicted), need.memory_mb),
-        (sum(one.amount.disk_mb for one in evicted), need.disk_mb),
+        (sum(candidate.amount.cpu for candidate in evicted), need.cpu),
+        (sum(candidate.amount.memory_mb for candidate in evicted), need.memory_mb),
+        (sum(candidate.amount.disk_mb for candidate in evicted), need.disk_mb),
     ):
         surplus += (freed - wanted) / max(wanted, 1) if wanted else freed / 1e9
     return Harm(net_priority(evicted), beyond, surplus)
@@ -131,10 +140,10 @@ def least_harm(
             break
         if not enough(pool):
             continue
-        for found in _sets(pool, need, enough):
-            cost = harm(found, need, gone)
+        for victims in _sets(pool, need, enough):
+            cost = harm(victims, need, gone)
             if best is None or cost < best[0]:
-                best = (cost, found)
+                best = (cost, victims)
     return best[1] if best else None
 
 
@@ -150,81 +159,83 @@ def _tiers(among: Sequence[Candidate]) -> list[int]:
 def _sets(
     pool: list[Candidate], need: Amount, enough: Callable[[Sequence[Candidate]], bool]
 ) -> Iterable[list[Candidate]]:
-    """Sets that suffice, each without anything superfluous: single ones, pairs, and some greedy ones."""
-    single = [[one] for one in pool if enough([one])]
+    """Yield minimal sets that free enough capacity: singletons, pairs, and a few greedy sets."""
+    single = [[candidate] for candidate in pool if enough([candidate])]
     yield from single
     if len(pool) <= _FEW:
-        alone = {found[0].alloc.id for found in single}
-        rest = [one for one in pool if one.alloc.id not in alone]
+        singleton_ids = {singleton[0].alloc.id for singleton in single}
+        rest = [candidate for candidate in pool if candidate.alloc.id not in singleton_ids]
         yield from (list(pair) for pair in combinations(rest, 2) if enough(pair))
-    # The nearest in size first, the least important before all others.
-    taken: list[Candidate] = []
-    for one in sorted(pool, key=lambda one: (one.priority, _distance(one.amount, need))):
-        taken.append(one)
-        if enough(taken):
+    # Lowest priority first, then closest in size.
+    victims: list[Candidate] = []
+    for candidate in sorted(
+        pool, key=lambda candidate: (candidate.priority, _distance(candidate.amount, need))
+    ):
+        victims.append(candidate)
+        if enough(victims):
             break
-    yield _pruned(taken, enough)
+    yield _pruned(victims, enough)
     yield _pruned(pool, enough)
     if len(pool) > _FEW:
         return
     # Also try the set that Nomad's published algorithm picks, so that the result is never worse.
-    taken = _nearest_to_what_is_missing(pool, need, enough)
-    yield _pruned(taken, enough)
+    victims = _closest_to_shortfall(pool, need, enough)
+    yield _pruned(victims, enough)
     kept: list[Candidate] = []
-    for one in sorted(taken, key=lambda one: -_distance(one.amount, need)):
-        kept.append(one)
+    for candidate in sorted(victims, key=lambda candidate: -_distance(candidate.amount, need)):
+        kept.append(candidate)
         if enough(kept):
             break
     yield _pruned(kept, enough)
 
 
-def _nearest_to_what_is_missing(
+def _closest_to_shortfall(
     pool: Sequence[Candidate], need: Amount, enough: Callable[[Sequence[Candidate]], bool]
 ) -> list[Candidate]:
     """Pick the lowest priority first and, within it, the candidate closest in size to the remaining shortfall."""
-    taken: list[Candidate] = []
+    victims: list[Candidate] = []
     missing = need
-    for _, tier in groupby(pool, key=lambda one: one.priority):
+    for _, tier in groupby(pool, key=lambda candidate: candidate.priority):
         rest = list(tier)
-        while rest and not enough(taken):
-            nearest = min(rest, key=lambda one: _distance(one.amount, missing))
+        while rest and not enough(victims):
+            nearest = min(rest, key=lambda candidate: _distance(candidate.amount, missing))
             rest.remove(nearest)
-            taken.append(nearest)
+            victims.append(nearest)
             missing = Amount(
                 max(0, missing.cpu - nearest.amount.cpu),
                 max(0, missing.memory_mb - nearest.amount.memory_mb),
                 max(0, missing.disk_mb - nearest.amount.disk_mb),
             )
-    return taken
+    return victims
 
 
 def _pruned(
-    taken: Sequence[Candidate], enough: Callable[[Sequence[Candidate]], bool]
+    victims: Sequence[Candidate], enough: Callable[[Sequence[Candidate]], bool]
 ) -> list[Candidate]:
-    """Leave out whatever is not needed, the most important first."""
+    """Drop unnecessary victims, highest priority first."""
     kept = sorted(
-        taken,
-        key=lambda one: (
-            -one.priority,
-            one.amount.cpu + one.amount.memory_mb,
-            one.alloc.id,
+        victims,
+        key=lambda candidate: (
+            -candidate.priority,
+            candidate.amount.cpu + candidate.amount.memory_mb,
+            candidate.alloc.id,
         ),
     )
-    for one in list(kept):
-        rest = [other for other in kept if other is not one]
+    for candidate in list(kept):
+        rest = [other for other in kept if other is not candidate]
         if rest and enough(rest):
             kept = rest
     return kept
 
 
 def _distance(amount: Amount, need: Amount) -> float:
-    """How far an allocation is from being just what is missing."""
+    """Return the distance between an allocation's size and the shortfall."""
     parts = (
         (amount.cpu, need.cpu),
         (amount.memory_mb, need.memory_mb),
         (amount.disk_mb, need.disk_mb),
     )
-    return math.sqrt(sum(((wanted - has) / wanted) ** 2 for has, wanted in parts if wanted))
+    return math.sqrt(sum(((wanted - freed) / wanted) ** 2 for freed, wanted in parts if wanted))
 
 
 def _parallel(alloc: Allocation) -> int:
@@ -248,17 +259,17 @@ class Preemptor:
         self._placer = placer
         self._offers: dict[int, _Offer | None] = {}
         self._read = len(cluster.log)
-        self._gone: dict[tuple[str, str, str], int] = {}
+        self._evicted_per_group: dict[tuple[str, str, str], int] = {}
 
     def choose(self, state: NodeState | None = None) -> Choice | None:
-        """Return a choice whose `evicted` are gone from the cluster already, or None. state: this node only."""
+        """Return a choice whose victims are already removed from the cluster, or None. state: consider only this node."""
         for change in self._cluster.log[self._read :]:
             self._offers.pop(change.place, None)
         self._read = len(self._cluster.log)
-        places = self._placer.without_room()
+        indexes = self._placer.without_room()
         if state is not None:
-            places = [place for place in places if place == state.index]
-        offers = self._look(places)
+            indexes = [place for place in indexes if place == state.index]
+        offers = self._look(indexes)
         for place, offer in offers:
             choice = self._evict(self._cluster.state(place), offer, offers)
             if choice is not None:
@@ -266,14 +277,14 @@ class Preemptor:
         return None
 
     def possible(self) -> bool:
-        """Whether evicting others would make room anywhere."""
+        """Whether preemption would free enough capacity on any node."""
         return bool(self._look(self._placer.without_room()))
 
-    def _look(self, places: list[int]) -> list[tuple[int, _Offer]]:
-        """The offers of these nodes, the best first."""
-        found: list[tuple[int, _Offer]] = []
+    def _look(self, indexes: list[int]) -> list[tuple[int, _Offer]]:
+        """Return these nodes' offers, best first."""
+        offers: list[tuple[int, _Offer]] = []
         tried = 0
-        for place in places:
+        for place in indexes:
             if place not in self._offers:
                 if tried >= _TRIED_NODES:
                     continue
@@ -281,15 +292,15 @@ class Preemptor:
                 tried += dear
             offer = self._offers[place]
             if offer is not None:
-                found.append((place, offer))
-        found.sort(
-            key=lambda one: (
-                harm(one[1].evicted, one[1].need, self._gone),
-                -combine(one[1].scores),
-                one[0],
+                offers.append((place, offer))
+        offers.sort(
+            key=lambda entry: (
+                harm(entry[1].evicted, entry[1].need, self._evicted_per_group),
+                -combine(entry[1].scores),
+                entry[0],
             )
         )
-        return found
+        return offers
 
     def _offer(self, state: NodeState) -> tuple[_Offer | None, bool]:
         """Return what a node would evict, and whether finding that out took many trials."""
@@ -300,9 +311,9 @@ class Preemptor:
 
         def sums(taken: Sequence[Candidate]) -> bool:
             return bool(taken or not one_too_many) and (
-                sum(one.amount.cpu for one in taken) >= need.cpu
-                and sum(one.amount.memory_mb for one in taken) >= need.memory_mb
-                and sum(one.amount.disk_mb for one in taken) >= need.disk_mb
+                sum(candidate.amount.cpu for candidate in taken) >= need.cpu
+                and sum(candidate.amount.memory_mb for candidate in taken) >= need.memory_mb
+                and sum(candidate.amount.disk_mb for candidate in taken) >= need.disk_mb
             )
 
         def held(taken: Sequence[Candidate]) -> bool:
@@ -311,38 +322,40 @@ class Preemptor:
         if not sums(among):
             return None, False
         dear = False
-        found = least_harm(among, need, sums, self._gone)
-        scores = self._trial(state, found) if found else None
-        if found is None or scores is None:
+        victims = least_harm(among, need, sums, self._evicted_per_group)
+        scores = self._trial(state, victims) if victims else None
+        if victims is None or scores is None:
             # Something other than totals is in the way: a port, a core, or a device.
             dear = True
-            found = least_harm(among, need, held, self._gone)
-            scores = self._trial(state, found) if found else None
-        elif len(found) == 1 and self._trial(state, []) is not None:
+            victims = least_harm(among, need, held, self._evicted_per_group)
+            scores = self._trial(state, victims) if victims else None
+        elif len(victims) == 1 and self._trial(state, []) is not None:
             return None, dear
-        if found is None or scores is None:
+        if victims is None or scores is None:
             return None, dear
-        reported = {**scores, PREEMPTION: preemption_score(net_priority(found))}
-        return _Offer(found, need, reported), dear
+        reported = {**scores, PREEMPTION: preemption_score(net_priority(victims))}
+        return _Offer(victims, need, reported), dear
 
     def _trial(self, state: NodeState, without: Sequence[Candidate]) -> dict[str, float] | None:
-        """The node's scores without some of its allocations, None when one more does not fit; nothing stays changed."""
-        for one in without:
-            state.leave(one.alloc, one.amount)
-            state.give_way(one.alloc, one.amount)
+        """Score the node without some of its allocations, or return None if the new one does not fit. Has no side effects."""
+        for candidate in without:
+            state.leave(candidate.alloc, candidate.amount)
+            state.give_way(candidate.alloc, candidate.amount)
         try:
             return self._placer.trial(state)
         finally:
-            for one in without:
-                state.stay(one.alloc, one.amount)
+            for candidate in without:
+                state.stay(candidate.alloc, candidate.amount)
             state.forget_ports()
 
     def _evict(
         self, state: NodeState, offer: _Offer, offers: list[tuple[int, _Offer]]
     ) -> Choice | None:
-        for one in offer.evicted:
-            self._cluster.evict(state, one.alloc)
-            self._gone[one.group] = self._gone.get(one.group, 0) + 1
+        for candidate in offer.evicted:
+            self._cluster.evict(state, candidate.alloc)
+            self._evicted_per_group[candidate.group] = (
+                self._evicted_per_group.get(candidate.group, 0) + 1
+            )
         reported = [
             NodeScoreMeta(
                 node_id=self._cluster.state(place).node.id,
@@ -353,4 +366,6 @@ class Preemptor:
         ]
         choice = self._placer.take(state, reported)
         assert choice is not None, "what was tried holds"
-        return msgspec.structs.replace(choice, evicted=tuple(one.alloc for one in offer.evicted))
+        return msgspec.structs.replace(
+            choice, evicted=tuple(candidate.alloc for candidate in offer.evicted)
+        )

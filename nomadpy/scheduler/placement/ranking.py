@@ -12,7 +12,7 @@ from collections.abc import Callable
 from nomadpy.models.cluster import operator
 
 PackScore = Callable[[int, int, int, int], float]
-"""cpu and memory used, cpu and memory in all, to a score from 0 to 1."""
+"""Maps used CPU, used memory, total CPU and total memory to a score from 0 to 1."""
 
 BINPACK = "binpack"
 JOB_ANTI_AFFINITY = "job-anti-affinity"
@@ -50,10 +50,10 @@ def empty_score(cpu: int, memory_mb: int, cpu_total: int, memory_total: int) -> 
 
 
 def balanced_score(cpu: int, memory_mb: int, cpu_total: int, memory_total: int) -> float:
-    """Return how little a node has left, 0 to 1, where what is left of one kind alone counts as the worst.
+    """Return how little capacity a node has left, from 0 to 1, penalizing an unbalanced remainder most.
 
-    Memory without cpu, or cpu without memory, can be given to nobody. With six times the weight of what is left, a
-    lopsided remainder is avoided before anything else; `./run bench packing` shows what that is worth.
+    Memory without CPU, or CPU without memory, is unusable. Imbalance weighs six times as much as the remaining
+    capacity, so avoiding it comes first. `./run bench packing` measures the benefit.
     """
     free_cpu = 1 - cpu / cpu_total if cpu_total > 0 else 0.0
     free_memory = 1 - memory_mb / memory_total if memory_total > 0 else 0.0
@@ -88,7 +88,7 @@ def anti_affinity(same_group: int, desired: int) -> float:
 
 
 def combine(scores: dict[str, float]) -> float:
-    """Return the average of the parts that count."""
+    """Return the average of the score components."""
     total, parts = scores[BINPACK], 1
     for name, value in scores.items():
         if name != BINPACK and value != 0.0:

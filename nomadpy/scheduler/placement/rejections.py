@@ -13,35 +13,37 @@ class Refusals:
     def __init__(self, base: Refusals | None = None) -> None:
         """base: must not change while this one is in use."""
         self._base = base
-        # "" hides what the base says of the place.
+        # An empty reason masks the base's entry for that node.
         self._own: dict[int, str] = {}
         self.by_reason: dict[str, int] = {} if base is None else dict(base.by_reason)
         self.by_class: dict[str, int] = {} if base is None else dict(base.by_class)
         self.count: int = 0 if base is None else base.count
-        self.changes = 0  # rises with every change, so that sums can be kept until then
+        self.changes = 0  # incremented on every change, to invalidate cached totals
 
     def reason(self, place: int) -> str:
-        """Why the node was refused, or ""."""
+        """Return why the node was rejected, or ""."""
         if not self.count:
             return ""
-        found = self._own.get(place)
-        if found is None and self._base is not None:
+        reason = self._own.get(place)
+        if reason is None and self._base is not None:
             return self._base.reason(place)
-        return found or ""
+        return reason or ""
 
     def places(self) -> list[int]:
-        """Where refused nodes are, ascending."""
-        found = [] if self._base is None else [p for p in self._base.places() if p not in self._own]
-        return sorted([*found, *(place for place, reason in self._own.items() if reason)])
+        """Return the sorted indexes of the rejected nodes."""
+        inherited = (
+            [] if self._base is None else [p for p in self._base.places() if p not in self._own]
+        )
+        return sorted([*inherited, *(place for place, reason in self._own.items() if reason)])
 
     def add(self, place: int, node: Node, reason: str) -> None:
-        """Note a refusal; an earlier one of the same node is replaced."""
+        """Record a rejection, replacing any earlier one for the node."""
         self.discard(place, node)
         self._own[place] = reason
         self._count(node, reason, 1)
 
     def discard(self, place: int, node: Node) -> None:
-        """Forget the refusal of a node, if any."""
+        """Clear a node's rejection, if any."""
         reason = self.reason(place)
         if not reason:
             return
@@ -60,7 +62,7 @@ class Refusals:
 
 
 def summed(tallies: list[dict[str, int]]) -> dict[str, int] | None:
-    """Return the sums of several counts by word, in the order of the words; None when nothing counts."""
+    """Sum several counters by key, sorted by key. Returns None if there are no counts."""
     counts: dict[str, int] = {}
     for tally in tallies:
         for word, number in tally.items():

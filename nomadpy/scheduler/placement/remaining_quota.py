@@ -26,12 +26,12 @@ class QuotaRoom:
         """oversubscribe: whether the memory_max of tasks counts."""
         self.name = quota.name
         self._limits = tuple(limits(quota))
-        self._members = {one.name for one in snapshot.namespaces_of_quota(quota.name)}
+        self._members = {namespace.name for namespace in snapshot.namespaces_of_quota(quota.name)}
         self._used = snapshot.use_of_quota(quota.name)
         self._oversubscribe = oversubscribe
-        self._asked: dict[int, tuple[TaskGroup, Use]] = {}
+        self._requested: dict[int, tuple[TaskGroup, Use]] = {}
         self._left: set[str] = set()
-        # Allocations of one group often share the object that says what they take.
+        # A group's allocations often share one resources object.
         self._known: tuple[AllocatedResources | None, Use] = (None, usage.allocated(None))
         for before, after in table.assumed:
             if before is not None and not terminal(before):
@@ -40,19 +40,19 @@ class QuotaRoom:
                 self._count(after, 1)
 
     def lacks(self, group: TaskGroup) -> list[str]:
-        """Return why one more allocation of a group would be too much, a sentence for each limit; [] when it would not."""
-        known = self._asked.get(id(group))
+        """Return a message for each limit that one more of the group's allocations would exceed."""
+        known = self._requested.get(id(group))
         if known is None:
             use = usage.asked(group, oversubscribe=self._oversubscribe)
-            known = self._asked[id(group)] = (group, use)
-        return [f"{self.name}: {one}" for one in excesses(self._limits, self._used, known[1])]
+            known = self._requested[id(group)] = (group, use)
+        return [f"{self.name}: {excess}" for excess in excesses(self._limits, self._used, known[1])]
 
     def come(self, alloc: Allocation) -> None:
-        """The pass places an allocation."""
+        """Count an allocation that the pass places."""
         self._count(alloc, 1)
 
     def leave(self, alloc: Allocation) -> None:
-        """The pass stops an allocation."""
+        """Release an allocation that the pass stops."""
         if alloc.id not in self._left and not terminal(alloc):
             self._left.add(alloc.id)
             self._count(alloc, -1)
@@ -69,12 +69,12 @@ class QuotaRoom:
         return not excesses(self._limits, self._used, use)
 
     def change(self, before: Allocation, after: Allocation) -> bool:
-        """Let a running allocation take what it shall take now; False, and nothing is changed, when that is too much."""
+        """Resize a running allocation. Returns False without changes if that would exceed the quota."""
         new, old = dict(self._use(after)), self._use(before)
-        grown = {name: new.get(name, 0) - old.get(name, 0) for name in {**new, **old}}
-        if excesses(self._limits, self._used, grown):
+        increase = {name: new.get(name, 0) - old.get(name, 0) for name in {**new, **old}}
+        if excesses(self._limits, self._used, increase):
             return False
-        self._used = usage.merged((self._used, grown))
+        self._used = usage.merged((self._used, increase))
         return True
 
     def _count(self, alloc: Allocation, by: int) -> None:

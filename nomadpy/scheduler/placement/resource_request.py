@@ -46,37 +46,37 @@ class NodeUse(Protocol):
 
     @property
     def have(self) -> Capacity:
-        """What the node has for allocations."""
+        """The node's allocatable resources."""
         ...
 
     @property
     def cpu(self) -> int:
-        """MHz that are taken."""
+        """The allocated CPU, in MHz."""
         ...
 
     @property
     def memory_mb(self) -> int:
-        """MiB that are taken."""
+        """The allocated memory, in MiB."""
         ...
 
     @property
     def disk_mb(self) -> int:
-        """MiB that are taken."""
+        """The allocated disk, in MiB."""
         ...
 
     @property
     def count(self) -> int:
-        """How many allocations there are."""
+        """The number of allocations."""
         ...
 
     @property
     def cores(self) -> dict[int, int]:
-        """How many hold each core."""
+        """The number of allocations that hold each core."""
         ...
 
     @property
     def devices(self) -> dict[DeviceKey, int]:
-        """Thousandths that are taken of each device."""
+        """The thousandths in use on each device."""
         ...
 
 
@@ -91,11 +91,11 @@ class GroupAsk:
         self._lifecycles = {task.name: task.lifecycle for task in self._tasks}
         self.cores = cores.requests(self._tasks)
         self.devices = devices.requests(self._tasks)
-        self._beside = any(one.beside for one in self.devices)
-        self.prefers_devices = any(one.affinities for one in self.devices)
+        self._numa_linked = any(request.beside for request in self.devices)
+        self.prefers_devices = any(request.affinities for request in self.devices)
         # Without reserved cores, the request is the same on every node.
-        self._plain = None if self.cores else self._amount(0)
-        # Two asks with equal signatures take the same from every node.
+        self._fixed_amount = None if self.cores else self._amount(0)
+        # Requests with equal signatures use the same resources on every node.
         amount = self._amount(1)
         self.signature = (
             amount.cpu,
@@ -114,18 +114,18 @@ class GroupAsk:
         self.shared_grant = None if individual else self._build(None, {}, {})
 
     def amount(self, have: Capacity) -> Amount:
-        """Return what the group takes from a node; a whole core counts with the node's MHz for one core."""
-        return self._plain or self._amount(have.mhz_per_core)
+        """Return the group's usage on a node. A reserved core counts as the node's MHz per core."""
+        return self._fixed_amount or self._amount(have.mhz_per_core)
 
     def shortage(self, use: NodeUse) -> str:
-        """Return the first dimension in which the node has too little for one more, or "". Ports are not looked at."""
-        have, amount = use.have, self.amount(use.have)
+        """Return the first exhausted dimension, or "". Ports are not checked."""
+        allocatable, amount = use.have, self.amount(use.have)
         if self.cores and self._free_cores(use) is None:
             return "cores"
-        if have.max_allocs and use.count >= have.max_allocs:
+        if allocatable.max_allocs and use.count >= allocatable.max_allocs:
             return "max allocations exceeded"
         shortage = first_shortage(
-            have,
+            allocatable,
             use.cpu + amount.cpu,
             use.memory_mb + amount.memory_mb,
             use.disk_mb + amount.disk_mb,
@@ -133,19 +133,19 @@ class GroupAsk:
         if not shortage and self.devices:
             if devices.assign(self.devices, use.have.devices, use.devices) is None:
                 return devices.EXHAUSTED
-            if self._beside and self._one_node(use) is None:
+            if self._numa_linked and self._assign_by_numa(use) is None:
                 return numa.APART
         return shortage
 
     def free_devices(self, use: NodeUse) -> devices.Chosen | None:
         """Return the devices that one more allocation would be given, None when there are not enough."""
-        if self._beside:
-            both = self._one_node(use)
-            return None if both is None else both[1]
+        if self._numa_linked:
+            assignment = self._assign_by_numa(use)
+            return None if assignment is None else assignment[1]
         return devices.assign(self.devices, use.have.devices, use.devices)
 
-    def _one_node(self, use: NodeUse) -> tuple[dict[str, list[int]], devices.Chosen] | None:
-        """Cores and devices of tasks that want both from one NUMA node."""
+    def _assign_by_numa(self, use: NodeUse) -> tuple[dict[str, list[int]], devices.Chosen] | None:
+        """Assign cores and devices to tasks that need both on the same NUMA node."""
         return numa.assign(
             self.cores,
             self.devices,
@@ -156,7 +156,7 @@ class GroupAsk:
         )
 
     def device_affinity(self, use: NodeUse) -> float:
-        """Return how well the devices that the node would give are liked, -1 to 1."""
+        """Return the affinity score of the devices that the node would assign, from -1 to 1."""
         chosen = self.free_devices(use) if self.prefers_devices else None
         return devices.affinity_score(chosen) if chosen else 0.0
 
@@ -164,7 +164,7 @@ class GroupAsk:
         return cores.assign(self.cores, use.have.cores - use.cores.keys(), use.have.numa)
 
     def grant(self, state: NodeState, entropy: Entropy) -> Grant:
-        """Take ports, cores and devices of the node for one allocation. Raises GrantError, and then nothing is taken."""
+        """Reserve ports, cores and devices for one allocation. Raises GrantError without reserving any."""
         if self.shared_grant is not None:
             return self.shared_grant
         own_cores, chosen = self._cores_and_devices(state)
@@ -177,9 +177,11 @@ class GroupAsk:
                     disk_mb=self._disk_mb, networks=[offer.network], ports=offer.ports or None
                 )
             for task in self._tasks:
-                asked = task.resources.networks if task.resources else None
-                if asked:
-                    networks[task.name] = [state.ports().assign_task(one, entropy) for one in asked]
+                requested = task.resources.networks if task.resources else None
+                if requested:
+                    networks[task.name] = [
+                        state.ports().assign_task(network, entropy) for network in requested
+                    ]
         except GrantError:
             state.forget_ports()
             raise
@@ -188,11 +190,11 @@ class GroupAsk:
         )
 
     def _cores_and_devices(self, state: NodeState) -> tuple[dict[str, list[int]], devices.Chosen]:
-        if self._beside:
-            both = self._one_node(state)
-            if both is None:
+        if self._numa_linked:
+            assignment = self._assign_by_numa(state)
+            if assignment is None:
                 raise GrantError(numa.APART)
-            return both
+            return assignment
         own_cores = self._free_cores(state) if self.cores else {}
         chosen = self.free_devices(state) if self.devices else []
         if own_cores is None:
@@ -202,7 +204,7 @@ class GroupAsk:
         return own_cores, chosen
 
     def regrant(self, allocated: AllocatedResources) -> Grant:
-        """Return the grant of an allocation that is updated where it is: ports, devices and cores stay its own."""
+        """Return the grant for an in-place update, which keeps the allocation's ports, devices and cores."""
         before = allocated.tasks or {}
         networks = {name: task.networks for name, task in before.items() if task.networks}
         own_cores = {
@@ -242,25 +244,26 @@ class GroupAsk:
         total_networks = list(shared.networks or ())
         cpu = memory = memory_max = 0
         for task in self._tasks:
-            asked = task.resources or Resources()
-            own = networks.get(task.name)
+            requested = task.resources or Resources()
+            task_networks = networks.get(task.name)
             given = AllocatedTaskResources(
                 cpu=AllocatedCpuResources(
-                    cpu_shares=_cpu(asked, mhz_per_core), reserved_cores=own_cores.get(task.name)
+                    cpu_shares=_cpu(requested, mhz_per_core),
+                    reserved_cores=own_cores.get(task.name),
                 ),
                 memory=AllocatedMemoryResources(
-                    memory_mb=asked.memory_mb,
-                    memory_max_mb=asked.memory_max_mb if self._oversubscribe else 0,
+                    memory_mb=requested.memory_mb,
+                    memory_max_mb=requested.memory_max_mb if self._oversubscribe else 0,
                 ),
-                networks=own,
+                networks=task_networks,
                 devices=(own_devices or {}).get(task.name),
             )
             allocated_tasks[task.name] = given
             task_resources[task.name] = _task_summary(task, given)
-            total_networks.extend(own or ())
+            total_networks.extend(task_networks or ())
             cpu += given.cpu.cpu_shares
             memory += given.memory.memory_mb
-            # A limit of -1 is none, which has no place in a sum.
+            # A limit of -1 means unlimited, and must not be summed.
             memory_max += max(given.memory.memory_max_mb, given.memory.memory_mb)
         allocated = AllocatedResources(
             tasks=allocated_tasks, shared=shared, task_lifecycles=self._lifecycles
@@ -280,16 +283,16 @@ class GroupAsk:
         )
 
 
-def _cpu(asked: Resources, mhz_per_core: int) -> int:
-    return asked.cores * mhz_per_core if asked.cores else asked.cpu
+def _cpu(requested: Resources, mhz_per_core: int) -> int:
+    return requested.cores * mhz_per_core if requested.cores else requested.cpu
 
 
-def _task_summary(task: Task, given: AllocatedTaskResources) -> Resources:
+def _task_summary(task: Task, allocated: AllocatedTaskResources) -> Resources:
     return Resources(
-        cpu=given.cpu.cpu_shares,
-        cores=len(given.cpu.reserved_cores or ()),
-        memory_mb=given.memory.memory_mb,
-        memory_max_mb=given.memory.memory_max_mb,
-        networks=given.networks,
+        cpu=allocated.cpu.cpu_shares,
+        cores=len(allocated.cpu.reserved_cores or ()),
+        memory_mb=allocated.memory.memory_mb,
+        memory_max_mb=allocated.memory.memory_max_mb,
+        networks=allocated.networks,
         devices=task.resources.devices if task.resources else None,
     )

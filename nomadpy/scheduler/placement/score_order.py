@@ -10,7 +10,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
 
 Values = tuple[str | None, ...]
-"""What a node has of each property that a group spreads over."""
+"""A node's value for each of a group's spread attributes."""
 
 
 class Order:
@@ -19,12 +19,12 @@ class Order:
     __slots__ = ("_key_of", "keys")
 
     def __init__(self, scores: Iterable[tuple[int, float]] = ()) -> None:
-        """scores: place and score of each node to begin with."""
+        """scores: each node's index and initial score."""
         self._key_of = {place: (-score, place) for place, score in scores}
         self.keys = sorted(self._key_of.values())
 
     def put(self, place: int, score: float) -> None:
-        """Enter a place, or move it to a new score."""
+        """Insert a node, or update its score."""
         key = (-score, place)
         known = self._key_of.get(place)
         if known == key:
@@ -35,7 +35,7 @@ class Order:
         insort(self.keys, key)
 
     def discard(self, place: int) -> None:
-        """Take a place out, if it is in."""
+        """Remove a node if it is present."""
         known = self._key_of.pop(place, None)
         if known is not None:
             del self.keys[bisect_left(self.keys, known)]
@@ -53,7 +53,7 @@ class SpreadOrder:
         self._order_of: dict[int, Order] = {}
 
     def put(self, place: int, total: float, parts: int, values: Values) -> None:
-        """Enter or move a place. total, parts: the sum and the number of the other parts of its score."""
+        """Insert or update a node. total, parts: the sum and count of its other score components."""
         self.discard(place)
         if (parts, values) not in self._kinds:
             self._kinds[parts, values] = Order()
@@ -61,12 +61,12 @@ class SpreadOrder:
         order.put(place, total)
 
     def discard(self, place: int) -> None:
-        """Take a place out, if it is in."""
+        """Remove a node if it is present."""
         if place in self._order_of:
             self._order_of.pop(place).discard(place)
 
     def best(self, count: int, boost_of: Callable[[Values], float]) -> Order:
-        """Return an order that begins with the best `count` of all."""
+        """Return an order that starts with the best `count` nodes."""
         scores: list[tuple[int, float]] = []
         for (parts, values), order in self._kinds.items():
             boost = boost_of(values) if order.keys else 0.0

@@ -40,21 +40,21 @@ from nomadpy.scheduler.placement.csi_volumes import CSIRules
 from nomadpy.scheduler.snapshot import Snapshot
 
 MISSING = "missing compatible host volumes"
-"""What metrics say of a node that lacks a volume, whatever the reason."""
+"""The reason shown in metrics for any node that lacks a usable volume."""
 
 
 def per_alloc(group: TaskGroup) -> bool:
-    """Whether each allocation of the group asks for a volume of its own, so that nodes differ by allocation."""
+    """Whether each allocation requests its own volume, so that feasibility differs by allocation."""
     return any(request.per_alloc for request in (group.volumes or {}).values())
 
 
 def sticky(group: TaskGroup) -> bool:
-    """Whether allocations of the group hold volumes."""
+    """Whether the group requests sticky volumes."""
     return any(request.sticky for request in host_requests(group))
 
 
 def keeps_data(group: TaskGroup) -> bool:
-    """Whether allocations of the group write what would stay behind if they moved."""
+    """Whether the group's allocations write data that a move would leave behind."""
     return any(not request.read_only for request in host_requests(group))
 
 
@@ -75,10 +75,10 @@ class GroupClaims:
     def __init__(
         self, snapshot: Snapshot, job: Job, group: str, leaving: Collection[str] = ()
     ) -> None:
-        """leaving: ids of allocations that the pass replaces, whose claims are their successors'."""
+        """leaving: the IDs of allocations that the pass replaces. Their successors inherit their claims."""
         self._snapshot = snapshot
         self._leaving = frozenset(leaving)
-        # Volume id to who holds it, and to the volume's name.
+        # Each volume's holder and name, by ID.
         self._holder: dict[str, str] = {}
         self._name: dict[str, str] = {}
         self._namespace = job.namespace
@@ -91,9 +91,9 @@ class GroupClaims:
     def aims(
         self, group: TaskGroup, previous: Allocation | None, index: int | None = None
     ) -> list[Aim]:
-        """Return what the next allocation may have, the best first. previous: the allocation that it replaces.
+        """Return the acceptable volumes for the next allocation, best first.
 
-        index: the one in its name, if known.
+        previous: the allocation that it replaces. index: the index in its name, if known.
         """
         allowed: dict[str, frozenset[str]] = {}
         unshared = set()
@@ -115,16 +115,16 @@ class GroupClaims:
         return [Aim(unclaimed=True), Aim(excluded=excluded)]
 
     def take(self, alloc: Allocation, group: TaskGroup, node: Node) -> None:
-        """The allocation was placed."""
+        """Record the claims of a placed allocation."""
         self._placed[alloc.id] = alloc
         for request in host_requests(group):
-            there = (node.host_volumes or {}).get(request.source) if request.sticky else None
-            if there is not None and there.id:
-                self._name[there.id] = request.source
-                if self._is_free(self._holder.get(there.id, "")) or (
-                    self._holder.get(there.id) == alloc.previous_allocation
+            volume = (node.host_volumes or {}).get(request.source) if request.sticky else None
+            if volume is not None and volume.id:
+                self._name[volume.id] = request.source
+                if self._is_free(self._holder.get(volume.id, "")) or (
+                    self._holder.get(volume.id) == alloc.previous_allocation
                 ):
-                    self._holder[there.id] = alloc.id
+                    self._holder[volume.id] = alloc.id
 
     def is_claimed(self, volume_id: str) -> bool:
         """Whether any group holds the volume."""
@@ -133,19 +133,23 @@ class GroupClaims:
     def _allowed(
         self, source: str, previous: Allocation | None, index: int | None, count: int
     ) -> frozenset[str]:
-        mine = [volume_id for volume_id, name in self._name.items() if name == source]
+        claimed = [volume_id for volume_id, name in self._name.items() if name == source]
         if previous is not None:
-            held = [one for one in mine if self._holder[one] == previous.id]
-            # Where two of the group shared a volume, only one is named by the claim.
-            held = held or [one for one in mine if self._node_of(one) == previous.node_id]
+            held = [volume_id for volume_id in claimed if self._holder[volume_id] == previous.id]
+            # If two allocations shared a volume, the claim names only one.
+            held = held or [
+                volume_id for volume_id in claimed if self._node_of(volume_id) == previous.node_id
+            ]
             if held:
                 return frozenset(held)
-        free = frozenset(volume_id for volume_id in mine if self._is_free(self._holder[volume_id]))
+        free = frozenset(
+            volume_id for volume_id in claimed if self._is_free(self._holder[volume_id])
+        )
         if index is None:
             return free
-        members = {volume_id: self._member(volume_id) for volume_id in mine}
-        if own := frozenset(volume_id for volume_id in free if members[volume_id] == index):
-            return own
+        members = {volume_id: self._member(volume_id) for volume_id in claimed}
+        if same_index := frozenset(volume_id for volume_id in free if members[volume_id] == index):
+            return same_index
         # A member that is stopped or lost comes back for its volume.
         returning = set(range(count)) - {members[volume_id] for volume_id in members.keys() - free}
         return frozenset(volume_id for volume_id in free if members[volume_id] not in returning)
@@ -161,7 +165,7 @@ class GroupClaims:
         return "" if volume is None else volume.node_id
 
     def _is_free(self, alloc_id: str) -> bool:
-        """Whether the holder gets no successor any more, so that a new allocation may have the volume."""
+        """Whether the holder will have no successor, so that a new allocation can claim the volume."""
         if alloc_id in self._leaving or alloc_id in self._placed:
             return False
         holder = self._snapshot.alloc(alloc_id)
@@ -169,7 +173,7 @@ class GroupClaims:
             return True
         if not terminal(holder):
             return False
-        # One that failed and waits to be rescheduled has a successor.
+        # A failed allocation that is waiting to be rescheduled will have a successor.
         return not (holder.desired_status == "run" and holder.followup_eval_id)
 
 
@@ -179,11 +183,11 @@ class VolumeRules:
     def __init__(
         self, snapshot: Snapshot, job: Job, group: TaskGroup, index: int, claims: GroupClaims
     ) -> None:
-        """index: of the allocation, for per_alloc."""
+        """index: the allocation's index, for per_alloc."""
         self._snapshot = snapshot
         self._job = job
         self._claims = claims
-        self._requests = [(source_of(one, index), one) for one in host_requests(group)]
+        self._requests = [(source_of(request, index), request) for request in host_requests(group)]
         self._csi = CSIRules(snapshot, job, group, index)
         self.aim = Aim()
 
@@ -191,36 +195,34 @@ class VolumeRules:
         return bool(self._requests or self._csi)
 
     def problem(self, state: NodeState) -> str:
-        """Why no allocation may go to the node as it is now, or ""."""
+        """Return why the node cannot currently take the allocation, or ""."""
         return MISSING if self._host_problem(state) else self._csi.problem(state)
 
     def why(self, state: NodeState) -> str:
-        """The same in a sentence about the node."""
+        """Like `problem`, but as a sentence about the node."""
         return self._host_problem(state) or self._csi.problem(state)
 
     def _host_problem(self, state: NodeState) -> str:
         for source, request in self._requests:
-            found = lacks(
+            problem = lacks(
                 self._snapshot, self._job, state.node, source, request, state.holders
-            ) or self._off_aim(state.node, source, request)
-            if found:
-                return found
+            ) or self._claim_mismatch(state.node, source, request)
+            if problem:
+                return problem
         return ""
 
-    def _off_aim(self, node: Node, source: str, request: VolumeRequest) -> str:
-        there = (node.host_volumes or {}).get(source)
-        if not request.sticky or there is None or not there.id:
+    def _claim_mismatch(self, node: Node, source: str, request: VolumeRequest) -> str:
+        node_volume = (node.host_volumes or {}).get(source)
+        if not request.sticky or node_volume is None or not node_volume.id:
             return ""
         allowed = self.aim.allowed.get(source)
-        if allowed is not None and there.id not in allowed:
+        if allowed is not None and node_volume.id not in allowed:
             held = ", ".join(sorted(allowed))
-            return f'its volume "{source}" ({there.id}) is not the one that the group has claimed ({held})'
-        if there.id in self.aim.excluded:
-            return (
-                f'its volume "{source}" ({there.id}) is claimed by another allocation of the group'
-            )
-        if self.aim.unclaimed and self._claims.is_claimed(there.id):
-            return f'its volume "{source}" ({there.id}) is claimed by another group'
+            return f'its volume "{source}" ({node_volume.id}) is not the one that the group has claimed ({held})'
+        if node_volume.id in self.aim.excluded:
+            return f'its volume "{source}" ({node_volume.id}) is claimed by another allocation of the group'
+        if self.aim.unclaimed and self._claims.is_claimed(node_volume.id):
+            return f'its volume "{source}" ({node_volume.id}) is claimed by another group'
         return ""
 
 
@@ -232,15 +234,15 @@ def lacks(
     request: VolumeRequest,
     others: Callable[[], Iterable[Allocation]],
 ) -> str:
-    """Why a node cannot give a volume, as a sentence about the node, or "". others: who else runs there, or has yet to exit."""
-    there = (node.host_volumes or {}).get(source)
-    if there is None:
+    """Return a sentence on why a node cannot provide a volume, or "". others: its other allocations that have not exited."""
+    node_volume = (node.host_volumes or {}).get(source)
+    if node_volume is None:
         return f'it has no host volume "{source}"'
-    if there.read_only and not request.read_only:
+    if node_volume.read_only and not request.read_only:
         return f'its host volume "{source}" is read-only'
-    if not there.id:
+    if not node_volume.id:
         return ""
-    volume = snapshot.host_volume(job.namespace, there.id)
+    volume = snapshot.host_volume(job.namespace, node_volume.id)
     if volume is None:
         return f'its volume "{source}" is not in namespace "{job.namespace}"'
     if volume.node_id != node.id:
@@ -250,8 +252,8 @@ def lacks(
     access, attachment = access_of(request), attachment_of(request)
     if not _offers(volume, access, attachment):
         offered = ", ".join(
-            f"{one.access_mode} {one.attachment_mode}"
-            for one in volume.requested_capabilities or ()
+            f"{capability.access_mode} {capability.attachment_mode}"
+            for capability in volume.requested_capabilities or ()
         )
         return f'its volume "{source}" does not support {access} {attachment}; it supports {offered or "nothing"}'
     if request.read_only:
@@ -269,24 +271,24 @@ def lacks(
 
 def _offers(volume: HostVolume, access: str, attachment: str) -> bool:
     return any(
-        one.access_mode == access and one.attachment_mode == attachment
-        for one in volume.requested_capabilities or ()
+        capability.access_mode == access and capability.attachment_mode == attachment
+        for capability in volume.requested_capabilities or ()
     )
 
 
 def _writes(
     snapshot: Snapshot, alloc: Allocation, namespace: str, source: str, *, alone: bool
 ) -> bool:
-    """Whether an allocation of the volume's node writes to it. alone: only if it must be the only one."""
+    """Whether an allocation on the volume's node writes to it. alone: count only exclusive writers."""
     if alloc.namespace != namespace:
         return False
     job = alloc.job or snapshot.job(alloc.namespace, alloc.job_id)
     index = index_of(alloc.name)
     return any(
-        source_of(one, index) == source
-        and not one.read_only
-        and (not alone or access_of(one) == SINGLE_WRITER)
-        for one in host_requests(find_group(job, alloc.task_group))
+        source_of(request, index) == source
+        and not request.read_only
+        and (not alone or access_of(request) == SINGLE_WRITER)
+        for request in host_requests(find_group(job, alloc.task_group))
     )
 
 
@@ -313,14 +315,14 @@ class PlanVolumes:
     def problem(
         self, node_id: str, present: Callable[[str], Iterable[Allocation]], wanted: NodePlan
     ) -> str:
-        """Why the plan's part on one node may not be, or "". present: the allocations of a node."""
+        """Return why the plan's changes on one node are not allowed, or "". present: returns a node's allocations."""
         if not self._concerned or not wanted.placements:
             return ""
         node = self._snapshot.node(node_id)
-        others = [one for one in present(node_id) if not client_terminal(one)]
-        there = {one.id for one in others if not server_terminal(one)}
+        others = [alloc for alloc in present(node_id) if not client_terminal(alloc)]
+        live_ids = {alloc.id for alloc in others if not server_terminal(alloc)}
         for alloc in wanted.placements:
-            if alloc.id in there:
+            if alloc.id in live_ids:
                 continue
             before = followed(alloc)
             job = alloc.job or self._job
@@ -329,15 +331,15 @@ class PlanVolumes:
                 if node is None or job is None:
                     return MISSING
                 source = source_of(request, index)
-                found = lacks(
+                problem = lacks(
                     self._snapshot,
                     job,
                     node,
                     source,
                     request,
-                    lambda: [one for one in others if one.id not in before],  # noqa: B023 - called at once
+                    lambda: [other for other in others if other.id not in before],  # noqa: B023 - called at once
                 )
-                if found:
-                    return f"{MISSING}: {found}"
+                if problem:
+                    return f"{MISSING}: {problem}"
             others.append(alloc)
         return ""

@@ -106,7 +106,7 @@ def has_finished(alloc: Allocation) -> bool:
 
 
 def lost_while_stopping(allocs: Iterable[Allocation], snapshot: Snapshot) -> list[AllocStop]:
-    """Return the marks for allocations that were to stop when their node went away: no client will report their end."""
+    """Mark allocations as lost if they were stopping when their node went down, because no client will report their exit."""
     return [
         AllocStop(
             alloc_id=alloc.id,
@@ -121,7 +121,7 @@ def lost_while_stopping(allocs: Iterable[Allocation], snapshot: Snapshot) -> lis
 
 
 def is_gone(node: Node | None) -> bool:
-    """Whether nothing can be heard of a node."""
+    """Whether a node is lost."""
     return node is None or node.status in ("down", "disconnected")
 
 
@@ -135,11 +135,11 @@ def classify(
     now_ns: int,
     retried: str = "",
 ) -> AllocSets:
-    """Return the sets of one group's allocations. deployment: that of the job's present version, if any.
+    """Classify one group's allocations. deployment: the deployment of the job's current version, if any.
 
-    retried: the id of a failed deployment that somebody asks to try again; what failed in it is replaced now.
+    retried: the ID of a failed deployment that a user is retrying. Its failed allocations are replaced now.
     """
-    ordered = sorted(allocs, key=lambda one: (alloc_index(one), one.create_index, one.id))
+    ordered = sorted(allocs, key=lambda alloc: (alloc_index(alloc), alloc.create_index, alloc.id))
     live = {alloc.id: alloc for alloc in ordered if not terminal(alloc)}
     sets = AllocSets()
     superseded = _superseded(live, disconnect_rules(group), snapshot)
@@ -147,7 +147,7 @@ def classify(
         if alloc.id in superseded:
             sets.reconnected.append(alloc)
         elif server_terminal(alloc) or client_terminal(alloc):
-            if alloc.deployment_id == retried != "" and _failed_for_good(alloc):
+            if alloc.deployment_id == retried != "" and _failed_permanently(alloc):
                 sets.failed_now.append(alloc)
             else:
                 _sort_terminal(sets, alloc, job, group, evaluation, deployment, now_ns)
@@ -156,7 +156,7 @@ def classify(
     return sets
 
 
-def _failed_for_good(alloc: Allocation) -> bool:
+def _failed_permanently(alloc: Allocation) -> bool:
     return (
         alloc.client_status == "failed" and not server_terminal(alloc) and not alloc.next_allocation
     )
@@ -164,8 +164,8 @@ def _failed_for_good(alloc: Allocation) -> bool:
 
 def retried_deployment(latest: Deployment, evaluation: Evaluation) -> str:
     """Return the ID of a failed deployment that a user retried by rerunning or reevaluating the job, or ""."""
-    asked = evaluation.triggered_by == "job-register"
-    return latest.id if asked and latest.status == "failed" else ""
+    is_user_triggered = evaluation.triggered_by == "job-register"
+    return latest.id if is_user_triggered and latest.status == "failed" else ""
 
 
 def _sort_terminal(
@@ -287,7 +287,7 @@ def _superseded(
 
 
 def _keep_original(original: Allocation, replacement: Allocation, strategy: str) -> bool:
-    """Which of two running allocations stays, by the strategy; the newer version of the job always wins."""
+    """Whether the strategy keeps the original over its replacement. The newer job version always wins."""
     old, new = original.job, replacement.job
     if old is not None and new is not None and old.version != new.version:
         return old.version > new.version
@@ -303,4 +303,4 @@ def _keep_original(original: Allocation, replacement: Allocation, strategy: str)
 
 def _score(alloc: Allocation) -> float:
     scores = alloc.metrics.score_meta_data if alloc.metrics else None
-    return next((one.norm_score for one in scores or () if one.node_id == alloc.node_id), 0.0)
+    return next((score.norm_score for score in scores or () if score.node_id == alloc.node_id), 0.0)

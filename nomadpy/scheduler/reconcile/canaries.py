@@ -34,7 +34,7 @@ class CanarySet(msgspec.Struct):
 
     @property
     def ids(self) -> frozenset[str]:
-        """The ids of those present."""
+        """The IDs of the existing canaries."""
         return frozenset(alloc.id for alloc in self.present)
 
 
@@ -51,7 +51,7 @@ def unneeded(old: Deployment | None, current: Deployment | None) -> frozenset[st
 def canary_set(
     state: DeploymentState | None, kept: Iterable[Allocation], failed: Iterable[Allocation]
 ) -> CanarySet:
-    """Return the canaries among what is kept of the group, and among what failed and may be replaced now."""
+    """Return the canaries among the group's kept allocations, and among the failed ones that can be replaced now."""
     if state is None:
         return CanarySet()
     placed = frozenset(state.placed_canaries or ())
@@ -63,7 +63,7 @@ def canary_set(
 
 
 def take_out_moving(sets: AllocSets, state: DeploymentState | None) -> list[Allocation]:
-    """Take canaries that must move or are lost out of the sets: they are stopped, and new canaries made for them."""
+    """Remove migrating and lost canaries from the sets. They are stopped and replaced with new canaries."""
     placed = frozenset(state.placed_canaries or ()) if state and not state.promoted else frozenset()
     moving = [alloc for alloc in sets.migrating if alloc.id in placed]
     sets.migrating = [alloc for alloc in sets.migrating if alloc.id not in placed]
@@ -100,7 +100,7 @@ def await_promotion(
         return False
     if state is not None:
         return bool(state.desired_canaries) and not state.promoted
-    by_version = {(one.job.create_index, one.job.version): one for one in kept if one.job}
+    by_version = {(alloc.job.create_index, alloc.job.version): alloc for alloc in kept if alloc.job}
     outdated = [
         alloc
         for alloc in by_version.values()
@@ -118,16 +118,16 @@ def names(
     used: Iterable[Allocation],
 ) -> list[str]:
     """Return names for new canaries: those of allocations that will be replaced, then free ones, then beyond the count."""
-    taken = {alloc_index(alloc) for alloc in canaries.present}
+    canary_indexes = {alloc_index(alloc) for alloc in canaries.present}
     occupied = {alloc_index(alloc) for alloc in used}
     preferred = sorted({alloc_index(alloc) for alloc in destructive} - {-1})
     free = [index for index in range(group.count) if index not in occupied]
-    beyond = range(group.count, group.count + number + len(taken))
+    beyond = range(group.count, group.count + number + len(canary_indexes))
     chosen: list[int] = []
     for index in (*preferred, *free, *beyond):
         if len(chosen) == number:
             break
-        if index not in taken and index not in chosen:
+        if index not in canary_indexes and index not in chosen:
             chosen.append(index)
     return [f"{job.id}.{group.name}[{index}]" for index in chosen]
 

@@ -91,7 +91,7 @@ class GroupRollout:
         )
 
     def state(self, group: TaskGroup) -> DeploymentState | None:
-        """The group's part of the deployment of this version."""
+        """Return the group's state in the current deployment."""
         states = self.current.task_groups if self.current else None
         return (states or {}).get(group.name)
 
@@ -103,9 +103,9 @@ class GroupRollout:
         return current.status in ("pending", "failed") and self.state(group) is not None
 
     def may_replace(self, place: Placement) -> bool:
-        """Whether a place may be filled while the deployment is paused, has failed or waits for canaries.
+        """Whether a slot can be filled while the deployment is paused, failed or waiting for canaries.
 
-        Only allocations that existed are replaced then. In a failed deployment its own failures are not: they would recur.
+        Only existing allocations are replaced then, except for a failed deployment's own failures, which would recur.
         """
         previous, deployment = place.previous, self.current
         if previous is None:
@@ -132,7 +132,7 @@ class GroupRollout:
                 continue
             status = alloc.deployment_status
             if status is not None and status.healthy is False:
-                # One that is known to be unhealthy halts the change.
+                # An unhealthy allocation halts the rollout.
                 return 0
             if status is None or not status.healthy:
                 limit -= 1
@@ -173,7 +173,7 @@ class GroupRollout:
         result.deployment = self.current
 
     def is_complete(self, group: TaskGroup) -> bool:
-        """Whether the group has as many healthy allocations as the deployment asks for."""
+        """Whether the group has as many healthy allocations as the deployment requires."""
         deployment = self.current
         state = (deployment.task_groups or {}).get(group.name) if deployment else None
         if state is None:
@@ -183,16 +183,18 @@ class GroupRollout:
         return state.healthy_allocs >= max(state.desired_total, state.desired_canaries)
 
     def finish(self) -> None:
-        """Mark the deployment successful, or blocked by other regions; for a pass that finds every group complete and nothing left to do."""
+        """Mark the deployment as successful, or as blocked by other regions. Call when every group is complete and no
+        work remains.
+        """
         deployment = self.current
         if deployment is None or self._result.new_deployment:
             return
         if deployment.status == "running" and deployment.task_groups:
-            waits = deployment.is_multiregion
+            waits_for_regions = deployment.is_multiregion
             self._result.deployment_updates.append(
                 DeploymentStatusUpdate(
                     deployment_id=deployment.id,
-                    status="blocked" if waits else "successful",
-                    description=DEPLOYMENT_WAITS if waits else DEPLOYMENT_SUCCESSFUL,
+                    status="blocked" if waits_for_regions else "successful",
+                    description=DEPLOYMENT_WAITS if waits_for_regions else DEPLOYMENT_SUCCESSFUL,
                 )
             )
