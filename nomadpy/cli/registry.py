@@ -157,6 +157,9 @@ COMMANDS: dict[str, Entry] = {
         "ingress.certificates", "delete", "Delete an uploaded certificate"
     ),
     "ingress certificate list": Entry("ingress.certificates", "list_", "List ingress certificates"),
+    "ingress certificate renew": Entry(
+        "ingress.certificates", "renew", "Replace certificates and their keys"
+    ),
     "ingress certificate retry": Entry(
         "ingress.certificates", "retry", "Retry a failed ACME order"
     ),

@@ -19,6 +19,7 @@ ROUTES = [
     Route("GET", "/v1/ingress/routes", reader(proxies.ROUTES)),
     Route("GET", "/v1/ingress/certificates", reader(web_certificates.LIST)),
     Route("PUT POST", "/v1/ingress/certificate/{name}/retry", writer(web_certificates.RETRY)),
+    Route("PUT POST", "/v1/ingress/certificate/{name}/renew", writer(web_certificates.RENEW)),
     Route("PUT POST", "/v1/ingress/certificate/{name}", _upload),
     Route("DELETE", "/v1/ingress/certificate/{name}", writer(web_certificates.DELETE)),
 ]

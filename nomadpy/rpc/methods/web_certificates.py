@@ -10,6 +10,7 @@ LIST = read("Ingress.ListCertificates", "namespace:read-job")
 UPLOAD = write("Ingress.UploadCertificate", CertificateWrite, "namespace:submit-job")
 DELETE = write("Ingress.DeleteCertificate", calls.Write, "namespace:submit-job")
 RETRY = write("Ingress.RetryCertificate", calls.Write, "namespace:submit-job")
+RENEW = write("Ingress.RenewCertificate", calls.Write, "namespace:submit-job")
 
 BUNDLES = Method(
     name="Ingress.Bundles", request=BundlesRequest, reply=Bundles, where="read", roles=AGENTS

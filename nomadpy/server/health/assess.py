@@ -12,7 +12,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.health import HealthRecord, JobHealth, LastRun
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -129,8 +129,22 @@ def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
 
 def _certificate_problem(snapshot: Snapshot, job: Job) -> str:
     failing = select(snapshot.rows(schema.WEB_CERTIFICATES), "failing", job.namespace)
-    return next(
-        (f"certificate for {row.name}: {row.error}" for row in failing if job.id in row.jobs), ""
+    for row in failing:
+        # Once a certificate has been served, clients may depend on HTTPS.
+        if job.id in row.jobs and (row.chain_pem or not _is_plain_http(job, row.name)):
+            return f"certificate for {row.name}: {row.error}"
+    return ""
+
+
+def _is_plain_http(job: Job, host: str) -> bool:
+    """Return whether the job serves a host name without redirecting to HTTPS or choosing a certificate."""
+    blocks = [
+        service.ingress
+        for service in proxied_services_of(job)
+        if service.ingress and host in service.ingress.hosts
+    ]
+    return bool(blocks) and all(
+        block.redirect is False and not block.certificate for block in blocks
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import subprocess
 import threading
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import requests
 from acme import challenges, client, errors, messages
 from josepy.errors import Error as JoseError
+from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWK, JWKEC
 
@@ -21,12 +23,15 @@ from nomadpy.pki.pem import plain_path
 from nomadpy.pki.web import KeyPair, key_pair, new_key, signing_request
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.server.web_certificates._renewal_info import certificate_id
 from nomadpy.server.web_certificates.order_error import OrderError
 
 log = logs.get(__name__)
 
 REQUEST_TIMEOUT_S = 15
-VALIDATION_S = 90
+VALIDATION_S = 1800
+"""Some CAs take many minutes, and an abandoned order still counts against their rate limits."""
+_MAX_POLL_S = 60.0
 NONCE_TRIES = 5
 RATE_LIMIT_S = 3600.0
 """The delay after a rate limit without a Retry-After header."""
@@ -46,35 +51,74 @@ class _Network(client.ClientNetwork):
         )
         self.last: requests.Response | None = None
         self._canceled = canceled
+        self._polls: Counter[str] = Counter()
         self.session.hooks["response"].append(self._remember)
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
-        """The library retries a rejected nonce only once."""
-        tries = 0
-        while not self._canceled.is_set():
+        """The library retries a rejected nonce only once, and gives up on an order if one poll fails."""
+        tries, is_poll = 0, args[1:2] == (None,)
+        while not self._canceled.wait(self._poll_delay_s(args[0]) if is_poll else 0):
+            tries += 1
             try:
                 return super().post(*args, **kwargs)
             except messages.Error as error:
-                tries += 1
-                if error.code != "badNonce" or tries == NONCE_TRIES:
+                is_temporary = error.code == "badNonce" or (
+                    is_poll and error.code == "serverInternal"
+                )
+                if not is_temporary or tries == NONCE_TRIES:
+                    raise
+            except (errors.ClientError, OSError, ValueError):
+                if not is_poll or tries == NONCE_TRIES:
                     raise
         raise OrderError("the server is no longer the leader")
+
+    def _poll_delay_s(self, url: str) -> float:
+        """The library polls every second, however long the CA takes."""
+        self._polls[url] += 1
+        return min(max(0, self._polls[url] - 3), _MAX_POLL_S)
 
     def _remember(self, response: requests.Response, **_: Any) -> None:
         self.last = response
 
 
+class _Replacement(messages.NewOrder):
+    replaces: str = field("replaces")
+
+
+class _Client(client.ClientV2):
+    """Names the certificate that an order replaces, which exempts it from some rate limits (RFC 9773, section 5)."""
+
+    replaces = ""
+
+    def _post(self, *args: Any, **kwargs: Any) -> requests.Response:
+        url, body = args[:2]
+        if self.replaces and isinstance(body, messages.NewOrder):
+            try:
+                return super()._post(
+                    url, _Replacement(identifiers=body.identifiers, replaces=self.replaces)
+                )
+            except errors.Error as error:
+                # The certificate was already replaced, or belongs to another account or CA.
+                if isinstance(error, messages.Error) and error.code == "rateLimited":
+                    raise
+        return super()._post(*args, **kwargs)
+
+
 def order_certificate(
-    settings: AcmeBlock, account_key_pem: bytes, host_name: str, canceled: threading.Event
+    settings: AcmeBlock,
+    account_key_pem: bytes,
+    host_name: str,
+    canceled: threading.Event,
+    replaces_pem: str = "",
 ) -> KeyPair:
     """Register the account if needed, pass a challenge, and return a certificate with a new key. Raises OrderError."""
     account_key = JWKEC.load(account_key_pem)
     network = _Network(account_key, settings.ca_file, canceled)
     try:
         with network.session:
-            acme = client.ClientV2(
-                client.ClientV2.get_directory(settings.directory, network), network
-            )
+            acme = _Client(_Client.get_directory(settings.directory, network), network)
+            if replaces_pem and "renewalInfo" in acme.directory.to_partial_json():
+                acme.replaces = certificate_id(replaces_pem)
             _register(acme, settings, account_key)
             return _order(acme, settings, account_key, host_name)
     except errors.ValidationError as failure:
@@ -84,7 +128,7 @@ def order_certificate(
     except errors.IssuanceError as failure:
         raise OrderError(f"the CA did not issue it: {failure.error.detail}") from None
     except errors.TimeoutError:
-        raise OrderError(f"the CA did not finish within {VALIDATION_S}s") from None
+        raise OrderError(f"the CA did not finish within {VALIDATION_S // 60} minutes") from None
     except messages.Error as problem:
         reason = f"the CA rejected the request: {problem.detail or problem.typ}"
         raise OrderError(reason, wait_s=_retry_after_s(network.last)) from None

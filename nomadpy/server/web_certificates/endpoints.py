@@ -63,6 +63,7 @@ class WebCertificates:
         register(web_certificates.UPLOAD, self.upload)
         register(web_certificates.DELETE, self.delete)
         register(web_certificates.RETRY, self.retry)
+        register(web_certificates.RENEW, self.renew)
         register(web_certificates.BUNDLES, self.bundles)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
@@ -112,18 +113,37 @@ class WebCertificates:
                 )
         return await commit(self._core, WebCertificatesWrite(deleted=[row.key]), request.options)
 
-    async def retry(self, _: CallContext, request: calls.Write) -> Answer:
-        """End the backoff of a host name whose order failed, unless the CA asked for it."""
+    async def retry(self, context: CallContext, request: calls.Write) -> Answer:
+        """End the backoff of a host name whose order failed, unless the CA asked for it. Otherwise, renew its certificate."""
         key = (request.options.namespace, "acme", request.id.lower())
         row = self._core.snapshot().rows(WEB_CERTIFICATES).get(key)
-        if row is None or not (row.error and row.jobs):
+        if row is None or not row.jobs:
             raise NotFoundError(f'host name "{request.id[:253]}" has no failed ACME order')
         if row.is_rate_limited:
             raise ConflictError(
                 "the CA has rate limited this order; it will be retried when the CA allows"
             )
-        command = WebCertificatesWrite(rows=[msgspec.structs.replace(row, retry_ns=0, error="")])
-        return await commit(self._core, command, request.options)
+        return await self.renew(context, request)
+
+    async def renew(self, _: CallContext, request: calls.Write) -> Answer:
+        """Replace a host name's certificate and key. One that no job uses is dropped, so that it is never served again."""
+        table, rows = self._core.snapshot().rows(WEB_CERTIFICATES), []
+        for kind in ("acme", "cluster"):
+            row = table.get((request.options.namespace, kind, request.id.lower()))
+            if row is None:
+                continue
+            if not row.jobs:
+                row = msgspec.structs.replace(row, sealed=None, chain_pem="", dns_names=())
+            if not row.is_rate_limited:
+                row = msgspec.structs.replace(row, retry_ns=0, error="")
+            # A certificate that is not from the current issuer is due at once.
+            rows.append(msgspec.structs.replace(row, issuer=""))
+        if not rows:
+            raise NotFoundError(
+                f'host name "{request.id[:253]}" has no certificate from ACME or the cluster CA; '
+                "replace an uploaded one with `nomadpy ingress certificate upload`"
+            )
+        return await commit(self._core, WebCertificatesWrite(rows=rows), request.options)
 
     async def bundles(self, _: CallContext, request: BundlesRequest) -> Bundles:
         """Respond when the certificates differ from the client's."""
@@ -193,6 +213,8 @@ def _shown(
         status = "failing"
     elif not served.chain_pem:
         status = "pending"
+    elif row.kind in ("acme", "cluster") and not row.issuer:
+        status = "renewing"
     return IngressCertificate(
         namespace=row.namespace,
         name=row.name,

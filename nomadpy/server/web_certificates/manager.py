@@ -26,7 +26,7 @@ from nomadpy.server._cluster_settings.store import SettingsStore
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.web_certificates import orders
+from nomadpy.server.web_certificates import _renewal_info, orders
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.plan import SECOND, Issuers, attempting, plan
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
@@ -81,6 +81,10 @@ class CertificateManager(Duty):
         self._ordering: set[CertificateKey] = set()
         self._ready_ns: dict[tuple[str, str], int] = {}
         self._changed = asyncio.Event()
+        # By certificate chain: when the CA wants it renewed, and when to query that again.
+        self._advised_ns: dict[str, int] = {}
+        self._recheck_ns: dict[str, int] = {}
+        self._is_querying = False
 
     def changed(self, _: ChangeSet) -> None:
         """See Duty."""
@@ -89,6 +93,7 @@ class CertificateManager(Duty):
     def stop(self) -> None:
         """See Duty."""
         self._ordering.clear()
+        self._is_querying = False
 
     async def run(self) -> None:
         """See Duty."""
@@ -113,7 +118,7 @@ class CertificateManager(Duty):
             return None
         stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
-        found = plan(stored, self._wanted(snapshot), issuers, now_ns)
+        found = plan(stored, self._wanted(snapshot), issuers, now_ns, self._advised_ns)
         # A row is issued once it is stored. Another namespace's unwritten rows must not hold it back.
         unwritten = {row.key for row in found.rows}
         issuable = [row for row in found.due if row.key not in unwritten]
@@ -132,7 +137,8 @@ class CertificateManager(Duty):
         if rows or found.deleted:
             await self._write(rows[:BATCH], found.deleted)
             unwritten.update(row.key for row in rows)
-        wait_s = (found.next_ns - now_ns) / SECOND
+        checks_ns = self._check_advice(tasks, snapshot, issuers.acme, now_ns)
+        wait_s = (min([found.next_ns, *checks_ns]) - now_ns) / SECOND
         due = [
             row
             for row in issuable
@@ -153,6 +159,41 @@ class CertificateManager(Duty):
         self._ordering.add(row.key)
         tasks.create_task(self._order(row, account_key, settings), name=f"order {row.name}")
         return None
+
+    def _check_advice(
+        self, tasks: asyncio.TaskGroup, snapshot: Snapshot, directory: str, now_ns: int
+    ) -> list[int]:
+        """Start the queries for renewal information that are due, and return the times of the others."""
+        self._recheck_ns = {
+            # No order can start before retry_ns, so earlier advice would have no effect.
+            row.chain_pem: self._recheck_ns.get(row.chain_pem, row.retry_ns)
+            for row in values(snapshot.rows(schema.WEB_CERTIFICATES))
+            if directory
+            and row.issuer == directory
+            and row.jobs
+            and row.chain_pem
+            and now_ns < row.not_after_ns
+        }
+        self._advised_ns = {
+            chain: at_ns for chain, at_ns in self._advised_ns.items() if chain in self._recheck_ns
+        }
+        due = [chain for chain, at_ns in self._recheck_ns.items() if at_ns <= now_ns]
+        if due and not self._is_querying:
+            queries = self._query_advice(self._settings.acme(snapshot), due[:BATCH])
+            self._is_querying = True
+            tasks.create_task(queries, name="renewal-information")
+        return [at_ns for at_ns in self._recheck_ns.values() if at_ns > now_ns]
+
+    async def _query_advice(self, settings: AcmeBlock, chains: list[str]) -> None:
+        try:
+            for chain in chains:
+                advice = await _renewal_info.fetch(settings, chain)
+                self._recheck_ns[chain] = self._core.clock.now_ns() + advice.recheck_s * SECOND
+                if advice.renew_ns is not None:
+                    self._advised_ns[chain] = advice.renew_ns
+        finally:
+            self._is_querying = False
+            self._changed.set()
 
     def _announcement_delays_s(
         self, rows: Iterable[StoredCertificate], thumbprint: str, now_ns: int
@@ -223,7 +264,7 @@ class CertificateManager(Duty):
     async def _order(self, row: StoredCertificate, account_key: bytes, settings: AcmeBlock) -> None:
         result: KeyPair | OrderError
         try:
-            result = await orders.order(settings, account_key, row.name)
+            result = await orders.order(settings, account_key, row.name, row.chain_pem)
             log.info("ingress certificate issued", namespace=row.namespace, host_name=row.name)
         except OrderError as error:
             log.warning("failed to order ingress certificate", host_name=row.name, error=str(error))

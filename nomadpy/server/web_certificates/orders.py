@@ -21,14 +21,16 @@ INTERVAL_S = 45.0
 """With BURST, at most 290 orders in three hours. Let's Encrypt allows an account 300."""
 
 
-async def order(settings: AcmeBlock, account_key_pem: bytes, host_name: str) -> KeyPair:
+async def order(
+    settings: AcmeBlock, account_key_pem: bytes, host_name: str, replaces_pem: str = ""
+) -> KeyPair:
     """Return a new certificate. Raises OrderError."""
     canceled = threading.Event()
 
     def run() -> KeyPair:
         from nomadpy.server.web_certificates.acme_client import order_certificate
 
-        return order_certificate(settings, account_key_pem, host_name, canceled)
+        return order_certificate(settings, account_key_pem, host_name, canceled, replaces_pem)
 
     try:
         return await asyncio.to_thread(run)

@@ -44,8 +44,12 @@ def plan(
     wanted: Iterable[WantedCertificate],
     issuers: Issuers,
     now_ns: int,
+    advised_ns: Mapping[str, int] | None = None,
 ) -> Plan:
-    """Return what to write, or what to issue once nothing is left to write."""
+    """Return what to write, or what to issue once nothing is left to write.
+
+    advised_ns: when the CA wants each certificate chain renewed. It can only make a renewal earlier.
+    """
     users: dict[CertificateKey, list[WantedCertificate]] = {}
     for one in sorted(wanted):
         users.setdefault((one.namespace, _kind(one, issuers), one.host_name), []).append(one)
@@ -59,6 +63,9 @@ def plan(
             retry_ns=now_ns if key[1] == "acme" else 0,
         )
         row = msgspec.structs.replace(row, jobs=tuple(dict.fromkeys(one.job_id for one in wanting)))
+        renew_ns = min(
+            renewal_ns(row, issuers), (advised_ns or {}).get(row.chain_pem, row.not_after_ns)
+        )
         if row.kind == "reference":
             uploaded = stored.get((row.namespace, "uploaded", first.source))
             error = _upload_error(uploaded, first, now_ns)
@@ -68,7 +75,7 @@ def plan(
         elif row.error and not row.attempts:
             # No order has failed, so the error was about a setting that has been fixed.
             row = msgspec.structs.replace(row, error="")
-        elif (due_ns := max(renewal_ns(row, issuers), row.retry_ns)) <= now_ns:
+        elif (due_ns := max(renew_ns, row.retry_ns)) <= now_ns:
             due.append(row)
         else:
             times.append(due_ns)

@@ -26,7 +26,7 @@ from nomadpy.pki.web import issue_from_ca, key_pair
 from nomadpy.rpc.methods import jobs, keyring, namespaces, web_certificates
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.health.assess import assess
-from nomadpy.server.web_certificates import orders
+from nomadpy.server.web_certificates import _renewal_info, orders
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.plan import Issuers, plan
 from nomadpy.state import schema
@@ -47,12 +47,16 @@ class FakeCA:
 
     def __init__(self):
         self.orders, self.error, self.world = [], None, None
+        self.revoked = set()
+
+    async def advise(self, _settings, chain_pem):
+        return _renewal_info.Advice(1 if chain_pem in self.revoked else None, 5)
 
     def issue(self, host_name):
         at_ns = now_ns(self.world)
         return issue_from_ca(*create_ca("test", 365, now_ns=at_ns), host_name, now_ns=at_ns)
 
-    async def order(self, _settings, account_key, host_name):
+    async def order(self, _settings, account_key, host_name, _replaces_pem):
         self.orders.append((asyncio.get_running_loop().time(), account_key, host_name))
         await asyncio.sleep(2)
         if self.error:
@@ -65,6 +69,7 @@ class FakeCA:
 def ca(monkeypatch):
     fake = FakeCA()
     monkeypatch.setattr(orders, "order", fake.order)
+    monkeypatch.setattr(_renewal_info, "fetch", fake.advise)
     return fake
 
 
@@ -286,3 +291,55 @@ async def test_one_namespaces_certificate_does_not_wait_for_anothers_backlog(ca,
         )
         await world.until(lambda: row(world, kind, namespace="team").chain_pem)
         assert not any(row(world, "cluster", host).chain_pem for host in hosts)
+
+
+async def test_a_renewal_on_request_replaces_the_key_and_survives_a_failed_order(ca):
+    async with running(acme=ACME) as world:
+        ca.world, node = world, await world.node()
+        await world.register(site())
+        first = await world.until(lambda: row(world).chain_pem)
+        ca.error = OrderError("unavailable")
+        await world.call(web_certificates.RENEW, calls.Write(id=HOST))
+        await asyncio.sleep(5)
+        assert (row(world).error, row(world).chain_pem) == ("unavailable", first)
+        assert (await bundles(world, node)).bundles
+        ca.error = None
+        await world.call(web_certificates.RETRY, calls.Write(id=HOST))
+        await asyncio.sleep(5)
+        assert row(world).chain_pem != first
+        assert len(ca.orders) == 3
+
+
+async def test_renewing_an_unused_certificate_drops_its_key(ca):
+    async with running(acme=ACME) as world:
+        ca.world = world
+        await world.register(site())
+        await world.until(lambda: row(world).chain_pem)
+        await world.register(site(host="other.example.org"))
+        await world.until(lambda: not row(world).jobs)
+        await world.call(web_certificates.RENEW, calls.Write(id=HOST))
+        assert (row(world).chain_pem, row(world).sealed) == ("", None)
+
+
+async def test_the_ca_can_request_an_early_renewal(ca):
+    async with running(acme=ACME) as world:
+        ca.world = world
+        await world.register(site())
+        first = await world.until(lambda: row(world).chain_pem)
+        await asyncio.sleep(40)
+        assert len(ca.orders) == 1
+        ca.revoked.add(first)
+        await asyncio.sleep(12)
+        assert row(world).chain_pem != first
+        assert len(ca.orders) == 2
+
+
+@pytest.mark.parametrize(("source", "state"), [("", "healthy"), ("acme", "degraded")])
+async def test_a_plain_http_route_needs_a_certificate_only_if_it_chooses_one(source, state):
+    async with running() as world:
+        node = await world.node()
+        await world.register(routed_job(HostNames=[HOST], Redirect=False, Certificate=source))
+        await world.settled()
+        await node.obey()
+        await world.until(lambda: row(world, source or "cluster").error)
+        assert health(world).state == state

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError
 from nomadpy.cli.core.output import each_line, say, section, stamp, table
 from nomadpy.cli.files.text_input import read_file
+
+_ISSUED = ("acme", "cluster")
 
 
 @command(
@@ -76,7 +80,7 @@ def delete(call: Call) -> int:
 
 @command(
     "ingress certificate retry [options] <host>",
-    "Retry a failed ACME order now, for example after you have corrected a DNS record.",
+    "Retry a failed ACME order now, for example after you have corrected a DNS record. If no order has failed, the certificate is renewed.",
     operands=(1, 1),
 )
 def retry(call: Call) -> int:
@@ -84,6 +88,74 @@ def retry(call: Call) -> int:
     call.client.put(f"{_path(call.operand())}/retry", doing="retrying order")
     say(f'Retrying the order for "{call.operand()}"')
     return 0
+
+
+@command(
+    "ingress certificate renew [options] [<host>]",
+    "Replace a certificate and its key now, for example because it was revoked or leaked. The old one is served until "
+    "the new one is issued. Exits with 1 if an order fails, or if an uploaded certificate needs replacing.",
+    flags=(
+        Flag("all", "Renew every certificate in the namespace."),
+        Flag("detach", "Do not wait for the new certificates."),
+    ),
+    operands=(0, 1),
+    examples=("nomadpy ingress certificate renew -all -namespace '*'",),
+)
+def renew(call: Call) -> int:
+    """Renew certificates."""
+    host = call.operand().lower()
+    if call.options.on("all") == bool(host):
+        raise UsageError("specify either a host name or -all")
+    listed = call.client.get("/v1/ingress/certificates", doing="listing certificates")
+    chosen = [row for row in listed if not host or row["Name"] == host]
+    if not chosen:
+        if host:
+            raise CliError(
+                f'Host name "{host}" has no certificate. See `nomadpy ingress certificate list`.'
+            )
+        say("No certificates found")
+    issued = {(row["Namespace"], row["Name"]) for row in chosen if row["Source"] in _ISSUED}
+    for namespace, name in sorted(issued):
+        call.client.put(
+            f"{_path(name)}/renew", None, {"namespace": namespace}, doing=f"renewing {name}"
+        )
+        say(f'Renewing "{name}"')
+    problems = [] if call.options.on("detach") else _await_renewals(call, issued)
+    problems += [
+        f'"{row["Name"]}" in namespace {row["Namespace"]} has an uploaded key. Replace it with `nomadpy ingress certificate upload`.'
+        for row in chosen
+        if row["Source"] == "uploaded" or (host and row["Source"] not in _ISSUED)
+    ]
+    if problems:
+        raise CliError("\n".join(problems))
+    return 0
+
+
+def _await_renewals(call: Call, waiting: set[tuple[str, str]]) -> list[str]:
+    """Return the errors. waiting: namespaces and host names."""
+    problems, index = [], 0
+    while waiting:
+        rows, index = call.client.get_indexed(
+            "/v1/ingress/certificates",
+            {"index": index, "wait": "10s"},
+            doing="listing certificates",
+        )
+        rows = [
+            row
+            for row in rows
+            if (row["Namespace"], row["Name"]) in waiting and row["Source"] in _ISSUED
+        ]
+        waiting = set()
+        for row in rows:
+            if row["Status"] in ("pending", "renewing"):
+                waiting.add((row["Namespace"], row["Name"]))
+            elif row["Status"] == "failing":
+                problems.append(f'Failed to renew "{row["Name"]}", and will retry: {row["Error"]}')
+            elif row["Status"] == "unused":
+                say(f'Dropped the unused certificate of "{row["Name"]}"')
+            else:
+                say(f'Renewed "{row["Name"]}"')
+    return problems
 
 
 def _path(name: str) -> str:
