@@ -90,7 +90,7 @@ def schedule(
 
 
 def _too_many(evaluation: Evaluation, snapshot: Snapshot, now_ns: int) -> Decision | None:
-    """End the evaluation of a job beyond MAX_ALLOCATIONS; its allocations stay as they are."""
+    """Finish the evaluation of a job that exceeds MAX_ALLOCATIONS, leaving its allocations unchanged."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     if job is None or job.stop or job.type not in ("service", "batch"):
         return None

@@ -59,7 +59,7 @@ def schedule_groups(
     contention: Contention | None = None,
     lane: Lane | None = None,
 ) -> Decision:
-    """Return what to do about a service or batch job."""
+    """Return the decision for a service or batch job."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     allocs = list(snapshot.allocs_by_job(evaluation.namespace, evaluation.job_id))
     feasible, distinct = _StayCheck(job, snapshot), DistinctStays(job, allocs, snapshot)
@@ -170,11 +170,11 @@ class _GroupPass:
         self._table = table
         self._contention = contention
         self._lane = lane
-        # By group: how many more allocations are the job's fair part.
+        # How many more allocations the job's fair share allows, by group.
         self._allowed: dict[str, int] = {}
         self._config = effective_config(snapshot, job)
-        # By group, and by version: while canaries run, what is lost comes back in the version before. With per_alloc by
-        # index too: each allocation asks for a volume of its own.
+        # Keyed by group and version, because lost allocations are replaced at the previous version while canaries run.
+        # With per_alloc, also by index, because each allocation requests its own volume.
         self._placers: dict[_PlacerKey, GroupPlacer] = {}
         self._preemptors: dict[_PlacerKey, Preemptor] = {}
         self._claims: dict[str, volumes.GroupClaims] = {}
@@ -185,13 +185,13 @@ class _GroupPass:
             table,
             oversubscribe=self._config.memory_oversubscription_enabled,
         )
-        # The newest plain allocation: the next one differs from it in little.
+        # The latest simple allocation, used as the template for the next.
         self._draft: tuple[_Version, Grant, Allocation] | None = None
         # The new allocations, in the order in which they were placed.
         self._placed: list[Allocation] = []
 
     def run(self) -> None:
-        """Update in place, then replace, then fill places."""
+        """Update in place, then replace, then fill empty slots."""
         self._outcome.placements += updated_in_place(
             self._evaluation,
             self._job,
@@ -214,9 +214,9 @@ class _GroupPass:
         for stop in self._wanted.stops:
             if stop.desired_status != "run" and stop.alloc_id in by_id:
                 cluster.remove(by_id[stop.alloc_id])
-        # Replacements first: each frees its own place, which a new allocation might otherwise take.
-        places = (*self._wanted.destructive, *self._wanted.placements)
-        for new_in, neighbours in itertools.groupby(places, _new_in_group):
+        # Replacements first, because each frees capacity that a new allocation might otherwise take.
+        placements = (*self._wanted.destructive, *self._wanted.placements)
+        for new_in, neighbours in itertools.groupby(placements, _new_in_group):
             first, *rest = neighbours
             self._place(cluster, self._version_for(first), first)
             copied = self._place_copies(cluster, first, rest) if new_in and rest else 0
@@ -228,8 +228,8 @@ class _GroupPass:
             if name in self._outcome.no_node:
                 self._outcome.feasibilities.append(placer.feasibility)
 
-    def _place_copies(self, cluster: Cluster, first: Placement, places: list[Placement]) -> int:
-        """Fill new places like the first of their group, as `_place` would but faster; return how many."""
+    def _place_copies(self, cluster: Cluster, first: Placement, placements: list[Placement]) -> int:
+        """The fast path of `_place` for new slots that match their group's first. Returns how many were filled."""
         limited = self._quota is not None or self._contention is not None or first.group.volumes
         if limited or self._draft is None or first.group.name in self._outcome.failed:
             return 0
@@ -238,7 +238,7 @@ class _GroupPass:
             return 0
         choices = self._placers[first.group.name, self._job.version, 0].in_turn()
         copies: list[Allocation] = []
-        for place, (state, metrics) in zip(places, choices, strict=False):
+        for place, (state, metrics) in zip(placements, choices, strict=False):
             copies.append(self._copy(draft, place, state.node, metrics))
             cluster.place(state, copies[-1], grant.amount)
         self._outcome.placements += copies
@@ -273,19 +273,19 @@ class _GroupPass:
         return placer
 
     def _claims_of(self, group: TaskGroup) -> volumes.GroupClaims:
-        found = self._claims.get(group.name)
-        if found is None:
+        claims = self._claims.get(group.name)
+        if claims is None:
             leaving = [
                 place.previous.id
                 for place in (*self._wanted.destructive, *self._wanted.placements)
                 if place.previous is not None and volumes.sticky(group)
             ]
-            found = volumes.GroupClaims(self._snapshot, self._job, group.name, leaving)
-            self._claims[group.name] = found
-        return found
+            claims = volumes.GroupClaims(self._snapshot, self._job, group.name, leaving)
+            self._claims[group.name] = claims
+        return claims
 
     def _version_for(self, place: Placement) -> _Version:
-        """The version to place: the one that was last promoted, for what is lost while canaries run."""
+        """Return the version to place. Allocations that are lost while canaries run use the last promoted version."""
         present = self._present.get(place.group.name)
         if present is None:
             deployment_id = active_for(self._outcome.deployment, place.group.name)
@@ -305,12 +305,14 @@ class _GroupPass:
     def _promoted_version(self, place: Placement) -> _Version | None:
         """Source: downgradedJobForPlacement, scheduler/generic_sched.go of Nomad."""
         job, name, snapshot = self._job, place.group.name, self._snapshot
-        least = place.previous.job.version if place.previous and place.previous.job else 0
+        min_version = place.previous.job.version if place.previous and place.previous.job else 0
         for deployment in snapshot.deployments_by_job(job.namespace, job.id):
             state = (deployment.task_groups or {}).get(name)
             if state is None or deployment.job_create_index != job.create_index:
                 continue
-            if (state.promoted or not state.desired_canaries) and deployment.job_version >= least:
+            if (
+                state.promoted or not state.desired_canaries
+            ) and deployment.job_version >= min_version:
                 older = snapshot.job_version(job.namespace, job.id, deployment.job_version)
                 group = find_group(older, name) if older else None
                 if older is not None and group is not None:
@@ -320,8 +322,10 @@ class _GroupPass:
     def _place(self, cluster: Cluster, version: _Version, place: Placement) -> None:
         name, group = place.group.name, version.group
         # The group's allocations are not identical, so one may fit where another did not.
-        own = bool(group.volumes) and (volumes.per_alloc(group) or volumes.sticky(group))
-        index = index_of(place.name) if own and volumes.per_alloc(group) else 0
+        has_own_volumes = bool(group.volumes) and (
+            volumes.per_alloc(group) or volumes.sticky(group)
+        )
+        index = index_of(place.name) if has_own_volumes and volumes.per_alloc(group) else 0
         key = (group.name, version.job.version, index)
         placer = self._placer(cluster, version, key)
         previous = place.previous
@@ -329,16 +333,16 @@ class _GroupPass:
             cluster.remove(previous)
         beyond = self._quota.lacks(group) if self._quota is not None else []
         if beyond:
-            self._refuse(name, placer, beyond)
+            self._record_failure(name, placer, beyond)
             if place.replaces and previous is not None:
                 cluster.restore(previous)
             return
         succeeds = previous is not None and cluster.give_way(previous)
         if name in self._outcome.failed and not (
-            place.replaces or succeeds or own or self._allowed.get(name, 0) < 0
+            place.replaces or succeeds or has_own_volumes or self._allowed.get(name, 0) < 0
         ):
-            # The group has just been refused on every node, and nothing was freed since.
-            self._refuse(name, placer)
+            # The group was just rejected on every node, and nothing has been freed since.
+            self._record_failure(name, placer)
             return
         if (
             self._contention is not None
@@ -346,16 +350,16 @@ class _GroupPass:
             and not place.canary
             and not self._take_share(self._contention, cluster, placer, name)
         ):
-            self._refuse(name, placer, reason=FAIR_SHARE)
+            self._record_failure(name, placer, reason=FAIR_SHARE)
             return
         choice = placer.select(
             penalties=penalty_nodes(previous) if place.rescheduled and previous else (),
             preferred=_preferred_node(place),
             previous=previous,
-            index=index_of(place.name) if own else None,
+            index=index_of(place.name) if has_own_volumes else None,
         ) or self._preempt(cluster, placer, version, key)
         if choice is None:
-            self._refuse(name, placer)
+            self._record_failure(name, placer)
             if place.replaces and previous is not None:
                 cluster.restore(previous)
             cluster.end_turn()
@@ -370,13 +374,13 @@ class _GroupPass:
         self._outcome.placements.append(alloc)
         self._placed.append(alloc)
         cluster.place(choice.state, alloc, choice.grant.amount)
-        if own:
+        if has_own_volumes:
             self._claims_of(group).take(alloc, group, choice.state.node)
 
     def _take_share(
         self, contention: Contention, cluster: Cluster, placer: GroupPlacer, name: str
     ) -> bool:
-        """Count one more allocation of a group against the job's fair part; False when that is used up."""
+        """Count one more allocation against the job's fair share. Returns False if it is used up."""
         if name not in self._allowed:
             planned = [*self._table.assumed, *((None, alloc) for alloc in self._placed)]
             self._allowed[name] = allowance(contention, cluster, self._job, placer, planned)
@@ -389,7 +393,7 @@ class _GroupPass:
         missing = ", ".join(f'"{name}"' for name in outcome.failed)
         withheld = {alloc.id for alloc in self._placed}
         placers = {name: placer for (name, *_), placer in self._placers.items()}
-        outcome.placements = [one for one in outcome.placements if one.id not in withheld]
+        outcome.placements = [alloc for alloc in outcome.placements if alloc.id not in withheld]
         outcome.take_back_evictions()
         for alloc in self._placed:
             replaced = outcome.stops.get(alloc.previous_allocation)
@@ -413,7 +417,7 @@ class _GroupPass:
     def _preempt(
         self, cluster: Cluster, placer: GroupPlacer, version: _Version, key: _PlacerKey
     ) -> Choice | None:
-        """Make room at the expense of less important jobs, where that is allowed."""
+        """Preempt lower-priority jobs, if that is allowed."""
         if not may_preempt(self._config, self._job.type):
             return None
         preemptor = self._preemptors.get(key)
@@ -421,7 +425,7 @@ class _GroupPass:
             preemptor = self._preemptors[key] = Preemptor(cluster, version.job, placer)
         return preemptor.choose()
 
-    def _refuse(
+    def _record_failure(
         self, name: str, placer: GroupPlacer, beyond: list[str] | None = None, *, reason: str = ""
     ) -> None:
         """Record an unfilled slot.
@@ -447,14 +451,14 @@ class _GroupPass:
 
     def _build(self, place: Placement, version: _Version, choice: Choice) -> Allocation:
         previous, group = place.previous, version.group
-        plain = (
+        is_simple = (
             previous is None
             and not place.canary
             and not choice.evicted
             and version.job is self._job
         )
         draft = self._draft
-        if plain and draft is not None and draft[0] is version and draft[1] is choice.grant:
+        if is_simple and draft is not None and draft[0] is version and draft[1] is choice.grant:
             return self._copy(draft[2], place, choice.state.node, choice.metrics)
         tracker: RescheduleTracker | None = None
         if previous is not None:
@@ -480,16 +484,16 @@ class _GroupPass:
             )
         if version.job is not self._job:
             alloc = msgspec.structs.replace(alloc, job=version.job)
-        if plain:
+        if is_simple:
             self._draft = (version, choice.grant, alloc)
         return alloc
 
     def _start_progress_deadlines(self) -> None:
-        """The clock of a new deployment's group starts with its first allocation."""
+        """Start each group's progress deadline in a new deployment with its first allocation."""
         deployment = self._outcome.deployment
         if deployment is None or not self._outcome.new_deployment:
             return
-        begun = {
+        started_groups = {
             alloc.task_group
             for alloc in self._outcome.placements
             if alloc.deployment_id == deployment.id
@@ -498,7 +502,7 @@ class _GroupPass:
             name: msgspec.structs.replace(
                 state, require_progress_by=gotime.from_ns(self._now_ns + state.progress_deadline)
             )
-            if name in begun and state.progress_deadline
+            if name in started_groups and state.progress_deadline
             else state
             for name, state in (deployment.task_groups or {}).items()
         }
@@ -506,13 +510,13 @@ class _GroupPass:
 
 
 def _new_in_group(place: Placement) -> str:
-    """The name of the group, for an ordinary place that follows no allocation; else ""."""
+    """Return the group name for an ordinary slot with no previous allocation, and otherwise ""."""
     special = place.previous is not None or place.canary or place.downgrade or place.former
     return "" if special else place.group.name
 
 
 def _preferred_node(place: Placement) -> str:
-    """The node whose data the allocation wants to keep: that of the one it follows, when its disk is sticky."""
+    """Return the previous allocation's node if the ephemeral disk is sticky."""
     previous, disk = place.previous, place.group.ephemeral_disk
     if previous is None or disk is None or not disk.sticky or place.rescheduled:
         return ""

@@ -10,16 +10,16 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 def effective_config(snapshot: Snapshot, job: Job) -> SchedulerConfiguration:
-    """Return the cluster's settings with those that the job's node pool sets itself."""
+    """Return the cluster's settings with the overrides from the job's node pool."""
     config = snapshot.scheduler_config()
     pool = snapshot.node_pool(job.node_pool)
-    own = pool.scheduler_configuration if pool is not None else None
-    if own is None:
+    overrides = pool.scheduler_configuration if pool is not None else None
+    if overrides is None:
         return config
-    oversubscribe = own.memory_oversubscription_enabled
+    oversubscribe = overrides.memory_oversubscription_enabled
     return msgspec.structs.replace(
         config,
-        scheduler_algorithm=own.scheduler_algorithm or config.scheduler_algorithm,
+        scheduler_algorithm=overrides.scheduler_algorithm or config.scheduler_algorithm,
         memory_oversubscription_enabled=config.memory_oversubscription_enabled
         if oversubscribe is None
         else oversubscribe,
@@ -27,7 +27,7 @@ def effective_config(snapshot: Snapshot, job: Job) -> SchedulerConfiguration:
 
 
 def may_preempt(config: SchedulerConfiguration, job_type: str) -> bool:
-    """Whether jobs of this type may evict less important ones."""
+    """Whether jobs of this type can preempt lower-priority jobs."""
     allowed = config.preemption_config
     return {
         "service": allowed.service_scheduler_enabled,

@@ -26,7 +26,7 @@ class Snapshot(Protocol):
 
     @property
     def index(self) -> int:
-        """The log index that the view is of."""
+        """The snapshot's log index."""
         ...
 
     def job(self, namespace: str, job_id: str) -> Job | None:
@@ -34,19 +34,19 @@ class Snapshot(Protocol):
         ...
 
     def job_version(self, namespace: str, job_id: str, version: int) -> Job | None:
-        """One of the kept versions of a job."""
+        """A retained version of a job."""
         ...
 
     def proxied_ports(self) -> frozenset[int]:
-        """Ports at which every node answers for a service."""
+        """The service ports that every node listens on."""
         ...
 
     def job_versions(self, namespace: str, job_id: str) -> Iterable[Job]:
-        """The kept versions of a job, newest first."""
+        """A job's retained versions, newest first."""
         ...
 
     def jobs_by_parent(self, namespace: str, parent_id: str) -> Iterable[Job]:
-        """What was dispatched from, or launched by, one job."""
+        """A job's dispatched and periodic children."""
         ...
 
     def job_summary(self, namespace: str, job_id: str) -> JobSummary | None:
@@ -54,11 +54,11 @@ class Snapshot(Protocol):
         ...
 
     def queued_child(self, namespace: str, job_id: str) -> QueuedChild | None:
-        """Where a launched or dispatched job is in the queue of its parent; None where that has none."""
+        """A child job's entry in its parent's queue, or None if the parent has no queue."""
         ...
 
     def services_by_job(self, namespace: str, job_id: str) -> Iterable[ServiceRegistration]:
-        """Where the services of a job are reached."""
+        """A job's service registrations."""
         ...
 
     def node(self, node_id: str) -> Node | None:
@@ -82,7 +82,7 @@ class Snapshot(Protocol):
         ...
 
     def allocs_by_job(self, namespace: str, job_id: str) -> Iterable[Allocation]:
-        """All allocations of a job, of whatever version."""
+        """All of a job's allocations, across versions."""
         ...
 
     def evals_by_job(self, namespace: str, job_id: str) -> Iterable[Evaluation]:
@@ -112,7 +112,7 @@ class Snapshot(Protocol):
         ...
 
     def volume_claims_by_volume(self, volume_id: str) -> Iterable[TaskGroupHostVolumeClaim]:
-        """Who holds a volume."""
+        """The claims on a volume."""
         ...
 
     def csi_volume(self, namespace: str, volume_id: str) -> StoredVolume | None:
@@ -140,7 +140,7 @@ class Snapshot(Protocol):
         ...
 
     def use_of_quota(self, name: str) -> dict[str, int]:
-        """What they take together, by the names of models/quotas/usage.py."""
+        """The combined usage of a quota's namespaces, keyed by the names in models/quotas/usage.py."""
         ...
 
     def framework(self, namespace: str, framework_id: str) -> Framework | None:

@@ -53,7 +53,7 @@ def schedule_nodes(
     table: NodeTable,
     dry_run: bool,
 ) -> Decision:
-    """Return what to do about a system or sysbatch job."""
+    """Return the decision for a system or sysbatch job."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     allocs = list(snapshot.allocs_by_job(evaluation.namespace, evaluation.job_id))
     outcome = Outcome(
@@ -92,7 +92,7 @@ class _NodePass:
         self._rollout = Rollout(job, allocs, snapshot, evaluation, now_ns=now_ns, entropy=entropy)
 
     def run(self) -> None:
-        """Fill the outcome."""
+        """Run the pass and record its outcome."""
         job = self._job
         if job is None or job.stop:
             work = reconcile_nodes(
@@ -155,10 +155,10 @@ class _NodePass:
         placed = self._place_missing(cluster, placers, job, work, canaries)
         if self._outcome.evicted:
             spare_needless(cluster, self._outcome)
-        there = {alloc.task_group for alloc in live if alloc.id not in self._outcome.stops}
+        running_groups = {alloc.task_group for alloc in live if alloc.id not in self._outcome.stops}
         for task_group in job.task_groups or ():
             name = task_group.name
-            if task_group.count > 0 and name not in there:
+            if task_group.count > 0 and name not in running_groups:
                 self._report_no_nodes(placers[name], name, targets, feasible)
         for name in self._outcome.failed:
             if name in self._outcome.no_node:
@@ -198,15 +198,15 @@ class _NodePass:
     def _choose(
         self, job: Job, work: NodeWork, targets: dict[str, Node]
     ) -> tuple[list[Allocation], dict[str, int]]:
-        """Who is replaced now; and of the groups where those are canaries, how many."""
+        """Return the allocations to replace now, and the canary count per group."""
         chosen: list[Allocation] = []
         canaries: dict[str, int] = {}
-        alone: list[Allocation] = []
+        without_deployment: list[Allocation] = []
         for group in job.task_groups or ():
             name = group.name
             old = [alloc for alloc in work.destructive if alloc.task_group == name]
             if job.type != "system" or group.update is None or group.update.max_parallel <= 0:
-                alone += old
+                without_deployment += old
                 continue
             placing = sum(place.group == name for place in work.places)
             retried = [place.previous for place in work.places if place.rescheduled]
@@ -215,7 +215,7 @@ class _NodePass:
                 for alloc in (*work.failed, *retried)
                 if alloc is not None and alloc.task_group == name
             ]
-            there = sum(
+            existing = sum(
                 alloc.task_group == name
                 and not terminal(alloc)
                 and alloc.id not in self._outcome.stops
@@ -224,7 +224,7 @@ class _NodePass:
             )
             now, as_canaries = self._rollout.plan(
                 group,
-                nodes=placing + there + sum(alloc.task_group == name for alloc in work.failed),
+                nodes=placing + existing + sum(alloc.task_group == name for alloc in work.failed),
                 placing=placing,
                 failed=failed,
                 in_place=any(alloc.task_group == name for alloc in work.in_place),
@@ -233,15 +233,15 @@ class _NodePass:
             chosen += now
             if as_canaries:
                 canaries[name] = len(now)
-        return [*alone[: self._roll(job, alone)], *chosen], canaries
+        return [*without_deployment[: self._roll(job, without_deployment)], *chosen], canaries
 
     def _adopt(self, job: Job, work: NodeWork) -> None:
         """Add running allocations to the new deployment, which reevaluates their health."""
-        again = {place.group for place in work.places}
-        again.update(alloc.task_group for alloc in work.destructive)
+        groups_to_place = {place.group for place in work.places}
+        groups_to_place.update(alloc.task_group for alloc in work.destructive)
         for alloc in self._allocs:
             if (
-                alloc.task_group in again
+                alloc.task_group in groups_to_place
                 and not terminal(alloc)
                 and alloc.id not in self._outcome.stops
                 and same_version(alloc.job, job)
@@ -250,7 +250,7 @@ class _NodePass:
                 work.ignored[alloc.task_group] -= 1
 
     def _next_try(self, alloc: Allocation, group: TaskGroup) -> int | None:
-        """When a failed allocation is replaced: 0 now, None never, else the time in ns."""
+        """Return when to replace a failed allocation: 0 for now, None for never, or a time in nanoseconds."""
         transition, deployment = alloc.desired_transition, self._rollout.deployment
         if transition is not None and transition.force_reschedule:
             return 0
@@ -267,14 +267,14 @@ class _NodePass:
         return next_attempt(alloc, policy, self._evaluation.id, self._now_ns)
 
     def _delay(self, job: Job, work: NodeWork) -> None:
-        """Make the evaluations that will replace what failed once its delay is over."""
+        """Create follow-up evaluations that replace failed allocations after their delay."""
 
         def due(when_ns: int) -> Evaluation:
-            made = self._follow_up(
+            evaluation = self._follow_up(
                 job, "alloc-reschedule", DELAYED_RESCHEDULING, gotime.from_ns(when_ns)
             )
-            self._outcome.follow_ups.append(made)
-            return made
+            self._outcome.follow_ups.append(evaluation)
+            return evaluation
 
         for mark in delay(work.later, due):
             self._outcome.stops[mark.alloc_id] = mark
@@ -308,7 +308,7 @@ class _NodePass:
             self._outcome.stops[stop.alloc_id] = stop
 
     def _roll(self, job: Job, destructive: list[Allocation]) -> int:
-        """How many to replace now. The rest follows, `stagger` later, in an evaluation of its own."""
+        """Return how many allocations to replace now. A follow-up evaluation continues after `stagger`."""
         update = job.update
         if update is None or update.max_parallel <= 0 or len(destructive) <= update.max_parallel:
             return len(destructive)
@@ -356,7 +356,7 @@ class _NodePass:
             beyond = cluster.quota.lacks(task_group)
             if beyond:
                 self._outcome.quota = cluster.quota.name
-                self._count_refusal(group, placer.over_quota(beyond))
+                self._count_failure(group, placer.over_quota(beyond))
                 return False
         choice = placer.try_node(state)
         if choice is None and group in self._preemptors:
@@ -364,7 +364,7 @@ class _NodePass:
         if choice is None:
             # A node ruled out by distinct_* constraints is treated like an infeasible node.
             if placer.is_exhausted(state) or placer.volumes.problem(state):
-                self._refuse(placer, group, state)
+                self._record_exhausted(placer, group, state)
             return False
         alloc = new_allocation(
             self._evaluation,
@@ -400,13 +400,13 @@ class _NodePass:
             self._outcome.failed[group] = placer.failure()
             self._outcome.no_node.add(group)
 
-    def _refuse(self, placer: GroupPlacer, group: str, state: NodeState) -> None:
-        """Note a node without room."""
+    def _record_exhausted(self, placer: GroupPlacer, group: str, state: NodeState) -> None:
+        """Record a node that is out of capacity."""
         self._outcome.no_node.add(group)
-        self._count_refusal(group, placer.node_failure(state))
+        self._count_failure(group, placer.node_failure(state))
 
-    def _count_refusal(self, group: str, metric: AllocationMetric) -> None:
-        """Note a place that stays empty; metrics add up over the nodes."""
+    def _count_failure(self, group: str, metric: AllocationMetric) -> None:
+        """Record an unfilled slot. Metrics are summed across nodes."""
         self._outcome.queued[group] = self._outcome.queued.get(group, 0) + 1
         known = self._outcome.failed.get(group)
         if known is not None:

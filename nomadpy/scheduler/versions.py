@@ -42,14 +42,14 @@ class VersionConstraint(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def parse_version(text: str, *, strict: bool = False) -> Version | None:
-    """Return the version that `text` spells, or None when it spells none."""
+    """Parse a version, or return None if it is invalid."""
     match = (_STRICT if strict else _LENIENT).fullmatch(text.strip())
     if match is None:
         return None
     segments = [int(part) for part in match[1].split(".")]
-    given = len(segments)
-    segments += [0] * (3 - given)
-    return Version(tuple(segments), match[2] or match[3] or "", given)
+    written = len(segments)
+    segments += [0] * (3 - written)
+    return Version(tuple(segments), match[2] or match[3] or "", written)
 
 
 @lru_cache(maxsize=1024)
@@ -69,7 +69,7 @@ def parse_constraints(text: str, *, strict: bool = False) -> tuple[VersionConstr
 
 
 def compare(left: Version, right: Version) -> int:
-    """Return -1, 0 or 1. Missing segments count as zero; a pre-release stands before its release."""
+    """Return -1, 0 or 1. Missing segments count as zero, and a prerelease sorts before its release."""
     width = max(len(left.segments), len(right.segments))
     padded_left = left.segments + (0,) * (width - len(left.segments))
     padded_right = right.segments + (0,) * (width - len(right.segments))
@@ -84,7 +84,7 @@ def satisfies(version: str, constraints: str, *, strict: bool = False) -> bool:
     wanted = parse_constraints(constraints, strict=strict)
     if parsed is None or wanted is None:
         return False
-    return all(_meets(parsed, one, strict=strict) for one in wanted)
+    return all(_meets(parsed, constraint, strict=strict) for constraint in wanted)
 
 
 def _meets(version: Version, constraint: VersionConstraint, *, strict: bool) -> bool:
@@ -132,14 +132,14 @@ def _compare_prerelease(left: str, right: str) -> int:
     if not right:
         return -1
     left_parts, right_parts = left.split("."), right.split(".")
-    for one, other in zip(left_parts, right_parts, strict=False):
-        if one != other:
-            return _compare_part(one, other)
+    for left_part, right_part in zip(left_parts, right_parts, strict=False):
+        if left_part != right_part:
+            return _compare_part(left_part, right_part)
     return 1 if len(left_parts) > len(right_parts) else -1
 
 
 def _compare_part(left: str, right: str) -> int:
-    """Numbers compare as numbers and stand before words."""
+    """Numeric parts compare numerically, and sort before alphanumeric ones."""
     left_number, right_number = left.isdigit(), right.isdigit()
     if left_number and right_number:
         return 1 if int(left) > int(right) else -1

@@ -24,7 +24,7 @@ from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.snapshot import Snapshot
 
 PLACE = "place"
-"""The condition of a wait for a place in the queue."""
+"""The condition for a job that is waiting for a slot in its queue."""
 
 
 class Holds(msgspec.Struct):
@@ -48,7 +48,7 @@ def holds(
     snapshot: Snapshot,
     dependencies: Dependencies | None = None,
 ) -> Holds:
-    """Return what holds back the groups of a job. dependencies: of the same snapshot, where the caller asks for many jobs."""
+    """Return the holds on a job's groups. dependencies: a cache for the same snapshot, when checking many jobs."""
     if job is None or job.stop:
         return NOTHING
     if job.parent_id:
@@ -64,9 +64,9 @@ def holds(
 
 
 def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) -> Holds:
-    begun = _begun(job, allocs)
-    waiting = [group.name for group in job.task_groups or () if group.name not in begun]
-    found = [
+    started = _started_groups(job, allocs)
+    waiting = [group.name for group in job.task_groups or () if group.name not in started]
+    statuses = [
         (
             holder,
             dependency,
@@ -76,10 +76,10 @@ def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) ->
         for holder, dependency in all_dependencies(job)
         if waiting
     ]
-    failed = _failed(job, found)
+    failed = _failed(job, statuses)
     held: dict[str, None] = {}
     waits: list[Wait] = []
-    for holder, dependency, concerned, standing in found:
+    for holder, dependency, concerned, standing in statuses:
         standing = _within(job, dependency, standing, failed)
         if standing.state == "holds" or (
             standing.state == "failed" and dependency.on_failure == RUN
@@ -95,17 +95,17 @@ def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) ->
     return Holds(frozenset(held), waits, next(iter(failed.values()), ""))
 
 
-_Found = tuple[str, Dependency, list[str], DependencyStatus]
+_DependencyEntry = tuple[str, Dependency, list[str], DependencyStatus]
 """A dependency's owner, the dependency, the groups that it holds, and its status."""
 
 
-def _failed(job: Job, found: list[_Found]) -> dict[str, str]:
-    """The groups that will not be placed, and why; those that wait for such a group of the same job are among them."""
+def _failed(job: Job, statuses: list[_DependencyEntry]) -> dict[str, str]:
+    """Return the groups that will never be placed, with reasons, including those that depend on such a group in this job."""
     failed: dict[str, str] = {}
     before = -1
     while len(failed) > before:
         before = len(failed)
-        for _, dependency, concerned, standing in found:
+        for _, dependency, concerned, standing in statuses:
             standing = _within(job, dependency, standing, failed)
             if standing.state == "failed" and dependency.on_failure not in (RUN, WAIT):
                 for name in concerned:
@@ -116,9 +116,9 @@ def _failed(job: Job, found: list[_Found]) -> dict[str, str]:
 def _within(
     job: Job, dependency: Dependency, standing: DependencyStatus, failed: dict[str, str]
 ) -> DependencyStatus:
-    """How far a dependency is, when some groups of its own job will not be placed."""
-    own = target_of(job, dependency) == (job.namespace, job.id)
-    if standing.state == "waits" and own and dependency.group in failed:
+    """Return a dependency's status, given that some groups in its own job will never be placed."""
+    is_same_job = target_of(job, dependency) == (job.namespace, job.id)
+    if standing.state == "waits" and is_same_job and dependency.group in failed:
         return DependencyStatus("failed", failed[dependency.group])
     return standing
 
@@ -135,36 +135,36 @@ def _wait(job: Job, holder: str, dependency: Dependency, text: str) -> Wait:
     )
 
 
-def _begun(job: Job, allocs: list[Allocation]) -> set[str]:
+def _started_groups(job: Job, allocs: list[Allocation]) -> set[str]:
     """Return the groups that have an allocation of the current version, or one that can keep running as is."""
-    found: set[str] = set()
+    started: set[str] = set()
     verdicts: dict[tuple[str, int], bool] = {}
     for alloc in allocs:
         name, placed = alloc.task_group, alloc.job
-        if name in found or placed is None or placed.create_index != job.create_index:
+        if name in started or placed is None or placed.create_index != job.create_index:
             continue
         if same_version(placed, job):
-            found.add(name)
+            started.add(name)
         elif not terminal(alloc):
             key = (name, placed.version)
             if key not in verdicts:
                 verdicts[key] = needs_replacement(placed, job, name)
             if not verdicts[key]:
-                found.add(name)
-    return found
+                started.add(name)
+    return started
 
 
 def withhold_nodes(work: NodeWork, groups: frozenset[str]) -> dict[str, int]:
-    """The same for a job that runs on every node."""
+    """Like `withhold`, for system and sysbatch jobs."""
     missing: dict[str, int] = {}
     for name in (
-        *(one.group for one in work.places),
-        *(one.task_group for one in work.destructive),
+        *(placement.group for placement in work.places),
+        *(alloc.task_group for alloc in work.destructive),
     ):
         if name in groups:
             missing[name] = missing.get(name, 0) + 1
-    work.places = [one for one in work.places if one.group not in groups]
-    work.destructive = [one for one in work.destructive if one.task_group not in groups]
+    work.places = [placement for placement in work.places if placement.group not in groups]
+    work.destructive = [alloc for alloc in work.destructive if alloc.task_group not in groups]
     return missing
 
 
@@ -196,6 +196,6 @@ def withhold(wanted: Reconciled, groups: frozenset[str]) -> dict[str, int]:
         and deployment is not None
         and groups.issuperset(deployment.task_groups or ())
     ):
-        # It begins when the first of them may.
+        # The deployment starts when its first group can.
         wanted.deployment, wanted.new_deployment = None, False
     return missing

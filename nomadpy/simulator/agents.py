@@ -73,12 +73,14 @@ class SimAgent:
         wait_s: float = WAIT_S,
         volumes: NodeVolumes | None = None,
     ) -> None:
-        """pool: connections that are shared with others, who close them. step_s: how often tasks are looked at.
-        wait_s: how long a query for allocations blocks.
-        volumes: those of the node, for one that servers may call and that has connections of its own."""
+        """Create a client. If `pool` is given, it is shared, and its owner closes it.
+
+        step_s: the task polling interval. wait_s: how long an allocation query blocks. volumes: the node's host
+        volumes, for a client that has its own connections and serves calls from servers.
+        """
         self.node = node
         self.works: dict[str, Work] = {}
-        # The newest state that this node was told of, in earlier lives of its agent too.
+        # The latest state that this node has seen, across agent restarts.
         self.seen_index = 0
         self._servers = list(servers)
         self._shares_pool = pool is not None
@@ -95,11 +97,11 @@ class SimAgent:
         self._clock = clock
         self._entropy = entropy
         self._wake = asyncio.Event()
-        self._taken = asyncio.Event()
+        self._work_arrived = asyncio.Event()
         self._restored = 0
 
     async def run(self) -> None:
-        """Live until cancelled."""
+        """Run until canceled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._heartbeat(), name="heartbeat")
@@ -117,15 +119,15 @@ class SimAgent:
                 await self._pool.close()
 
     def assume_registered(self) -> None:
-        """Begin with a heartbeat: someone else has registered the node."""
+        """Start with a heartbeat, because the node is already registered."""
         self._registered = (self._node_now(), self._restored)
 
     def running(self) -> list[Allocation]:
-        """Allocations whose tasks run here now."""
+        """Return the allocations whose tasks are running."""
         return [w.alloc for w in self.works.values() if w.status == "running"]
 
     def power_cut(self) -> None:
-        """The machine lost power: nothing runs any more, and nobody has said so."""
+        """Simulate a power loss: all tasks stop, and nothing is reported."""
         for work in self.works.values():
             if work.status in ("pending", "running"):
                 work.status = "failed"
@@ -188,11 +190,11 @@ class SimAgent:
                 reply = await self._call(nodes.CLIENT_ALLOCS, request, 2 * self._wait_s)
                 assert isinstance(reply, ClientAllocsReply)
                 if reply.index < max(index, self.seen_index):
-                    # A server that lags behind what we have seen: its answer is older than ours.
+                    # Ignore a stale response from a lagging server.
                     await asyncio.sleep(0.2)
                     continue
                 if reply.restored > self._restored:
-                    # The servers' state went back: what was said before may be forgotten.
+                    # The servers' state was rolled back, so earlier reports may be lost.
                     self._restored = reply.restored
                     self._node_changed.set()
                     known = {k: v for k, v in known.items() if k in self.works}
@@ -214,14 +216,14 @@ class SimAgent:
                     assert isinstance(fetched, AllocsGetReply)
                     for alloc in fetched.allocs:
                         known[alloc.id] = alloc.alloc_modify_index
-                        self._take(alloc)
-                for gone in [k for k in self.works if k not in reply.allocs]:
-                    del self.works[gone]
+                        self._accept_alloc(alloc)
+                for removed_id in [k for k in self.works if k not in reply.allocs]:
+                    del self.works[removed_id]
                 index = self.seen_index = reply.index
             except NomadError:
                 await asyncio.sleep(self._entropy.uniform(0.2, 1.0))
 
-    def _take(self, alloc: Allocation) -> None:
+    def _accept_alloc(self, alloc: Allocation) -> None:
         work = self.works.get(alloc.id)
         if work is None:
             if alloc.client_status in CLIENT_TERMINAL:
@@ -233,22 +235,22 @@ class SimAgent:
                 # Report its health to the new deployment, even if it has not changed.
                 work.reported = (work.reported[0], None)
             if alloc.client_status == "unknown":
-                # Servers had given the node up; what it last said counts no longer.
+                # The servers had marked the node as lost, so its last report no longer counts.
                 work.reported = ("", None)
             work.alloc = alloc
         self._wake.set()
-        self._taken.set()
+        self._work_arrived.set()
 
     async def _live(self) -> None:
-        """Move every task on: start it, notice that it is healthy, end it."""
+        """Advance every task: start it, mark it healthy, or stop it."""
         while True:
             now = self._clock.monotonic()
             for work in list(self.works.values()):
                 self._step(work, now)
-            self._taken.clear()
-            if all(map(_rests, self.works.values())):
+            self._work_arrived.clear()
+            if all(map(_is_idle, self.works.values())):
                 # One process may stand in for ten thousand nodes.
-                await self._taken.wait()
+                await self._work_arrived.wait()
             await asyncio.sleep(self._step_s)
 
     def _step(self, work: Work, now: float) -> None:
@@ -258,7 +260,7 @@ class SimAgent:
         if work.status in ("pending", "running") and work.alloc.desired_status != "run":
             if work.status == "pending" or since >= config.get("stop_for", STOP_S):
                 work.status = "complete"
-        elif work.status == "pending" and since >= START_S and not self._in_the_way(work.alloc):
+        elif work.status == "pending" and since >= START_S and not self._must_wait(work.alloc):
             work.status = "running"
         elif work.status == "running":
             run_for = config.get("run_for")
@@ -278,8 +280,8 @@ class SimAgent:
             work.changed_at = now
             self._wake.set()
 
-    def _in_the_way(self, alloc: Allocation) -> bool:
-        """Whether something must end here before the allocation starts, as a real agent waits for it."""
+    def _must_wait(self, alloc: Allocation) -> bool:
+        """Whether another allocation must exit before this one starts, as on a real client."""
         follows = followed(alloc)
         return any(
             work.status == "running"
@@ -308,7 +310,7 @@ class SimAgent:
                 await asyncio.sleep(self._entropy.uniform(0.2, 1.0))
                 continue
             if restored == self._restored:
-                # Else it may have been said to a state that is gone.
+                # Otherwise, the report may have gone to a state that was rolled back.
                 for work, mark in marks:
                     work.reported = mark
             await asyncio.sleep(0.2)
@@ -333,8 +335,8 @@ class SimAgent:
         )
 
 
-def _rests(work: Work) -> bool:
-    """Whether nothing happens to an allocation until the servers change it."""
+def _is_idle(work: Work) -> bool:
+    """Whether an allocation stays unchanged until the servers update it."""
     if work.status != "running":
         return work.status != "pending"
     alloc = work.alloc
@@ -357,7 +359,7 @@ def task_config(alloc: Allocation) -> dict:  # type: ignore[type-arg]
 
 
 def by_hand(alloc: Allocation) -> bool:
-    """Whether a user says if the allocation is healthy."""
+    """Whether the allocation's health is set manually."""
     group = find_group(alloc.job, alloc.task_group)
     return group is not None and group.update is not None and group.update.health_check == "manual"
 

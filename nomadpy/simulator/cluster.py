@@ -58,37 +58,37 @@ class SimServer:
         self.process: ServerProcess | None = None
         self._task: asyncio.Task[None] | None = None
         self.boots = 0
-        self.lives = 0  # how often its disk was lost, and its id with it
-        self.formats: Formats = cluster.first_formats  # of the log that its software reads
+        self.lives = 0  # how many times its disk and ID were lost
+        self.formats: Formats = cluster.first_formats  # the log formats that its version reads
 
     @property
     def id(self) -> str:
-        """Its raft id."""
+        """Its Raft ID."""
         return f"00000000-0000-4000-8000-{self.lives:06d}{self.number:06d}"
 
     @property
     def address(self) -> str:
-        """host:port of its rpc."""
+        """Its RPC host:port."""
         return f"{self.name}:{RPC_PORT}"
 
     @property
     def alive(self) -> bool:
-        """Whether its process runs."""
+        """Whether its process is running."""
         return self.process is not None
 
     @property
     def old(self) -> bool:
-        """Whether its software is of an earlier version."""
+        """Whether it runs an earlier version."""
         return self.formats != OWN
 
     async def upgrade(self, formats: Formats = OWN) -> None:
-        """Stop it, replace its software, start it."""
+        """Restart it with a version that reads these formats."""
         await self.crash(power=False)
         self.formats = formats
         await self.start()
 
     async def start(self) -> None:
-        """Boot on what the disk has."""
+        """Start the server from the data on its disk."""
         cluster = self._cluster
         self.boots += 1
         entropy = SeededEntropy(f"{cluster.seed}-{self.name}-{self.boots}")
@@ -148,7 +148,7 @@ class SimServer:
                 settings, raft, clock, entropy, run_disk, run_scheduler, make_root_key
             )
         except (CorruptionError, LogFormatError) as error:
-            # No fault of the plan damages what was synced: a disk that is refused has lost a promise.
+            # No injected fault damages synced data, so a rejected disk is a durability bug.
             cluster.broken.append(f"{self.name} refuses its disk: {error.message}")
             return
         cluster.wire(self)
@@ -191,7 +191,7 @@ class SimServer:
         raise RuntimeError(f"{self.name} stopped itself: {reason}")
 
     async def crash(self, *, power: bool) -> None:
-        """The process is gone; with power, so is what the disk had not synced."""
+        """Kill the process. With `power`, also lose unsynced data."""
         if self.process is None:
             return
         self._cluster.network.crash(self.name, silent=power)
@@ -206,7 +206,7 @@ class SimServer:
             await asyncio.wait([task])
 
     async def lose_disk(self) -> None:
-        """The host burns down; one with the same name and address takes its place, and is not started yet."""
+        """Replace the host with an empty one that has the same name and address, without starting it."""
         await self.crash(power=True)
         self.files = MemoryFiles(lying=self._cluster.lying_disks)
         self.lives += 1
@@ -228,7 +228,7 @@ class SimClient:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start the agent's process; the tasks of its last life are found again."""
+        """Start the agent, which recovers the tasks from its previous run."""
         self.boots += 1
         cluster = self._cluster
         addresses = [server.address for server in cluster.servers]
@@ -251,16 +251,15 @@ class SimClient:
 
     @property
     def alive(self) -> bool:
-        """Whether the agent's process runs."""
+        """Whether the agent is running."""
         return self.agent is not None
 
     @property
     def node_id(self) -> str:
-        """What the agent calls its node."""
         return self.node.id
 
     async def crash(self, *, power: bool) -> None:
-        """The agent's process is gone; with power, so are its tasks."""
+        """Kill the agent. With `power`, also kill its tasks."""
         if self.agent is None:
             return
         self._cluster.network.crash(self.name, silent=power)
@@ -278,7 +277,7 @@ class SimClient:
 
     @property
     def running(self) -> list[str]:
-        """Ids of the allocations whose tasks run on this host, agent or no agent."""
+        """Return the IDs of the allocations with running tasks on this host, even if the agent is down."""
         works = self.agent.works if self.agent is not None else self._works
         return [k for k, work in works.items() if work.status == "running"]
 
@@ -301,9 +300,11 @@ class SimCluster:
         region: str = "global",
         network: SimNetwork | None = None,
     ) -> None:
-        """formats: what the software reads that the servers begin with. wire: may change a server's process between its
-        making and its start, to break it on purpose. make_client: None makes agents that run no tasks.
-        network: one that is shared with other regions; the names of the hosts then begin with the region."""
+        """formats: the log formats that the servers initially read.
+
+        wire: modifies a server process before it starts, to inject bugs. make_client: None creates agents that run no
+        tasks. network: a network shared with other regions, in which case host names are prefixed with the region.
+        """
         self.region = region
         self.prefix = "" if network is None else f"{region}-"
         self.settings: dict[
@@ -335,7 +336,7 @@ class SimCluster:
             client.start()
 
     async def close(self) -> None:
-        """End every process."""
+        """Stop every process."""
         await self.tasks.close()
 
     def clock_of(self, host: str) -> SimClock:
@@ -343,13 +344,13 @@ class SimCluster:
         return self.clocks.get(host) or SimClock(asyncio.get_running_loop())
 
     def live(self) -> list[SimServer]:
-        """Servers whose process runs."""
+        """Return the running servers."""
         return [s for s in self.servers if s.process is not None]
 
     async def ask(
         self, chance: SeededEntropy, method: Method[Q, R], request: Q, *, within_s: float
     ) -> R:
-        """Ask a live server, chosen by chance. Raises NomadError, TimeoutError."""
+        """Call a random live server. Raises NomadError, TimeoutError."""
         live = self.live()
         process = chance.choice(live).process if live else None
         if process is None:
@@ -358,7 +359,7 @@ class SimCluster:
             return await process.server.call(method, request)
 
     def leader(self) -> SimServer | None:
-        """The live server that leads in the highest term."""
+        """Return the live leader with the highest term."""
         leading = [s for s in self.live() if s.process is not None and s.process.raft.is_leader]
         return max(
             leading,
@@ -368,7 +369,7 @@ class SimCluster:
 
 
 def make_node(name: str, node_id: str, secret_id: str, entropy: SeededEntropy) -> Node:
-    """A node with the mock driver; with a device; every other one is twice as large."""
+    """Return a node with the mock driver and a device. Every second node is twice as large."""
     size = entropy.choice([1, 2])
     address = f"10.0.0.{int(name.rpartition('-')[2][1:]) + 1}"
     driver = DriverInfo(detected=True, healthy=True, health_description="Healthy")

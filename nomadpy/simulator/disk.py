@@ -58,7 +58,7 @@ class MemoryFiles:
         self._faults.append((operation, where or (lambda _path: True), error))
 
     def power_cut(self, entropy: Entropy) -> MemoryFiles:
-        """What the next boot finds. The present boot can do nothing any more."""
+        """Simulate a power loss, and return the disk that the next boot sees. This instance becomes unusable."""
         self._dead = True
         after = MemoryFiles(lying=self.lying)
         after._directories = dict(self._directories)
@@ -79,7 +79,7 @@ class MemoryFiles:
         return after
 
     def killed(self) -> MemoryFiles:
-        """What the next process finds when only the process died: everything written."""
+        """Simulate a process crash, and return the disk that the next process sees. No writes are lost."""
         self._dead = True
         after = MemoryFiles(lying=self.lying)
         after._directories = dict(self._directories)
@@ -110,11 +110,11 @@ class MemoryFiles:
     def list(self, directory: str) -> list[str]:
         """Sorted names."""
         self._check("list", directory)
-        found = [p for p in self._names if os.path.dirname(p) == directory]
-        return sorted(os.path.basename(p) for p in found)
+        paths = [p for p in self._names if os.path.dirname(p) == directory]
+        return sorted(os.path.basename(p) for p in paths)
 
     def size(self, path: str) -> int:
-        """Bytes in the file."""
+        """Return the size in bytes."""
         self._check("size", path)
         return len(self._content(path).data)
 
@@ -125,7 +125,7 @@ class MemoryFiles:
         return bytes(data[offset:] if limit < 0 else data[offset : offset + limit])
 
     def append(self, path: str) -> MemoryAppendFile:
-        """Open for appending, created when missing."""
+        """Open a file for appending, and create it if it is missing."""
         self._check("append", path)
         if os.path.dirname(path) not in self._directories:
             raise FileNotFoundError(errno.ENOENT, "no such directory", path)
@@ -136,20 +136,18 @@ class MemoryFiles:
         return MemoryAppendFile(self, path, content)
 
     def rename(self, source: str, target: str) -> None:
-        """Give a file another name."""
         self._check("rename", source)
         content = self._content(source)
         self._set_name(target, content)
         self._set_name(source, None)
 
     def remove(self, path: str) -> None:
-        """Remove a name."""
         self._check("remove", path)
         if path in self._names:
             self._set_name(path, None)
 
     def truncate(self, path: str, size: int) -> None:
-        """Cut the file, durably."""
+        """Truncate the file durably."""
         self._check("truncate", path)
         content = self._content(path)
         del content.data[size:]
@@ -169,7 +167,7 @@ class MemoryFiles:
         return MemoryNoteFile(self, path)
 
     def sync_directory(self, directory: str) -> None:
-        """Make names durable (all of them: changes keep their order over the whole disk, as in a journal)."""
+        """Make all directory entries durable, because changes are ordered across the disk, as with a journal."""
         self._check("sync_directory", directory)
         self.syncs += 1
         if not self.lying:
@@ -179,7 +177,7 @@ class MemoryFiles:
     # ---- for open files
 
     def write_to(self, path: str, content: _Content, data: bytes) -> None:
-        """Append to an open file; a full disk takes a part of it."""
+        """Append to an open file. A full disk causes a partial write."""
         try:
             self._check("write", path)
         except OSError:
@@ -189,7 +187,7 @@ class MemoryFiles:
         content.data += data
 
     def overwrite(self, path: str, data: bytes) -> None:
-        """Overwrite the beginning of a file in place; durable by chance."""
+        """Overwrite the beginning of a file in place. The write may or may not be durable."""
         self._check("note", path)
         if path not in self._names:
             self._set_name(path, _Content())
@@ -254,7 +252,6 @@ class MemoryAppendFile:
         return len(self._content.data)
 
     def write(self, data: bytes) -> None:
-        """Append."""
         self._files.write_to(self._path, self._content, data)
 
     def sync(self) -> None:
@@ -262,7 +259,7 @@ class MemoryAppendFile:
         self._files.sync_content(self._path, self._content)
 
     def close(self) -> None:
-        """Nothing to give back."""
+        """There is no handle to release."""
 
 
 def _after_cut(content: _Content, entropy: Entropy) -> bytes:
@@ -272,7 +269,7 @@ def _after_cut(content: _Content, entropy: Entropy) -> bytes:
     fresh = len(data) - len(durable)
     kept = data[: len(durable) + int(entropy.uniform(0, fresh + 0.999))]
     if len(kept) > len(durable) and entropy.uniform(0, 1) < 0.2:
-        # Not every sector of the unsynced part was written, though the file has its length.
+        # The file has its full length, but some unsynced sectors were not written.
         hole = int(entropy.uniform(len(durable), len(kept)))
         end = min(len(kept), hole + 64)
         kept = kept[:hole] + bytes(end - hole) + kept[end:]

@@ -35,7 +35,7 @@ KINDS = (
     "restore-snapshot",
 )
 SAVES = 0.25
-"""How often an operator saves a snapshot before a fault."""
+"""The probability that an operator saves a snapshot before a fault."""
 UPGRADE = "upgrade-server"
 DOWNGRADE = "downgrade-server"
 FINALIZE = "finalize-upgrade"
@@ -58,7 +58,7 @@ class Faults:
         self._may_be_finalized = cluster.first_formats == OWN
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Inject until `stop` is set. What a fault leaves down comes back after a while."""
+        """Inject faults until `stop` is set. Anything that a fault takes down comes back after a delay."""
         while not stop.is_set():
             await asyncio.sleep(self._entropy.uniform(1.0, 7.0))
             if stop.is_set():
@@ -70,13 +70,13 @@ class Faults:
             await self._inject(kind)
 
     async def heal(self) -> None:
-        """Everything runs and every link works."""
+        """Restart every stopped host and restore every link."""
         self._cluster.network.heal()
         for server in self._cluster.servers:
             if server.process is None:
                 await server.start()
         for server in self._cluster.servers:
-            # The operator finishes what was begun, one server after the other.
+            # The operator finishes the upgrade, one server at a time.
             if server.old:
                 await server.upgrade()
                 await asyncio.sleep(2.0)
@@ -123,12 +123,12 @@ class Faults:
             victim = leader if kind == "kill-leader" else server
             await self._crash_server(victim, power=kind == "power-server")
         elif kind == "power-all-servers":
-            for one in cluster.servers:
-                await one.crash(power=True)
+            for member in cluster.servers:
+                await member.crash(power=True)
             await asyncio.sleep(entropy.uniform(0.1, 2.0))
-            for one in cluster.servers:
-                if one.process is None:
-                    await one.start()
+            for member in cluster.servers:
+                if member.process is None:
+                    await member.start()
         elif kind in ("partition-server", "isolate-leader"):
             lonely = leader if kind == "isolate-leader" else server
             others = [h for h in self._hosts() if h != lonely.name]
@@ -163,13 +163,13 @@ class Faults:
         elif kind == "restore-snapshot":
             await self._restore()
         elif kind == "slow-links":
-            for one in cluster.servers:
-                cluster.network.slow(server.name, one.name, (0.05, 0.4))
+            for member in cluster.servers:
+                cluster.network.slow(server.name, member.name, (0.05, 0.4))
             await asyncio.sleep(entropy.uniform(1.0, 6.0))
             cluster.network.heal()
 
     async def _save(self) -> None:
-        """An operator saves the state, and keeps it if it came whole."""
+        """Save a snapshot, and keep it if the download completed."""
         server = self._any_live()
         if server is None:
             return
@@ -182,12 +182,12 @@ class Faults:
         self._saved = b"".join(pieces[1:])
 
     async def _restore(self) -> None:
-        """An operator puts the state back that was saved last; whether it was done may stay unknown."""
+        """Restore the latest saved snapshot. The outcome may be unknown."""
         server, leader = self._any_live(), self._cluster.leader()
         if server is None or leader is None or leader.process is None or not self._saved:
             return
         if leader.process.store.snapshot().log_format() < 2:
-            # Servers of the first version do not tell agents of a restore.
+            # Servers on the first log format do not notify clients of a restore.
             return
         try:
             async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
@@ -205,16 +205,16 @@ class Faults:
         return None if process is None else process.server
 
     async def _drain(self, client: SimClient) -> None:
-        """An operator empties a node, or tries to."""
+        """Try to drain a node."""
         spec = DrainSpec(deadline=int(self._entropy.uniform(1.0, 20.0) * 1e9))
         await self._ask(nodes.DRAIN, NodeDrainWrite(node_id=client.node_id, spec=spec))
 
     async def _replace(self, server: SimServer) -> None:
-        """A host is lost with its disk while all others are well; the operator removes it, or leaves that to the leader."""
+        """Destroy a host and its disk while all others are healthy. Either the operator or the leader removes it."""
         cluster = self._cluster
         wanted = {s.id for s in cluster.servers}
-        for one in cluster.servers:
-            votes = {} if one.process is None else dict(one.process.raft.peers())
+        for member in cluster.servers:
+            votes = {} if member.process is None else dict(member.process.raft.peers())
             if {peer.id for peer, voter in votes.items() if voter} != wanted:
                 return
         lost = server.id
@@ -226,13 +226,13 @@ class Faults:
             await server.start()
 
     async def undrain(self) -> str:
-        """Every node takes allocations again; returns what is still missing, "" when all do."""
+        """Make every node eligible again. Returns what is still pending, or "" when done."""
         leader = self._cluster.leader()
         if leader is None or leader.process is None:
             return "no leader"
         for node in leader.process.store.snapshot().nodes():
             if node.drain_strategy is not None or node.scheduling_eligibility != "eligible":
-                # A drain that was ended keeps its node out of scheduling until it is said otherwise.
+                # A node stays ineligible after its drain until it is explicitly marked eligible.
                 request = NodeDrainWrite(node_id=node.id, spec=None, mark_eligible=True)
                 await self._ask(nodes.DRAIN, request)
                 return f"{node.name} is drained"
@@ -244,7 +244,7 @@ class Faults:
         try:
             await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (NomadError, TimeoutError):
-            # A fault of its own kind: the operator does not know whether it was done.
+            # This is a fault in itself: the operator does not know the outcome.
             self.done.append(f"{method}-unanswered")
 
     async def _crash_server(self, server: SimServer, *, power: bool) -> None:

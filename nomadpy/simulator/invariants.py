@@ -40,7 +40,7 @@ class ViolationError(AssertionError):
 
 
 async def until(look: Callable[[], str], seconds: float, what: str) -> None:
-    """Wait until `look` has nothing to complain of. Raises ViolationError with its last complaint."""
+    """Wait until `look` reports no problem. On a timeout, raises ViolationError with the last one."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     while reason := look():
@@ -50,14 +50,14 @@ async def until(look: Callable[[], str], seconds: float, what: str) -> None:
 
 
 Restores = dict[int, dict[str, At]]
-"""For each index at which an operator's snapshot was put in place: where the jobs were in it."""
+"""The job states in each restored snapshot, by the index of the restore."""
 
 
 class Watch:
     """Checks every applied entry on every server."""
 
     def __init__(self, cluster: SimCluster, *, updates: bool = False) -> None:
-        """updates: whether deployments are looked at, see update_watch.py."""
+        """updates: whether to check deployments (workloads/update_invariants.py)."""
         self._cluster = cluster
         self.updates = updates
         self._digests: dict[int, tuple[str, str]] = {}
@@ -73,7 +73,7 @@ class Watch:
         self.violations: list[str] = []
 
     def attach(self, server: SimServer) -> None:
-        """Watch a server's present life."""
+        """Watch a server's current process."""
         process = server.process
         assert process is not None
         process.store.subscribe(lambda changes: self._applied(server, changes))
@@ -81,7 +81,7 @@ class Watch:
         process.server.state_check.on_difference = lambda verdict: self._differs(server, verdict)
 
     def raise_any(self) -> None:
-        """Raise the first violation seen. Listeners cannot: raft would take it for its own failure."""
+        """Raise the first recorded violation. Listeners cannot raise, because Raft would treat that as its own failure."""
         if self.violations:
             raise ViolationError(self.violations[0])
 
@@ -101,7 +101,7 @@ class Watch:
                 f"entry {changes.index} changed other things on {server.name} than on {first[0]}"
             )
         if changes.index > self._newest:
-            # Only once, also when a server reads its log again.
+            # Only once, even if a server replays its log.
             self._newest = changes.index
             problem = self._quotas.problem(snapshot, {c.table for c in changes.changes})
             if not problem and self.graphs is not None:
@@ -123,10 +123,10 @@ class Watch:
         self.violations.append(f"{server.name} finds that states differ: {verdict}")
 
     def _was_restored(self, server: SimServer, snapshot: Snapshot) -> None:
-        """An operator's snapshot is the state now, or a raft snapshot of that very moment."""
+        """Handle an operator's restore, or a Raft snapshot taken at the same index."""
         store = server.process.store if server.process is not None else None
-        found = store.checksum() if store is not None else ""
-        if self._restored.setdefault(snapshot.index, found) != found:
+        checksum = store.checksum() if store is not None else ""
+        if self._restored.setdefault(snapshot.index, checksum) != checksum:
             self.violations.append(
                 f"{server.name} was restored to another state at {snapshot.index} than others"
             )
@@ -154,29 +154,29 @@ class Watch:
 
 
 def is_live(alloc: Allocation) -> bool:
-    """Wanted, and not over."""
+    """Whether an allocation should run and is not terminal."""
     return alloc.desired_status == "run" and alloc.client_status not in CLIENT_TERMINAL
 
 
 def held_twice(snapshot: Snapshot, node_id: str) -> str:
-    """Which two allocations that have yet to exit hold one port, core, device or volume of a node; "" when none.
+    """Describe two allocations that hold the same port, core, device or volume and have not exited, or return "".
 
-    One that follows the other may have been given it already, and waits to start.
+    A successor can already be assigned its predecessor's resources while it waits to start.
     """
     present = [
         a for a in snapshot.allocs_by_node(node_id) if a.client_status not in CLIENT_TERMINAL
     ]
-    for one, other in combinations(present, 2):
-        found = clash(one, other)
-        follows = one.id in followed(other) or other.id in followed(one)
-        both_run = one.client_status == other.client_status == "running"
-        if found and (both_run or not follows):
-            return f"{found} of node {node_id} is held by {one.id} and {other.id}"
+    for first, second in combinations(present, 2):
+        conflict = clash(first, second)
+        follows = first.id in followed(second) or second.id in followed(first)
+        both_run = first.client_status == second.client_status == "running"
+        if conflict and (both_run or not follows):
+            return f"{conflict} of node {node_id} is held by {first.id} and {second.id}"
     return ""
 
 
 def written_twice(snapshot: Snapshot, node_id: str) -> str:
-    """Which volume of a node has two live writers though each asked to be the only one; "" when none."""
+    """Describe a single-writer volume on the node that has two live writers, or return ""."""
     writers: dict[str, str] = {}
     for alloc in snapshot.allocs_by_node(node_id):
         if not is_live(alloc):
@@ -202,8 +202,8 @@ def unsettled(cluster: SimCluster, promises: list[Promise]) -> str:
             return (
                 f"{server.name} is at {server.process.store.index}, the leader at {snapshot.index}"
             )
-    ours = {client.node_id for client in cluster.clients}
-    down = [n.name for n in snapshot.nodes() if n.status != "ready" and n.id in ours]
+    node_ids = {client.node_id for client in cluster.clients}
+    down = [n.name for n in snapshot.nodes() if n.status != "ready" and n.id in node_ids]
     if down:
         return f"nodes not ready: {down}"
     running = {alloc_id for client in cluster.clients for alloc_id in client.running}
@@ -230,9 +230,9 @@ def _job_unsettled(snapshot: Snapshot, promise: Promise, running: set[str]) -> s
     evaluations = snapshot.evals_by_job(promise.namespace, promise.job_id)
     if promise.may_wait and any(e.status == "pending" for e in evaluations):
         return f"{promise.job_id} has an evaluation to come"
-    waits = promise.may_wait and any(e.status == "blocked" for e in evaluations)
+    is_blocked = promise.may_wait and any(e.status == "blocked" for e in evaluations)
     if promise.kind in ("system", "sysbatch") and not job.stop:
-        return _nodes_unsettled(snapshot, promise, allocs, running, waits=waits)
+        return _nodes_unsettled(snapshot, promise, allocs, running, waits=is_blocked)
     if promise.kind == "batch" and not job.stop:
         done = {
             a.name
@@ -246,15 +246,15 @@ def _job_unsettled(snapshot: Snapshot, promise: Promise, running: set[str]) -> s
         ever = {a.name for a in allocs if a.client_status == "complete"}
         return (
             ""
-            if len(ever | done) >= wanted or waits
+            if len(ever | done) >= wanted or is_blocked
             else f"{promise.job_id}: {len(ever)} of {wanted} done"
         )
     live_allocs = [a for a in allocs if is_live(a)]
     unknown = [a.id for a in live_allocs if a.client_status == "unknown"]
     if unknown:
-        # Its replacement has its name, until its node says what became of it.
+        # Its replacement shares its name until its node reports its status.
         return f"{promise.job_id}: nobody knows of {unknown}"
-    if len(live_allocs) > wanted or (len(live_allocs) < wanted and not waits):
+    if len(live_allocs) > wanted or (len(live_allocs) < wanted and not is_blocked):
         return f"{promise.job_id} has {len(live_allocs)} live allocations, wants {wanted}"
     idle = [a.id for a in live_allocs if a.id not in running]
     if idle:
@@ -276,26 +276,26 @@ def _nodes_unsettled(
     *,
     waits: bool,
 ) -> str:
-    """The same for a job that wants to be on every node, or to have been."""
-    there: dict[str, int] = {}
+    """Like `_job_unsettled`, for system and sysbatch jobs."""
+    count_by_node: dict[str, int] = {}
     for alloc in allocs:
         if is_live(alloc):
             if alloc.id not in running:
                 return f"{promise.job_id}: {alloc.id} does not run on its node"
             if promise.kind == "sysbatch":
                 return f"{promise.job_id} still runs"
-            there[alloc.node_id] = there.get(alloc.node_id, 0) + 1
+            count_by_node[alloc.node_id] = count_by_node.get(alloc.node_id, 0) + 1
         elif promise.kind == "sysbatch" and alloc.client_status == "complete":
-            there.setdefault(alloc.node_id, 1)
-    twice = [node_id for node_id, count in there.items() if count > 1]
+            count_by_node.setdefault(alloc.node_id, 1)
+    twice = [node_id for node_id, count in count_by_node.items() if count > 1]
     if twice:
         return f"{promise.job_id} is more than once on {twice}"
-    missing = [node.name for node in snapshot.nodes() if node.id not in there]
+    missing = [node.name for node in snapshot.nodes() if node.id not in count_by_node]
     return f"{promise.job_id} is not on {missing}" if missing and not waits else ""
 
 
 def check_final(cluster: SimCluster, promises: list[Promise], restores: Restores) -> None:
-    """With the cluster settled: every acknowledged write is there, and all servers are equal."""
+    """Check that the settled cluster has every acknowledged write, and that all servers have the same state."""
     servers = cluster.live()
     sums = {s.name: s.process.store.checksum() for s in servers if s.process is not None}
     if len(set(sums.values())) != 1:
@@ -315,16 +315,16 @@ def check_final(cluster: SimCluster, promises: list[Promise], restores: Restores
 
 
 def check_promises(snapshot: Snapshot, promises: list[Promise], restores: Restores) -> None:
-    """Every job is where its owner knows it to be, or where a restore has put it since.
+    """Check that every job is in a state that its owner expects, or in one from a later restore.
 
-    A restore takes back what was acknowledged below its index, by design, and nothing that was acknowledged above.
+    By design, a restore undoes the writes acknowledged below its index, but none above it.
     """
     last = max(restores, default=0)
     for promise in promises:
         possible = promise.possible
         if promise.acknowledged_at < last:
             possible = [restores[last].get(promise.job_id, NOWHERE), *promise.doubts]
-        # Who stops a job does not say at which generation: after a restore it may be an earlier one.
+        # A stop request names no generation, so after a restore it may apply to an earlier one.
         earlier = {jobs[promise.job_id][0] for jobs in restores.values() if promise.job_id in jobs}
         if any(stopped for _, stopped in possible):
             possible += [(generation, True) for generation in sorted(earlier)]
@@ -339,7 +339,7 @@ def check_promises(snapshot: Snapshot, promises: list[Promise], restores: Restor
 
 
 def _before_rollback(snapshot: Snapshot, job: Job) -> At:
-    """Where the job was before the leader put a stable version back, else where it is."""
+    """Return the job's state before an automatic rollback, or its current state if there was none."""
     number = job.version - 1 if job.stop else job.version
     earlier = snapshot.job_version(job.namespace, job.id, number - 1)
     rolled_back = any(

@@ -77,7 +77,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.set_task_factory(_make_task)
 
     def time(self) -> float:
-        """Virtual seconds since the loop was made."""
+        """Virtual seconds since the loop was created."""
         return self._jump.now
 
 
@@ -104,12 +104,12 @@ class SimClock:
         return START_NS + round(self._loop.time() * 1e9) + self.skew_ns
 
     def monotonic(self) -> float:
-        """Seconds from an arbitrary start; never falls."""
+        """Seconds from an arbitrary start. Never decreases."""
         return _START_MONOTONIC_S + self._loop.time() * self._rate
 
 
 def run(main: Callable[[], Coroutine[Any, Any, T]], loop: type[VirtualLoop] = VirtualLoop) -> T:
-    """Run `main()` to its end on a fresh virtual loop; what it leaves running is cancelled."""
+    """Run `main()` on a new virtual loop, and cancel any tasks that it leaves running."""
     repair_timeouts()
     with asyncio.Runner(loop_factory=loop) as runner:
         return runner.run(main())

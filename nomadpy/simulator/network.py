@@ -56,7 +56,7 @@ class SimNetwork:
         region: str = "global",
         federated: tuple[str, ...] = (),
     ) -> HostNetwork:
-        """The network of one node. `name` is its address without the port; a node that starts again gets a new one."""
+        """Return one host's network. `name` is its address without the port. Each restart gets a new instance."""
         identity = Identity(role=role, region=region, name=f"{role}.{region}.nomad")
         host = HostNetwork(self, name, identity, federated)
         self._hosts[name] = host
@@ -66,7 +66,7 @@ class SimNetwork:
     # ---- faults
 
     def block(self, source: str, target: str) -> None:
-        """One way: nothing gets from `source` to `target` any more."""
+        """Block traffic from `source` to `target`, in that direction only."""
         if (source, target) in self._blocked:
             return
         self._blocked[source, target] = None
@@ -75,7 +75,7 @@ class SimNetwork:
                 connection.limit_life(self.give_up_s)
 
     def unblock(self, source: str, target: str) -> None:
-        """The link works again; what it held is delivered."""
+        """Restore the link, and deliver the data that it held."""
         self._blocked.pop((source, target), None)
         for connection in list(self._connections):
             for end in (connection.dialer, connection.acceptor):
@@ -83,34 +83,37 @@ class SimNetwork:
                     end.flush()
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Both ways: hosts reach their own group only; hosts of no group reach everyone but nobody's group."""
+        """Block traffic between the groups in both directions. Hosts in no group can reach only each other."""
         sides = [list(group) for group in groups]
-        for i, one in enumerate(sides):
+        for i, side in enumerate(sides):
             for other in sides[i + 1 :]:
-                for a in one:
+                for a in side:
                     for b in other:
                         self.block(a, b)
                         self.block(b, a)
 
     def heal(self) -> None:
-        """Every link works again, at the usual speed."""
+        """Restore every link and its normal delay."""
         for source, target in list(self._blocked):
             self.unblock(source, target)
         self._slow.clear()
 
     def cut(self, one: str, other: str) -> None:
-        """Break every connection between two hosts now; what was under way is lost."""
+        """Break every connection between two hosts. In-flight data is lost."""
         for connection in list(self._connections):
             if {connection.dialer.host, connection.acceptor.host} == {one, other}:
                 connection.break_now()
 
     def slow(self, source: str, target: str, delay_s: tuple[float, float]) -> None:
-        """Give one direction a delay of its own."""
+        """Override the delay in one direction."""
         self._slow[source, target] = delay_s
 
     def crash(self, name: str, *, silent: bool = False) -> None:
-        """The host is gone, with its ports and connections. silent (a power cut): the others are told only when they
-        send something or give up; else (a killed process) the kernel tells them."""
+        """Remove a host with its ports and connections.
+
+        With `silent`, as in a power loss, peers notice only when they send or time out. Otherwise, the kernel notifies
+        them, as when a process is killed.
+        """
         host = self._hosts.pop(name, None)
         if silent:
             self._without_power[name] = None
@@ -121,10 +124,10 @@ class SimNetwork:
                 if end.owner is host and host is not None:
                     connection.lose(end, silent=silent)
 
-    # ---- for the parts below
+    # ---- used by the classes below
 
     def is_silent(self, source: str, target: str) -> bool:
-        """Whether a dial gets no answer at all."""
+        """Whether a dial gets no response."""
         return (
             target in self._without_power
             or self.is_blocked(source, target)
@@ -136,7 +139,7 @@ class SimNetwork:
         return (source, target) in self._blocked
 
     def draw_delay(self, source: str, target: str) -> float:
-        """How long the next bytes take."""
+        """Sample the delay for the next write."""
         low, high = self._slow.get((source, target), self.delay_s)
         return self._entropy.uniform(low, high)
 
@@ -146,12 +149,12 @@ class SimNetwork:
         return host if host is not None and address in host.ports else None
 
     def take_port(self) -> int:
-        """A port that nobody has."""
+        """Return an unused port."""
         self._next_port += 1
         return self._next_port
 
     def connections(self) -> dict[_Connection, None]:
-        """All connections that are not over, oldest first."""
+        """All open connections, oldest first."""
         return self._connections
 
 
@@ -169,13 +172,13 @@ class HostNetwork:
         self.ports: dict[str, SimListening] = {}
 
     def sees(self, other: HostNetwork) -> Identity:
-        """Who another host is to this one. Raises PermissionDeniedError."""
+        """Return another host's identity as this host sees it. Raises PermissionDeniedError."""
         handshake = self.world.handshake
         peer = other.identity if handshake is None else handshake(self.name, other.name)
         return admitted(peer, self.identity.region, self._federated)
 
     async def dial(self, address: str, *, role: str) -> ByteStream:
-        """Connect; UnreachableError when nobody serves the address, PermissionDeniedError for another role."""
+        """Connect. Raises UnreachableError if nothing is listening, or PermissionDeniedError for the wrong role."""
         world = self.world
         target_name = address.rpartition(":")[0]
         if world.is_silent(self.name, target_name):
@@ -221,8 +224,8 @@ class SimListening:
         return self._address
 
     def accept(self, stream: SimStream) -> None:
-        """Serve a stream in a task that `close` ends."""
-        # A listener outlives the call that made it, so its tasks belong to no block; `close` ends every one of them.
+        """Serve a stream in a task that `close` cancels."""
+        # A listener outlives the call that created it, so it cannot use a TaskGroup. `close` cancels its tasks.
         with process_of(self._address.rpartition(":")[0]):
             task = asyncio.get_running_loop().create_task(
                 self._serve(stream), name=f"accept-{self._address}"
@@ -230,7 +233,7 @@ class SimListening:
         self._tasks[task] = None
 
         def ended(done: asyncio.Task[None]) -> None:
-            # Here and not in the task: one that is cancelled before its first step never runs at all.
+            # Use a callback, because a task that is canceled before it starts never runs.
             del self._tasks[done]
             stream.close()
 
@@ -243,7 +246,7 @@ class SimListening:
             stream.abort()
 
     async def close(self) -> None:
-        """Stop accepting, and end the tasks that serve accepted streams."""
+        """Stop accepting, and cancel the tasks that serve accepted streams."""
         self._host.ports.pop(self._address, None)
         tasks = list(self._tasks)
         for task in tasks:
@@ -275,13 +278,13 @@ class _Connection:
         asyncio.get_running_loop().call_later(seconds, give_up)
 
     def break_now(self) -> None:
-        """Both ends find the connection reset."""
+        """Reset both ends."""
         self.world.connections().pop(self, None)
         self.dialer.reset()
         self.acceptor.reset()
 
     def lose(self, end: SimStream, *, silent: bool) -> None:
-        """One end is gone with its host."""
+        """Handle the crash of one end's host."""
         end.reset()
         if silent:
             end.other.void = True
@@ -319,7 +322,7 @@ class SimStream:
 
     @property
     def peer(self) -> Identity:
-        """Who is at the other end."""
+        """The peer's identity."""
         return self._peer
 
     @property
@@ -329,7 +332,7 @@ class SimStream:
 
     @property
     def queued(self) -> int:
-        """Bytes under way or held by a blocked link."""
+        """The bytes in flight or held by a blocked link."""
         return self._queued
 
     async def read(self, limit: int) -> bytes:
@@ -344,7 +347,7 @@ class SimStream:
         return data
 
     def write(self, data: bytes) -> None:
-        """Queue bytes; they are lost when the connection is over."""
+        """Queue bytes. They are dropped if the connection is closed."""
         if self._closed or self._broken or not data:
             return
         self._queued += len(data)
@@ -354,13 +357,13 @@ class SimStream:
         self._send(data)
 
     async def drain(self) -> None:
-        """Wait until little is under way."""
+        """Wait until little data is in flight."""
         await self._drained.wait()
         if self._broken:
             raise ConnectionResetError("connection reset by peer")
 
     def close(self) -> None:
-        """End after what is queued."""
+        """Close after sending the queued data."""
         if not self._closed:
             self._closed = True
             if not self._broken:
@@ -368,7 +371,7 @@ class SimStream:
             self._end()
 
     def abort(self) -> None:
-        """End now; what is queued is lost."""
+        """Close immediately, dropping the queued data."""
         if self._broken:
             return
         self._closed = True
@@ -378,7 +381,7 @@ class SimStream:
     # ---- for the network
 
     def reset(self) -> None:
-        """Here and now the connection is over."""
+        """Reset this end immediately."""
         self._broken = True
         self._under_way.clear()
         self._queued = 0
@@ -394,7 +397,7 @@ class SimStream:
         asyncio.get_running_loop().call_later(delay, self._connection.break_now)
 
     def flush(self) -> None:
-        """The link works again: what it held goes on its way."""
+        """Send the data that was held while the link was blocked."""
         held, self._held = self._held, 0
         for _ in range(held):
             self._schedule()
@@ -416,7 +419,7 @@ class SimStream:
             self._held += 1
             return
         if self.void:
-            # The other host lost its power; whatever answers there now knows nothing of this connection.
+            # The peer lost power, so it no longer knows about this connection.
             if self._world._hosts.get(self.other.host) is not None:
                 self._connection.break_now()
             return

@@ -25,7 +25,7 @@ from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 
 PLUGIN = "sim"
 FAILURES = 0.1
-"""How often the plugin fails."""
+"""The probability that a plugin call fails."""
 
 
 class NodeVolumes:
@@ -37,13 +37,13 @@ class NodeVolumes:
         self._changed: Callable[[], None] = lambda: None
 
     def serve(self, dispatcher: Dispatcher, entropy: Entropy, changed: Callable[[], None]) -> None:
-        """Answer the servers in the agent's present life."""
+        """Register the RPC handlers for the current agent process."""
         self._entropy, self._changed = entropy, changed
         dispatcher.register(client.CREATE_VOLUME, self._create)
         dispatcher.register(client.DELETE_VOLUME, self._delete)
 
     def with_volumes(self, node: Node) -> Node:
-        """The node as it registers."""
+        """Return the node with its volumes, for registration."""
         return msgspec.structs.replace(
             node,
             host_volumes=dict(self.offered) or None,
@@ -54,10 +54,10 @@ class NodeVolumes:
         self, _: object, request: ClientHostVolumeCreateRequest
     ) -> ClientHostVolumeCreateReply:
         await asyncio.sleep(self._entropy.uniform(0.05, 2.0))
-        there = self.offered.get(request.name)
-        if there is not None and there.id != request.id:
-            raise DefiniteError(f"the node has a volume {request.name} already: {there.id}")
-        if there is None and self._entropy.uniform(0, 1) < FAILURES:
+        existing = self.offered.get(request.name)
+        if existing is not None and existing.id != request.id:
+            raise DefiniteError(f"the node has a volume {request.name} already: {existing.id}")
+        if existing is None and self._entropy.uniform(0, 1) < FAILURES:
             raise InvalidRequestError("the plugin failed")
         path = f"/volumes/{request.id}"
         self.offered[request.name] = HostVolumeInfo(
@@ -72,8 +72,8 @@ class NodeVolumes:
         self, _: object, request: ClientHostVolumeDeleteRequest
     ) -> ClientHostVolumeDeleteReply:
         await asyncio.sleep(self._entropy.uniform(0.05, 0.5))
-        there = self.offered.get(request.name)
-        if there is not None and there.id == request.id:
+        existing = self.offered.get(request.name)
+        if existing is not None and existing.id == request.id:
             del self.offered[request.name]
             self._changed()
         return ClientHostVolumeDeleteReply(volume_name=request.name, volume_id=request.id)

@@ -47,9 +47,9 @@ log = logs.get(__name__)
 
 CONNECTIONS = 8
 NODES_A_CONNECTION = 250
-"""A live node has up to three calls under way, and a server runs 1,024 of one connection at a time."""
+"""A live node has up to three calls in flight, and a server runs 1,024 concurrent calls per connection."""
 CALLS_AT_ONCE = 16
-"""On each connection."""
+"""Per connection."""
 LIVE_STEP_S = 0.5
 START_GAP_S = 0.001
 RETRY_S = 1.0
@@ -74,7 +74,7 @@ HETEROGENEOUS = (
     (Shape(16_000, 32_768, 204_800), 20),
     (Shape(32_000, 131_072, 409_600), 10),
 )
-"""Shapes and how often they are drawn, of a hundred."""
+"""Shapes and their percentages."""
 
 
 def shapes(name: str, number: int | None) -> list[Shape]:
@@ -134,7 +134,7 @@ def make_node(number: int, shape: Shape, datacenter: str, entropy: Entropy) -> N
         name=name,
         datacenter=datacenter,
         node_pool="default",
-        # Nobody listens there: a simulated node has no files and no logs.
+        # Nothing listens there, because a simulated node has no files or logs.
         http_addr="127.0.0.1:1",
         attributes={
             "cpu.arch": "amd64",
@@ -179,7 +179,7 @@ class SimulatedNodes:
         clock: Clock,
         entropy: Entropy,
     ) -> None:
-        """servers: host:port of their rpc port, one at least. live: report allocations."""
+        """servers: at least one RPC host:port. live: report allocations."""
         self._nodes = nodes
         self._servers = servers
         self._live = live
@@ -188,9 +188,9 @@ class SimulatedNodes:
         self._entropy = entropy
 
     async def run(self, registered: Callable[[int, float], None]) -> None:
-        """registered: called once with the number of nodes and the seconds it took.
+        """registered: called once with the number of nodes and the elapsed seconds.
 
-        Raises NomadError when no server takes the first node of a connection.
+        Raises NomadError if no server accepts a connection's first node.
         """
         connections = max(CONNECTIONS, len(self._nodes) // NODES_A_CONNECTION if self._live else 0)
         pools = [Pool(self._network, None, self._entropy) for _ in range(connections)]
@@ -231,7 +231,7 @@ class SimulatedNodes:
         )
 
     async def _join(self, pool: Pool, nodes: list[Node]) -> float:
-        """Register nodes over one connection; returns the least time they were given, seconds."""
+        """Register nodes over one connection, and return their shortest heartbeat TTL in seconds."""
         slots = asyncio.Semaphore(CALLS_AT_ONCE)
 
         async def one(node: Node) -> float:
@@ -244,7 +244,7 @@ class SimulatedNodes:
         return min(times, default=10.0)
 
     async def _keep_alive(self, pool: Pool, nodes: list[Node], ttl_s: float) -> None:
-        """Heartbeat for each node well within its time, spread over it."""
+        """Send each node's heartbeat well within its TTL, staggered over the interval."""
         while True:
             pause_s = ttl_s / 2 / len(nodes)
             began_s, given_s = self._clock.monotonic(), []
@@ -262,7 +262,7 @@ class SimulatedNodes:
                     log.warning("heartbeat failed", node=node.name, error=error.message)
                     await asyncio.sleep(RETRY_S)
                 await asyncio.sleep(max(0.0, began_s + number * pause_s - self._clock.monotonic()))
-            # Times differ by up to a factor of two between nodes.
+            # TTLs differ by up to a factor of two between nodes.
             ttl_s = min(given_s, default=ttl_s)
 
     async def _call(self, pool: Pool, method: Method[Q, R], request: Q) -> R:
@@ -285,6 +285,6 @@ def _ttl_s(reply: object) -> float:
 def simulated(shape: str, number: int | None, *, datacenter: str, entropy: Entropy) -> list[Node]:
     """Return the nodes that `shapes` describes, numbered from 0. Raises ConfigError."""
     return [
-        make_node(place, one, datacenter, entropy)
-        for place, one in zip(count(), shapes(shape, number), strict=False)
+        make_node(index, node_shape, datacenter, entropy)
+        for index, node_shape in zip(count(), shapes(shape, number), strict=False)
     ]

@@ -86,16 +86,21 @@ def run_seed(
     subnets: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
-    """Run one seed to its verdict. The same arguments give the same verdict, always.
+    """Run one seed and return its result. The same arguments always give the same result.
 
-    clients, trouble_s: None takes 5 and 45, with real agents 4 and 30, as they take more time. crowded: jobs of all types and priorities that evict each other, see crowded.py.
-    updates: versions that fail, canaries and rollbacks, see updates.py. Every third seed begins with servers of an
-    earlier version, which are upgraded, downgraded and finalized during the run. real_agents: nodes run the real agent, and tasks
-    that fail and hang, see real_agents/; not with crowded. graphs: also jobs that wait for others, and queued dispatches, see
-    graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
-    passes are slow and batches small, so that evaluations queue up and faults strike during passes. claims: also tenants
-    that compete for ports and host names, see claims.py. kv: also KV transactions and locks, see kv.py.
-    subnets: also hosts that join and leave the cluster network, and services with virtual addresses.
+    Every third seed starts with servers on an earlier version, which are upgraded, downgraded and finalized during the
+    run.
+
+    - clients, trouble_s: default to 5 and 45, or to 4 and 30 with real agents, which are slower.
+    - crowded: jobs of all types and priorities preempt each other (workloads/preemption.py).
+    - updates: failing versions, canaries and rollbacks (workloads/updates.py).
+    - real_agents: run the real client, with tasks that fail and hang (real_agents/). Incompatible with `crowded`.
+    - graphs: add job dependencies and queued dispatches (workloads/job_dependencies.py).
+    - frameworks: add frameworks that launch tasks on offers (workloads/frameworks.py).
+    - planners: followers plan too. Slow passes and small batches make evaluations queue up and faults hit mid-pass.
+    - claims: add tenants that compete for ports and host names (workloads/port_claims.py).
+    - kv: add KV transactions and locks (workloads/kv.py).
+    - subnets: add hosts that join and leave the cluster network, and services with virtual addresses.
     """
 
     async def main() -> Verdict:
@@ -222,9 +227,9 @@ async def _run(
             lambda: "" if cluster.leader() else "no leader", FORM_S, "a leader after healing"
         )
         if faults.unanswered_restore:
-            # It may still come true; no longer than this.
+            # A pending request can still take effect, but only within this time.
             await asyncio.sleep(LATE_S)
-        await _kept(cluster, promises, watch)
+        await _check_durability(cluster, promises, watch)
         await _undrain(faults)
         if offered is not None:
             restored_at = max(watch.restores, default=0)
@@ -270,7 +275,7 @@ async def _run(
         if crowded:
             check_volumes(cluster, process.store.snapshot(), restored=bool(watch.restores))
             core = process.server.core
-            # What the end of the last allocation has woken may be on its way yet.
+            # Work triggered by the last allocation's exit may still be in progress.
             await until(
                 lambda: waits_for_nothing(core.snapshot(), promises, core.clock.now_ns()),
                 WOKEN_S,
@@ -283,7 +288,7 @@ async def _run(
         await cluster.close()
     first = [*watch.violations, *(agents.violations if agents else []), *cluster.broken]
     if first:
-        # What was broken on the way explains what did not come true at the end.
+        # An earlier violation explains why the final check failed.
         verdict.violation = first[0]
     verdict.entries = watch.entries
     verdict.acknowledged = sum(p.acknowledged for p in promises) + (
@@ -302,7 +307,7 @@ def _formed(cluster: SimCluster) -> str:
     return "" if ready == len(cluster.clients) else f"{ready} nodes ready"
 
 
-async def _kept(cluster: SimCluster, promises: list[Promise], watch: Watch) -> None:
+async def _check_durability(cluster: SimCluster, promises: list[Promise], watch: Watch) -> None:
     """Check that writes acknowledged during the faults survived, before anything new is written."""
 
     async def look() -> str:

@@ -64,7 +64,7 @@ def main() -> None:
 
 
 def verify(source: IO[bytes], keyring: Keyring) -> dict[str, Any]:
-    """Return what the snapshot holds. Raises NomadError if it is not usable."""
+    """Summarize the snapshot's contents. Raises NomadError if it is not usable."""
     contents = archive.read(source)
     with contents.state:
         if contents.redacted:
@@ -106,12 +106,12 @@ async def _start_and_use(files: MemoryFiles, keyring: Keyring) -> dict[str, Any]
 
 
 def _check_keys(state: Snapshot, keyring: Keyring) -> dict[str, Any]:
-    metadata, authority = state.cluster_metadata(), state.node_authority()
+    metadata, ca = state.cluster_metadata(), state.node_authority()
     if metadata is None or state.active_root_key() is None:
         raise CorruptionError("it has no cluster ID or no active root key")
     try:
         keys = [keyring.open(key) for key in state.root_keys()]
-        authority = None if authority is None else keyring.open(authority)
+        ca = None if ca is None else keyring.open(ca)
     except ConfigError as error:
         raise ConfigError(
             f"{error.message}. Pass the key with -keyring-file, or the keyring block with -config"
@@ -124,20 +124,18 @@ def _check_keys(state: Snapshot, keyring: Keyring) -> dict[str, Any]:
         "RootKeys": len(keys),
         "Variables": sum(1 for _ in state.variables()),
         "KVEntries": len(state.rows(schema.KV)),
-        "CAExpiry": None if authority is None else _check_ca(authority),
+        "CAExpiry": None if ca is None else _check_ca(ca),
     }
 
 
-def _check_ca(authority: RootKey) -> str:
+def _check_ca(ca: RootKey) -> str:
     """Sign a certificate with the CA, and return when the CA expires."""
-    certificate, _key = load_ca(authority.ca_certificate_pem, authority.ca_key_pem)
+    certificate, _key = load_ca(ca.ca_certificate_pem, ca.ca_key_pem)
     now_ns = SystemClock().now_ns()
     expires_ns = int(certificate.not_valid_after_utc.timestamp()) * 1_000_000_000
     if expires_ns <= now_ns:
         raise CorruptionError(f"its CA expired at {from_ns(expires_ns)}")
-    issue_certificate(
-        authority.ca_certificate_pem, authority.ca_key_pem, "server", "global", now_ns=now_ns
-    )
+    issue_certificate(ca.ca_certificate_pem, ca.ca_key_pem, "server", "global", now_ns=now_ns)
     return from_ns(expires_ns)
 
 

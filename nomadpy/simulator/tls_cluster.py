@@ -78,7 +78,7 @@ class TlsHost:
         self._task = cluster.tasks.start(self._sync.run(), name=f"{self._name}-trust")
 
     async def stop(self) -> None:
-        """The agent's process has ended."""
+        """Handle the agent's exit."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -155,7 +155,7 @@ class TlsClient(SimClient):
 
 
 class TlsCluster(SimCluster):
-    """The world of one seed. The hosts' files are kept in `directory`."""
+    """The cluster for one seed. The hosts' files are kept in `directory`."""
 
     def __init__(self, seed: int, directory: Path, *, servers: int = 3, clients: int = 3) -> None:
         super().__init__(seed, servers=0, clients=0)
@@ -182,13 +182,13 @@ class TlsCluster(SimCluster):
         return self._pools[-1]
 
     async def store_ca(self) -> None:
-        """Hand the first CA to the cluster."""
+        """Store the initial CA in the cluster."""
         certificate, key = (pem.decode() for pem in self.first_ca)
         request = AuthorityWrite(authority=AuthorityRequest(certificate=certificate, key=key))
         await self.ask(self.entropy, joining.SET_AUTHORITY, request, within_s=30)
 
     async def close(self) -> None:
-        """End every process and connection."""
+        """Stop every process and close every connection."""
         await super().close()
         clients = [client.pool for client in self.clients if isinstance(client, TlsClient)]
         for pool in (*self._pools, *clients):

@@ -28,12 +28,12 @@ class Row(NamedTuple):
 
     def number(self, column: str) -> int:
         """Return a cell as a whole number. Raises ValueError that names line, column and value."""
-        found = _WHOLE.fullmatch(self.text(column))
-        if found is None:
+        match = _WHOLE.fullmatch(self.text(column))
+        if match is None:
             raise ValueError(
                 f"line {self.line}: {column} is {self.text(column)[:40]!r}; write a whole number in digits only"
             )
-        return int(found[1])
+        return int(match[1])
 
 
 def read_rows(path: Path, columns: Sequence[str]) -> list[Row]:

@@ -27,19 +27,19 @@ def claim_keys(job: Job) -> frozenset[ClaimKey]:
     """Return the keys under which a job is indexed; none if it is stopped."""
     if job.stop:
         return frozenset()
-    found = keys(STATIC_PORT, static_ports(job))
+    job_keys = keys(STATIC_PORT, static_ports(job))
     if proxied_services_of(job):
         hosts = host_names(job)
         if ports := proxy_port_keys(job):
-            found += [*ports, ANY_PROXY_PORT]
-        found += keys(HOST, hosts) + keys(COVERED_BY, map(wildcard, hosts))
-        found += service_keys(job) + keys(LISTENER, ingress_uses(job))
-    return frozenset(found)
+            job_keys += [*ports, ANY_PROXY_PORT]
+        job_keys += keys(HOST, hosts) + keys(COVERED_BY, map(wildcard, hosts))
+        job_keys += service_keys(job) + keys(LISTENER, ingress_uses(job))
+    return frozenset(job_keys)
 
 
 def keys(kind: str, claimed: Iterable[object]) -> list[ClaimKey]:
     """Return the keys of several claims of one kind."""
-    return [(kind, one) for one in claimed]
+    return [(kind, value) for value in claimed]
 
 
 def proxy_port_keys(job: Job) -> list[ClaimKey]:
@@ -49,7 +49,7 @@ def proxy_port_keys(job: Job) -> list[ClaimKey]:
 
 def service_keys(job: Job) -> list[ClaimKey]:
     """Return the keys of a job's proxied services."""
-    return keys(SERVICE, ((job.namespace, one.name) for one in proxied_services_of(job)))
+    return keys(SERVICE, ((job.namespace, service.name) for service in proxied_services_of(job)))
 
 
 def overlapping_hosts(hosts: list[str]) -> list[ClaimKey]:

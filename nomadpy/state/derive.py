@@ -34,14 +34,14 @@ _BINS = {
     "lost": "lost",
     "unknown": "unknown",
 }
-"""Client status to the count of the summary it is in."""
+"""Maps each client status to its summary counter."""
 _NO_COUNTS = TaskGroupSummary()
 _PLAIN_DATA = frozenset(spec.name for spec in (schema.VARIABLES, schema.KV, schema.KV_TOMBSTONES))
 """Tables that are written often, and from which nothing is derived."""
 
 
 def settle(tx: Transaction) -> None:
-    """Write everything derived; called once, when all else of the transaction is written."""
+    """Write all derived rows. Called once, after the transaction's other writes."""
     changes = tx.changes()
     if _PLAIN_DATA.issuperset([change.table for change in changes]):
         return
@@ -85,17 +85,17 @@ def _set_statuses(tx: Transaction, changes: list[Change]) -> None:
         if change.table == "jobs":
             collected.setdefault(change.key, False)
         elif change.table in ("allocs", "evals", "deployments"):
-            gone = change.after is None and change.table != "deployments"
-            # A row that went over to another job concerns both.
+            is_deleted = change.after is None and change.table != "deployments"
+            # A row that moved to another job affects both.
             for row in (change.before, change.after):
                 if row is not None:
                     key = (row.namespace, row.job_id)
-                    collected[key] = collected.get(key, False) or gone
-    for key, gone in collected.items():
+                    collected[key] = collected.get(key, False) or is_deleted
+    for key, is_deleted in collected.items():
         job = tx.job(*key)
         if job is None:
             continue
-        status = job_status(tx, job, collected=gone)
+        status = job_status(tx, job, collected=is_deleted)
         if status != job.status:
             job = msgspec.structs.replace(job, status=status, modify_index=tx.index)
             tx.put(schema.JOBS, key, job)
@@ -105,7 +105,7 @@ def _set_statuses(tx: Transaction, changes: list[Change]) -> None:
 
 
 def recount(tx: Transaction, job: Job, queued: dict[str, int] | None = None) -> JobSummary:
-    """Return the summary that the state's rows add up to, at the transaction's index; queued: by group."""
+    """Rebuild a job's summary from its rows, at the transaction's index. queued: counts by group."""
     counts = {group.name: _Counts() for group in job.task_groups or []}
     for alloc in tx.allocs_by_job(job.namespace, job.id):
         if alloc.job is None or alloc.job.create_index == job.create_index:
@@ -118,7 +118,7 @@ def recount(tx: Transaction, job: Job, queued: dict[str, int] | None = None) -> 
     return JobSummary(
         job_id=job.id,
         namespace=job.namespace,
-        summary={group: found.frozen() for group, found in counts.items()},
+        summary={group: group_counts.frozen() for group, group_counts in counts.items()},
         children=JobChildrenSummary(**children),
         create_index=job.create_index,
         modify_index=tx.index,
@@ -137,7 +137,7 @@ class _Counts:
         self.lost, self.unknown = counts.lost, counts.unknown
 
     def add(self, client_status: str, number: int) -> None:
-        """Move one count; what falls below zero was never counted here."""
+        """Adjust one counter. It stops at zero, because anything below that was never counted here."""
         name = _BINS.get(client_status)
         if name is not None:
             setattr(self, name, max(0, getattr(self, name) + number))
@@ -157,7 +157,7 @@ class _Counts:
 def _count_summaries(tx: Transaction, changes: list[Change], allocs: list[Change]) -> None:
     fresh: dict[JobKey, None] = {}
     groups: dict[JobKey, dict[str, _Counts]] = {}
-    # Jobs of the transaction as it began, and as the statuses have left them.
+    # Each job as it was before the transaction, and after the status updates.
     for change in [c for c in tx.changes() if c.table == "jobs"]:
         job: Job | None = change.after
         if job is None:
@@ -217,7 +217,7 @@ def _close(tx: Transaction, key: JobKey, counts: dict[str, _Counts]) -> None:
 def _count_allocs(
     tx: Transaction, groups: dict[JobKey, dict[str, _Counts]], allocs: list[Change]
 ) -> None:
-    """Count each change in order; arrivals of one kind in a row, as plans bring them, are counted together."""
+    """Count each change in order, batching runs of similar new allocations, which plans produce."""
     key: JobKey | None = None
     summary: JobSummary | None = None
     arrived: tuple[str, str] | None = None
@@ -259,7 +259,7 @@ def _count_arrivals(
     place: tuple[str, str] | None,
     number: int,
 ) -> None:
-    """New allocations of one job, all in one place of its summary; those that wait to be placed are as many fewer."""
+    """Add a job's new allocations to one summary counter, and subtract them from the queued count."""
     if key is None or place is None:
         return
     counts = _open(tx, groups, key)
@@ -272,7 +272,7 @@ def _count_arrivals(
 
 def _place(alloc: Allocation | None, summary: JobSummary) -> tuple[str, str] | None:
     """The group and client status that an allocation is counted under; None when this summary does not count it."""
-    # A job that was purged and registered again does not count the allocations of its former life.
+    # A job that was purged and registered again does not count its earlier allocations.
     if alloc is None or (alloc.job is not None and alloc.job.create_index != summary.create_index):
         return None
     return alloc.task_group, alloc.client_status
@@ -292,7 +292,7 @@ def _count_queued(
 
 
 def _count_children(tx: Transaction, fresh: dict[JobKey, None]) -> None:
-    """Move the parents' counts; a parent that is new was counted whole."""
+    """Update the parents' child counts. A new parent has already been fully counted."""
     for change in [c for c in tx.changes() if c.table == "jobs"]:
         before: Job | None = change.before
         after: Job | None = change.after
@@ -321,7 +321,7 @@ def _count_children(tx: Transaction, fresh: dict[JobKey, None]) -> None:
 
 
 FETCH_FORMAT = 7
-"""Since this format of the log, the clock of a deployment stands still while images and artifacts are fetched."""
+"""From this log format on, a deployment's progress deadline pauses while images and artifacts are fetched."""
 
 
 class _Progress:
@@ -338,20 +338,20 @@ class _Progress:
 
 
 def _count_deployments(tx: Transaction, allocs: list[Change]) -> None:
-    found: dict[str, dict[str, _Progress]] = {}
+    by_deployment: dict[str, dict[str, _Progress]] = {}
     fetches_count = tx.log_format() >= FETCH_FORMAT
     for change in allocs:
         after: Allocation | None = change.after
         if after is not None and after.deployment_id:
-            by_group = found.setdefault(after.deployment_id, {})
+            by_group = by_deployment.setdefault(after.deployment_id, {})
             progress = by_group.setdefault(after.task_group, _Progress())
             _progress_of(change.before, after, progress)
             if fetches_count and change.before is not None and not fetch_of(after)[0]:
-                began = fetch_of(change.before)[0]
+                fetch_started = fetch_of(change.before)[0]
                 progress.fetch_began_ns = min(
-                    filter(None, (progress.fetch_began_ns, began)), default=0
+                    filter(None, (progress.fetch_began_ns, fetch_started)), default=0
                 )
-    for deployment_id, by_group in found.items():
+    for deployment_id, by_group in by_deployment.items():
         deployment = tx.deployment(deployment_id)
         if deployment is None:
             continue
@@ -387,7 +387,7 @@ def _progress_of(before: Allocation | None, after: Allocation, progress: _Progre
 
 def _advance(state: DeploymentState, progress: _Progress, now_ns: int) -> DeploymentState:
     known = state.placed_canaries or []
-    canaries = known + [one for one in progress.canaries if one not in known]
+    canaries = known + [alloc_id for alloc_id in progress.canaries if alloc_id not in known]
     deadline = state.require_progress_by
     if state.progress_deadline:
         started = progress.placed > 0 and gotime.to_ns(deadline) == 0

@@ -174,7 +174,7 @@ def _drivers(facts: Facts) -> list[str]:
     for driver in facts.wanted.drivers:
         if any(has_driver(node, driver) for node in facts.nodes):
             continue
-        there = sorted(
+        healthy_drivers = sorted(
             {
                 name
                 for node in facts.nodes
@@ -194,8 +194,8 @@ def _drivers(facts: Facts) -> list[str]:
                 f'driver "{driver}" is detected but unhealthy on {_listed(unhealthy)}'
             )
         else:
-            available = _listed(there) or "none"
-            hint = near(driver, there)
+            available = _listed(healthy_drivers) or "none"
+            hint = near(driver, healthy_drivers)
             if (
                 not hint
                 and driver not in _KNOWN_DRIVERS

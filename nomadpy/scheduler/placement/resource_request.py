@@ -246,7 +246,7 @@ class GroupAsk:
         for task in self._tasks:
             requested = task.resources or Resources()
             task_networks = networks.get(task.name)
-            given = AllocatedTaskResources(
+            granted = AllocatedTaskResources(
                 cpu=AllocatedCpuResources(
                     cpu_shares=_cpu(requested, mhz_per_core),
                     reserved_cores=own_cores.get(task.name),
@@ -258,13 +258,13 @@ class GroupAsk:
                 networks=task_networks,
                 devices=(own_devices or {}).get(task.name),
             )
-            allocated_tasks[task.name] = given
-            task_resources[task.name] = _task_summary(task, given)
+            allocated_tasks[task.name] = granted
+            task_resources[task.name] = _task_summary(task, granted)
             total_networks.extend(task_networks or ())
-            cpu += given.cpu.cpu_shares
-            memory += given.memory.memory_mb
+            cpu += granted.cpu.cpu_shares
+            memory += granted.memory.memory_mb
             # A limit of -1 means unlimited, and must not be summed.
-            memory_max += max(given.memory.memory_max_mb, given.memory.memory_mb)
+            memory_max += max(granted.memory.memory_max_mb, granted.memory.memory_mb)
         allocated = AllocatedResources(
             tasks=allocated_tasks, shared=shared, task_lifecycles=self._lifecycles
         )

@@ -55,7 +55,7 @@ class GroupReconciler:
         now_ns: int,
         entropy: Entropy,
     ) -> None:
-        """can_stay: whether the node of an allocation may run the group as the job now says."""
+        """can_stay: whether an allocation's node is still feasible for the group's current version."""
         self._job = job
         self._evaluation = evaluation
         self._snapshot = snapshot
@@ -69,7 +69,7 @@ class GroupReconciler:
         self._complete = True
 
     def reconcile(self, allocs: Iterable[Allocation]) -> Reconciled:
-        """Return what is to be done about the job's allocations."""
+        """Return the changes that the job's allocations need."""
         allocs = list(allocs)
         self._result.stops += lost_while_stopping(allocs, self._snapshot)
         by_group: dict[str, list[Allocation]] = {}
@@ -95,8 +95,12 @@ class GroupReconciler:
         for alloc in sorted(allocs, key=by_name):
             if terminal(alloc):
                 continue
-            gone = is_gone(self._snapshot.node(alloc.node_id))
-            self._stop(alloc, LOST if gone else NOT_NEEDED, client_status="lost" if gone else "")
+            is_node_lost = is_gone(self._snapshot.node(alloc.node_id))
+            self._stop(
+                alloc,
+                LOST if is_node_lost else NOT_NEEDED,
+                client_status="lost" if is_node_lost else "",
+            )
             stopped += 1
         self._result.updates[group] = DesiredUpdates(stop=stopped)
 
@@ -113,8 +117,8 @@ class GroupReconciler:
             self._now_ns,
             self._rollout.retried,
         )
-        if is_deployed(job, group) and not any(same_version(one.job, job) for one in allocs):
-            _replace_given_up(job, group, sets)
+        if is_deployed(job, group) and not any(same_version(alloc.job, job) for alloc in allocs):
+            _replace_exhausted(job, group, sets)
         state = self._rollout.state(group)
         for canary in reconcile_canaries.take_out_moving(sets, state):
             self._stop(canary, MIGRATING)
@@ -133,16 +137,18 @@ class GroupReconciler:
             # A lower count is part of the new version, so it applies once the canaries have proven that version.
             count = running
         kept, migrating = self._shrink(count, kept, sets.migrating, canaries, updates)
-        same, in_place, destructive = self._compare(job, group, kept, {one.id for one in waiting})
+        unchanged, in_place, destructive = self._compare(
+            job, group, kept, {alloc.id for alloc in waiting}
+        )
         if self._rollout.retried and (sets.failed_now or destructive or len(kept) < group.count):
             # They join the new deployment, which reevaluates their health.
-            in_place += [alloc for alloc in same if not terminal(alloc)]
-            same = [alloc for alloc in same if terminal(alloc)]
+            in_place += [alloc for alloc in unchanged if not terminal(alloc)]
+            unchanged = [alloc for alloc in unchanged if terminal(alloc)]
         further = reconcile_canaries.missing(job, group, state, canaries, destructive)
         canarying = canaries.canarying or bool(further)
         if canarying:
             kept = [alloc for alloc in kept if alloc.id not in canaries.ids]
-        places = places_to_fill(job, group, sets, kept, migrating, downgrade=canarying)
+        slots = places_to_fill(job, group, sets, kept, migrating, downgrade=canarying)
 
         active = self._rollout.current is None or self._rollout.current.status not in (
             "paused",
@@ -155,19 +161,19 @@ class GroupReconciler:
             group,
             allocs,
             updating=bool(in_place or destructive),
-            placing=bool(places),
+            placing=bool(slots),
             canarying=bool(further),
         )
         if self._rollout.is_held(group):
             active = ready = False
-            same, in_place = [*same, *in_place], []
+            unchanged, in_place = [*unchanged, *in_place], []
         if not ready:
-            places = [
+            slots = [
                 place
-                for place in after_taken(places, allocs, downgrade=canarying)
+                for place in after_taken(slots, allocs, downgrade=canarying)
                 if self._rollout.may_replace(place)
             ]
-        limit -= min(len(places), limit)
+        limit -= min(len(slots), limit)
         chosen, postponed = (
             destructive[:limit] if ready else [],
             destructive[limit:] if ready else destructive,
@@ -175,7 +181,7 @@ class GroupReconciler:
 
         result = self._result
         result.in_place += in_place
-        result.placements += places
+        result.placements += slots
         if further and active:
             used = [*kept, *migrating]
             result.placements += self._further_canaries(
@@ -190,8 +196,8 @@ class GroupReconciler:
         ]
         self._migrate(group, migrating, downgrade=canarying)
         result.updates[group.name] = DesiredUpdates(
-            ignore=len(same) + len(postponed) + updates["ignore"],
-            place=len(places),
+            ignore=len(unchanged) + len(postponed) + updates["ignore"],
+            place=len(slots),
             migrate=len(migrating),
             stop=updates["stop"],
             in_place_update=len(in_place),
@@ -202,7 +208,7 @@ class GroupReconciler:
             reschedule_later=len(sets.failed_later),
         )
         # The deployment does not wait for a failed allocation whose slot is already filled.
-        busy = places or destructive or in_place or migrating or sets.failed_later
+        busy = slots or destructive or in_place or migrating or sets.failed_later
         if busy or further or not self._rollout.is_complete(group):
             self._complete = False
 
@@ -220,16 +226,16 @@ class GroupReconciler:
     def _further_canaries(
         self, number: int, canaries: CanarySet, group: TaskGroup, names: list[str]
     ) -> list[Placement]:
-        """Canaries to place: those that follow failed ones, then new ones."""
-        follow = canaries.failed[:number]
+        """Return the canaries to place: replacements for failed ones first, then new ones."""
+        replacements = canaries.failed[:number]
         return [
             Placement(name=alloc.name, group=group, previous=alloc, rescheduled=True, canary=True)
-            for alloc in follow
+            for alloc in replacements
         ] + [
             Placement(name=name, group=group, canary=True)
-            for name in [name for name in names if name not in {one.name for one in follow}][
-                : number - len(follow)
-            ]
+            for name in [
+                name for name in names if name not in {placement.name for placement in replacements}
+            ][: number - len(replacements)]
         ]
 
     def _stop_gone(self, sets: AllocSets, updates: dict[str, int]) -> None:
@@ -242,16 +248,16 @@ class GroupReconciler:
         updates["stop"] += len(sets.lost) + len(sets.failed_now) + len(sets.reconnected)
 
     def _delay_replacements(self, job: Job, sets: AllocSets) -> None:
-        """Make the evaluations that will replace what failed once its delay is over."""
+        """Create follow-up evaluations that replace failed allocations after their delay."""
         self._result.stops += delay(
             sets.failed_later,
-            lambda when: self._follow_up(job, "alloc-reschedule", DELAYED_RESCHEDULING, when),
+            lambda due_ns: self._follow_up(job, "alloc-reschedule", DELAYED_RESCHEDULING, due_ns),
         )
 
     def _mark_unknown(
         self, job: Job, group: TaskGroup, sets: AllocSets, updates: dict[str, int]
     ) -> list[Allocation]:
-        """Mark what cannot be reached; returns those that keep their place since they are not replaced."""
+        """Mark unreachable allocations as unknown, and return those that keep their slots because they are not replaced."""
         rules = disconnect_rules(group)
         timeout = ""
         if sets.disconnecting and rules.lost_after_ns is not None:
@@ -270,7 +276,7 @@ class GroupReconciler:
             )
         updates["disconnect"] = len(sets.disconnecting)
         updates["ignore"] += len(sets.unknown)
-        return [one for one in sets.disconnecting if not replaced_while_unknown(one, group)]
+        return [alloc for alloc in sets.disconnecting if not replaced_while_unknown(alloc, group)]
 
     def _shrink(
         self,
@@ -284,16 +290,16 @@ class GroupReconciler:
 
         Canaries awaiting promotion are not counted or stopped.
         """
-        beside = canaries.present if canaries.canarying else []
-        if beside:
+        unpromoted = canaries.present if canaries.canarying else []
+        if unpromoted:
             kept = [alloc for alloc in kept if alloc.id not in canaries.ids]
         else:
-            kept = self._one_of_each_name(kept, updates)
+            kept = self._stop_duplicates(kept, updates)
         excess = len(kept) + len(migrating) - count
         if excess <= 0:
-            kept = sorted([*kept, *beside], key=by_name)
+            kept = sorted([*kept, *unpromoted], key=by_name)
             return kept, migrating
-        promoted = set() if beside else {alloc.name for alloc in canaries.present}
+        promoted = set() if unpromoted else {alloc.name for alloc in canaries.present}
         stood_in_for = {
             alloc.id for alloc in kept if alloc.name in promoted and alloc.id not in canaries.ids
         }
@@ -323,13 +329,11 @@ class GroupReconciler:
             self._stop(alloc, NOT_NEEDED)
         updates["stop"] += len(stopped)
         return (
-            sorted([*(a for a in kept if a.id not in stopped), *beside], key=by_name),
+            sorted([*(a for a in kept if a.id not in stopped), *unpromoted], key=by_name),
             [alloc for alloc in migrating if alloc.id not in stopped],
         )
 
-    def _one_of_each_name(
-        self, kept: list[Allocation], updates: dict[str, int]
-    ) -> list[Allocation]:
+    def _stop_duplicates(self, kept: list[Allocation], updates: dict[str, int]) -> list[Allocation]:
         """Stop allocations with duplicate names, which occur if a job changes after promotion but before the old one is stopped.
 
         Otherwise, a higher count would keep both. Batch allocations never run twice, and finished ones keep their
@@ -351,7 +355,7 @@ class GroupReconciler:
         self, job: Job, group: TaskGroup, kept: list[Allocation], waiting: set[str]
     ) -> tuple[list[Allocation], list[Allocation], list[Allocation]]:
         """Split allocations of other versions into unchanged, in-place updates, and replacements."""
-        same: list[Allocation] = []
+        unchanged: list[Allocation] = []
         in_place: list[Allocation] = []
         destructive: list[Allocation] = []
         verdicts: dict[tuple[int, int], bool] = {}
@@ -363,7 +367,7 @@ class GroupReconciler:
                 or alloc.client_status == "unknown"
                 or alloc.id in waiting
             ):
-                same.append(alloc)
+                unchanged.append(alloc)
                 continue
             key = (old.create_index, old.version)
             replace = verdicts.get(key)
@@ -372,10 +376,10 @@ class GroupReconciler:
             if replace or not self._can_stay(alloc, group):
                 destructive.append(alloc)
             elif client_terminal(alloc):
-                same.append(alloc)
+                unchanged.append(alloc)
             else:
                 in_place.append(alloc)
-        return same, in_place, destructive
+        return unchanged, in_place, destructive
 
     def _migrate(self, group: TaskGroup, migrating: list[Allocation], *, downgrade: bool) -> None:
         for alloc in migrating:
@@ -398,7 +402,7 @@ class GroupReconciler:
         )
 
     def _follow_up(self, job: Job, trigger: str, description: str, due_ns: int) -> Evaluation:
-        made = follow_up(
+        evaluation = follow_up(
             self._evaluation,
             trigger=trigger,
             description=description,
@@ -408,11 +412,11 @@ class GroupReconciler:
             now_ns=self._now_ns,
             entropy=self._entropy,
         )
-        self._result.follow_ups.append(made)
-        return made
+        self._result.follow_ups.append(evaluation)
+        return evaluation
 
 
-def _replace_given_up(job: Job, group: TaskGroup, sets: AllocSets) -> None:
+def _replace_exhausted(job: Job, group: TaskGroup, sets: AllocSets) -> None:
     """Replace failed allocations that are out of attempts when a new version would otherwise update them in place.
 
     They cannot be updated but would keep their slots, so the new deployment would wait for them forever.
@@ -430,7 +434,7 @@ def _replace_given_up(job: Job, group: TaskGroup, sets: AllocSets) -> None:
 
 
 def _newness(alloc: Allocation) -> tuple[bool, bool, int, int, str]:
-    """The order of allocations with one name; the last one stays."""
+    """The sort key for allocations with the same name. The last one is kept."""
     status = alloc.deployment_status
     return (
         alloc.client_status != "unknown",

@@ -26,7 +26,7 @@ def with_group(
     now_ns: int,
     entropy: Entropy,
 ) -> Deployment:
-    """Add a group to the deployment of a pass, or begin one with it. total: how many allocations it is to have."""
+    """Add a group to the pass's deployment, creating it if necessary. total: the group's desired allocation count."""
     if deployment is None:
         deployment = Deployment(
             id=entropy.uuid(),

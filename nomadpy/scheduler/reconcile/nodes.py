@@ -65,15 +65,16 @@ def reconcile_nodes(
     feasible: Callable[[Node, str], bool],
     next_try: Callable[[Allocation, TaskGroup], int | None],
 ) -> NodeWork:
-    """Return the work. targets: the ready nodes of the job; feasible: whether a node may run a group, room aside.
+    """Return the work to do on each node.
 
-    next_try: when a failed allocation is replaced: 0 now, None never, else the time in ns.
+    targets: the job's ready nodes. feasible: whether a node can run a group, ignoring capacity. next_try: when to
+    replace a failed allocation: 0 for now, None for never, or a time in nanoseconds.
     """
     allocs = list(allocs)
     work = NodeWork(stops=lost_while_stopping(allocs, snapshot))
     live: dict[tuple[str, str], list[Allocation]] = {}
     ended: dict[tuple[str, str], Allocation] = {}
-    for alloc in sorted(allocs, key=lambda one: (one.create_index, one.id)):
+    for alloc in sorted(allocs, key=lambda alloc: (alloc.create_index, alloc.id)):
         key = (alloc.node_id, alloc.task_group)
         if terminal(alloc):
             ended[key] = alloc
@@ -83,7 +84,7 @@ def reconcile_nodes(
         # Duplicates are left over from a failure; keep the newest.
         for extra in present[:-1]:
             _stop(work, extra, NOT_NEEDED)
-        _judge(work, job, snapshot.node(node_id), group, present[-1], feasible)
+        _reconcile_alloc(work, job, snapshot.node(node_id), group, present[-1], feasible)
     if job is None or job.stop:
         return work
     for node_id, node in targets.items():
@@ -116,7 +117,7 @@ def reconcile_nodes(
     return work
 
 
-def _judge(
+def _reconcile_alloc(
     work: NodeWork,
     job: Job | None,
     node: Node | None,
@@ -124,7 +125,7 @@ def _judge(
     alloc: Allocation,
     feasible: Callable[[Node, str], bool],
 ) -> None:
-    """Decide about one live allocation."""
+    """Decide what to do with one live allocation."""
     wanted = find_group(job, group) if job is not None and not job.stop else None
     if (
         node is None
@@ -146,7 +147,7 @@ def _judge(
     elif alloc.job is None or same_version(alloc.job, job):
         _add(work.ignored, group)
     elif node.scheduling_eligibility == "ineligible" or pressure_of(node):
-        # Nothing new may go there, so an update has to wait.
+        # The node accepts no new allocations, so the update has to wait.
         _add(work.ignored, group)
     elif needs_replacement(alloc.job, job, group):
         work.destructive.append(alloc)
@@ -177,7 +178,7 @@ def _is_migrating(alloc: Allocation) -> bool:
 
 
 def _done(alloc: Allocation, job: Job) -> bool:
-    """Whether a sysbatch job has done its work on the node, as far as this version is concerned."""
+    """Whether this version of a sysbatch job has finished on the node."""
     if job.type != "sysbatch" or not has_finished(alloc):
         return False
     if alloc.job is None or same_version(alloc.job, job):

@@ -19,7 +19,7 @@ from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 
-# A replacement due within this is made now, rather than by another evaluation.
+# A replacement that is due within this window is placed now instead of by another evaluation.
 _NEARLY_NOW_NS = 1_000_000_000
 # Failed allocations that are due within this of each other share one follow-up evaluation.
 _FOLLOW_UP_WINDOW_NS = 5_000_000_000
@@ -40,14 +40,14 @@ class Reschedule(NamedTuple):
 
 
 def policy_of(job: Job, group: TaskGroup) -> ReschedulePolicy | None:
-    """Return the policy that holds for a group's failed allocations; None replaces none."""
+    """Return a group's effective reschedule policy, or None if failed allocations are never replaced."""
     return _ON_NODES.get(job.type, group.reschedule_policy)
 
 
 def next_attempt(
     alloc: Allocation, policy: ReschedulePolicy | None, evaluation_id: str, now_ns: int
 ) -> int | None:
-    """Return when a failed allocation is replaced: 0 by this evaluation, None never, else from that time on."""
+    """Return when to replace a failed allocation: 0 for this evaluation, None for never, or the earliest time."""
     reschedule = next_reschedule(alloc, policy)
     if not reschedule.eligible:
         return None
@@ -59,15 +59,15 @@ def next_attempt(
 def delay(
     waiting: Iterable[tuple[Allocation, int]], follow_up: Callable[[int], Evaluation]
 ) -> list[AllocStop]:
-    """Return the marks that name the evaluation which will replace each failed allocation at its time.
+    """Return the updates that link each failed allocation to the evaluation that will replace it.
 
-    follow_up: makes an evaluation that is due at a time; allocations that are due together share one.
+    follow_up: creates an evaluation for a given time. Allocations that are due together share one.
     """
     marks: list[AllocStop] = []
     window_end, current = -1, ""
-    for alloc, when in sorted(waiting, key=lambda pair: (pair[1], pair[0].id)):
-        if when > window_end:
-            window_end, current = when + _FOLLOW_UP_WINDOW_NS, follow_up(when).id
+    for alloc, when_ns in sorted(waiting, key=lambda pair: (pair[1], pair[0].id)):
+        if when_ns > window_end:
+            window_end, current = when_ns + _FOLLOW_UP_WINDOW_NS, follow_up(when_ns).id
         marks.append(
             AllocStop(
                 alloc_id=alloc.id,
@@ -80,31 +80,31 @@ def delay(
 
 
 def next_reschedule(alloc: Allocation, policy: ReschedulePolicy | None) -> Reschedule:
-    """Return whether a failed allocation may be replaced, and from what time on."""
+    """Return whether and when a failed allocation can be replaced."""
     if policy is None or (not policy.unlimited and policy.attempts <= 0):
         return Reschedule(False, 0)
     failed_at = fail_time(alloc)
-    when = failed_at + _delay(policy, _events(alloc), failed_at)
+    when_ns = failed_at + _delay(policy, _events(alloc), failed_at)
     if policy.unlimited:
-        return Reschedule(True, when)
+        return Reschedule(True, when_ns)
     recent = [
         event for event in _events(alloc) if event.reschedule_time > failed_at - policy.interval
     ]
-    return Reschedule(len(recent) < policy.attempts, when)
+    return Reschedule(len(recent) < policy.attempts, when_ns)
 
 
 def fail_time(alloc: Allocation) -> int:
-    """Return when the last task of the allocation ended, in ns; the last change of the allocation if none says so."""
-    ends = [_finished_ns(state) for state in (alloc.task_states or {}).values()]
-    return max(ends, default=0) or alloc.modify_time
+    """Return when the allocation's last task finished, in nanoseconds, falling back to its modify time."""
+    finish_times = [_finished_ns(state) for state in (alloc.task_states or {}).values()]
+    return max(finish_times, default=0) or alloc.modify_time
 
 
 def extended_tracker(
     alloc: Allocation, policy: ReschedulePolicy | None, now_ns: int
 ) -> RescheduleTracker:
-    """Return the tracker of the allocation that replaces `alloc` now.
+    """Return the tracker for the allocation that replaces `alloc` now.
 
-    A limited policy keeps the events of its interval, for they are what it counts.
+    A limited policy keeps the events within its interval, because it counts them.
     """
     events = _events(alloc)
     if policy is not None and not policy.unlimited:
@@ -116,7 +116,7 @@ def extended_tracker(
 
 
 def penalty_nodes(alloc: Allocation) -> frozenset[str]:
-    """Return the nodes where this allocation and its forerunners failed."""
+    """Return the nodes where this allocation and its predecessors failed."""
     nodes = {event.prev_node_id for event in _events(alloc)}
     if alloc.client_status == "failed":
         nodes.add(alloc.node_id)
@@ -124,7 +124,7 @@ def penalty_nodes(alloc: Allocation) -> frozenset[str]:
 
 
 def _finished_ns(state: TaskState) -> int:
-    """A client's word; a malformed one counts as none."""
+    """Parse the finish time that the client reported. A malformed value is treated as missing."""
     try:
         return gotime.to_ns(state.finished_at or "")
     except ValueError:

@@ -21,19 +21,19 @@ def places_to_fill(
     *,
     downgrade: bool,
 ) -> list[Placement]:
-    """Return the places to fill: replacements first, then new ones with the lowest free indexes."""
-    room = group.count - len(kept) - len(migrating)
+    """Return the slots to fill: replacements first, then new ones with the lowest free indexes."""
+    open_slots = group.count - len(kept) - len(migrating)
     used = {alloc_index(alloc) for alloc in [*kept, *migrating]}
-    places: list[Placement] = []
+    placements: list[Placement] = []
     for alloc, rescheduled in _to_replace(sets, group, kept):
-        if len(places) >= room:
+        if len(placements) >= open_slots:
             break
         index = alloc_index(alloc)
         if index in used or not 0 <= index < group.count or (downgrade and is_canary(alloc)):
-            # What replaces a canary is a canary.
+            # A canary's replacement is also a canary.
             continue
         used.add(index)
-        places.append(
+        placements.append(
             Placement(
                 name=alloc.name,
                 group=group,
@@ -43,11 +43,11 @@ def places_to_fill(
             )
         )
     index = 0
-    while len(places) < room:
+    while len(placements) < open_slots:
         if index not in used:
-            places.append(Placement(name=f"{job.id}.{group.name}[{index}]", group=group))
+            placements.append(Placement(name=f"{job.id}.{group.name}[{index}]", group=group))
         index += 1
-    return places
+    return placements
 
 
 def _to_replace(
@@ -55,7 +55,9 @@ def _to_replace(
 ) -> list[tuple[Allocation, bool]]:
     replaced = [(alloc, True) for alloc in sets.failed_now]
     replaced += [(alloc, False) for alloc in sets.lost]
-    replaced += [(one, False) for one in sets.disconnecting if replaced_while_unknown(one, group)]
+    replaced += [
+        (alloc, False) for alloc in sets.disconnecting if replaced_while_unknown(alloc, group)
+    ]
     present = {alloc.id for alloc in kept}
     replaced += [(alloc, False) for alloc in sets.unknown if alloc.next_allocation not in present]
     return replaced
@@ -68,9 +70,9 @@ def after_taken(
 
     They existed before, so they are restored even while a deployment is halted or waiting for canaries.
     """
-    taken = {
+    displaced = {
         alloc.name: alloc
-        for alloc in sorted(allocs, key=lambda one: (one.create_index, one.id))
+        for alloc in sorted(allocs, key=lambda alloc: (alloc.create_index, alloc.id))
         if server_terminal(alloc)
         and not alloc.next_allocation
         and not is_canary(alloc)
@@ -83,8 +85,8 @@ def after_taken(
         )
     }
     return [
-        msgspec.structs.replace(place, previous=taken[place.name], downgrade=downgrade)
-        if place.previous is None and place.name in taken
+        msgspec.structs.replace(place, previous=displaced[place.name], downgrade=downgrade)
+        if place.previous is None and place.name in displaced
         else place
         for place in places
     ]

@@ -62,7 +62,7 @@ class Rollout:
             self._settle(latest)
 
     def _settle(self, latest: Deployment) -> None:
-        """Cancel what is not of this version; remember the one that is."""
+        """Remember the deployment if it is for this version, and cancel it otherwise."""
         job, active = self._job, latest.status in DEPLOYMENT_ACTIVE
         if job is None or job.stop:
             text = DEPLOYMENT_STOPPED
@@ -81,7 +81,7 @@ class Rollout:
             )
 
     def part_of(self, group: str) -> str:
-        """The id of the deployment that what is placed now belongs to, or ""."""
+        """Return the deployment ID for the group's new placements, or ""."""
         return active_for(self.deployment, group)
 
     def plan(
@@ -121,14 +121,14 @@ class Rollout:
             placing=placing,
         )
         state = self._state(group.name)
-        mine = [
+        deployed = [
             alloc
             for alloc in self._live
             if alloc.task_group == group.name
             and self.deployment is not None
             and alloc.deployment_id == self.deployment.id
         ]
-        unsure = [alloc for alloc in mine if not _healthy(alloc)]
+        unsure = [alloc for alloc in deployed if not _healthy(alloc)]
         if placing or failed or in_place or destructive or unsure:
             self._complete = False
         if self.deployment is None:
@@ -136,13 +136,13 @@ class Rollout:
         if self.deployment.status in ("paused", "failed"):
             return [], False
         broken = [alloc for alloc in failed if alloc.deployment_id == self.deployment.id]
-        if broken or any(_unhealthy(alloc) for alloc in mine):
+        if broken or any(_unhealthy(alloc) for alloc in deployed):
             return [], False
         if state is not None and state.desired_canaries and not state.promoted:
             self._complete = False
             placed = frozenset(state.placed_canaries or ())
-            there = sum(alloc.id in placed for alloc in self._live)
-            return destructive[: max(0, state.desired_canaries - there - placing)], True
+            live_canaries = sum(alloc.id in placed for alloc in self._live)
+            return destructive[: max(0, state.desired_canaries - live_canaries - placing)], True
         return destructive[: max(0, update.max_parallel - len(unsure))], False
 
     def conclude(self, *, failed: bool) -> None:
@@ -160,15 +160,15 @@ class Rollout:
             )
 
     def started(self, groups: Iterable[str]) -> None:
-        """The clock of a new deployment starts for the groups of which something was placed."""
+        """Start a new deployment's progress deadline for the groups that got a placement."""
         if self.deployment is None or not self.is_new:
             return
-        begun = set(groups)
+        started_groups = set(groups)
         states = {
             name: msgspec.structs.replace(
                 state, require_progress_by=gotime.from_ns(self._now_ns + state.progress_deadline)
             )
-            if name in begun and state.progress_deadline
+            if name in started_groups and state.progress_deadline
             else state
             for name, state in (self.deployment.task_groups or {}).items()
         }
@@ -188,7 +188,7 @@ class Rollout:
         updating: bool,
         placing: int,
     ) -> None:
-        """Begin a deployment, or add the group to the one of this pass, when this version is new to the group."""
+        """If this version is new to the group, start a deployment or add the group to this pass's deployment."""
         if self.deployment is not None and not self.is_new:
             return
         known = any(

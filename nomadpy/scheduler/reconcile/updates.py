@@ -28,7 +28,7 @@ def same_version(job: Job | None, other: Job) -> bool:
 
 
 def needs_replacement(old: Job, new: Job, group_name: str) -> bool:
-    """Whether an allocation of `group_name` placed with `old` must be replaced to run as `new` says."""
+    """Whether updating an allocation of `group_name` from `old` to `new` requires replacing it."""
     before, after = find_group(old, group_name), find_group(new, group_name)
     if before is None or after is None:
         return True

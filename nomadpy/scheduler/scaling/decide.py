@@ -96,8 +96,8 @@ def wake(
     if count or not use.waiting or not first:
         return None
     noun = "connection is waiting" if use.waiting == 1 else "connections are waiting"
-    why = f"{use.waiting} {noun} for an allocation"
-    return Verdict(count=first, wanted=first, why=why), _remember(seen, policy, now_ns, first)
+    reason = f"{use.waiting} {noun} for an allocation"
+    return Verdict(count=first, wanted=first, why=reason), _remember(seen, policy, now_ns, first)
 
 
 def decide(
@@ -117,22 +117,22 @@ def decide(
     """
     allowed = bounds.within(count)
     if allowed != count:
-        why = f"the policy allows {bounds.min} to {bounds.max}"
-        return Verdict(count=allowed, wanted=allowed, why=why), seen
+        reason = f"the policy allows {bounds.min} to {bounds.max}"
+        return Verdict(count=allowed, wanted=allowed, why=reason), seen
     followed = _highest(results, count)
-    wanted, why = bounds.within(followed.count), followed.why
+    wanted, reason = bounds.within(followed.count), followed.why
     if wanted != followed.count:
         bound = "maximum" if followed.count > wanted else "minimum"
-        why += f"; {wanted} is the {bound}"
+        reason += f"; {wanted} is the {bound}"
     if count and not wanted and (use.connections or use.waiting):
-        wanted, why = 1, "connections are open"
+        wanted, reason = 1, "connections are open"
     failed = [result for result in results if result.error]
     unsure = any(r.check.on_error != "ignore" for r in failed) or not _measured(results)
     if unsure:
         # A check that has no value might have wanted a higher count.
         wanted = max(wanted, count)
     seen = _remember(seen, policy, now_ns, wanted)
-    steady = Verdict(count=count, wanted=wanted, why=why, deciding=followed.check)
+    steady = Verdict(count=count, wanted=wanted, why=reason, deciding=followed.check)
     if stops := next((r for r in failed if r.check.on_error == "fail"), None):
         return _held(steady, f'check "{stops.check.name}" failed, and its on_error is "fail"'), seen
     if wanted == count:
@@ -151,17 +151,17 @@ def decide(
 def _scale_in(policy: Policy, steady: Verdict, seen: Seen, now_ns: int) -> Verdict:
     window_ns = _window(policy)
     full_ns = seen.since_ns + window_ns
-    # Evaluations are not on time to the nanosecond.
+    # Allow for jitter in evaluation times.
     if now_ns < full_ns - policy.interval_ns // 2:
         return _held(steady, _STAYS_LOW, full_ns)
     highest = max(count for _, count in seen.wanted)
     if highest >= steady.count:
         latest_ns = max(at_ns for at_ns, count in seen.wanted if count >= steady.count)
         return _held(steady, _STAYS_LOW, latest_ns + window_ns)
-    why = steady.why
+    reason = steady.why
     if highest > steady.wanted:
-        why += f"; the desired count peaked at {highest} during the cooldown"
-    return msgspec.structs.replace(steady, count=highest, why=why)
+        reason += f"; the desired count peaked at {highest} during the cooldown"
+    return msgspec.structs.replace(steady, count=highest, why=reason)
 
 
 def _held(verdict: Verdict, why: str, until_ns: int = 0) -> Verdict:
@@ -184,7 +184,7 @@ def _measured(results: Sequence[Result]) -> bool:
 
 
 def _highest(results: Sequence[Result], count: int) -> _Advised:
-    """The advice to follow."""
+    """Return the recommendation with the highest count."""
     groups: dict[str, list[_Advised]] = {}
     for number, result in enumerate(results):
         if result.error or result.found is None:
@@ -196,11 +196,11 @@ def _highest(results: Sequence[Result], count: int) -> _Advised:
     best = _Advised(-1, "no check has reported a value", "")
     for rows in groups.values():
         # Checks in a group are alternatives. If none has a recommendation, the group recommends the current count.
-        one = max(rows, key=lambda row: row.count)
-        if one.count < 0:
-            one = _Advised(count, one.why, one.check)
-        if one.count > best.count:
-            best = one
+        highest = max(rows, key=lambda row: row.count)
+        if highest.count < 0:
+            highest = _Advised(count, highest.why, highest.check)
+        if highest.count > best.count:
+            best = highest
     return best if best.count >= 0 else _Advised(count, best.why, "")
 
 

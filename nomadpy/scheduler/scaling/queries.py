@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.scheduler.scaling.strategies import Measurement
 
 PROMETHEUS = "prometheus"
-"""Its queries are in a language of their own."""
+"""Its queries use PromQL instead."""
 PER_REQUEST = ("latency", "error-percent")
 """Ingress metrics that are means over requests, and so have no total."""
 
@@ -51,7 +51,7 @@ class Query(msgspec.Struct, frozen=True):
 
 
 def read_query(driver: str, text: str) -> Query:
-    """Return the query. Raises ValueError that says what there is."""
+    """Parse a query. Raises ValueError listing the valid forms."""
     if driver == PROMETHEUS:
         return Query("", text)
     kind = KINDS[driver]
@@ -71,14 +71,14 @@ def read_query(driver: str, text: str) -> Query:
 
 
 def per_allocation(query: Query, total: float, running: int) -> Measurement:
-    """A total as the query asks for it."""
+    """Convert a total to the average or sum that the query requests."""
     if query.operation == "sum":
         return Measurement(points=(total,))
     return Measurement(points=(total / max(1, running),), of=running or None)
 
 
 def over_allocations(query: Query, values: Sequence[float], running: int) -> Measurement:
-    """Values of some or all allocations of `running` that run."""
+    """Aggregate the values from some or all of the `running` allocations."""
     if not values:
         return Measurement(points=())
     average = math.fsum(values) / len(values)

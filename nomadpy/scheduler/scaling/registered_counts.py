@@ -48,9 +48,10 @@ def settle(
     events: dict[str, list[ScalingEvent]],
     remember: bool,
 ) -> Counted:
-    """Return the job as it is to be registered over `present`.
+    """Return the job to register in place of `present`.
 
-    events: of the present job, the newest first. remember: whether the log may hold `file_count` (fsm/formats.py).
+    events: the current job's scaling events, newest first. remember: whether the log format supports `file_count`
+    (fsm/formats.py).
     """
     before = {group.name: group for group in (present.task_groups if present else None) or []}
     groups: list[TaskGroup] = []
@@ -91,7 +92,7 @@ def scaled_to(group: TaskGroup, count: int, *, remember: bool) -> TaskGroup:
 
 
 def _count(group: TaskGroup, old: TaskGroup, wishes: Wishes, *, stopped: bool) -> tuple[int, str]:
-    """The count, and why it is not the present one where it is not."""
+    """Return the count, and the reason if it differs from the current one."""
     policy = group.scaling
     if wishes.preserve is None:
         if stopped:
@@ -121,14 +122,14 @@ def _count(group: TaskGroup, old: TaskGroup, wishes: Wishes, *, stopped: bool) -
 
 def _changed(group: TaskGroup, old: TaskGroup) -> bool:
     """Return whether the file's count has changed. A count that defaults to the policy's minimum is not explicit."""
-    was = _file_count(old)
+    previous = _file_count(old)
     follows = (
         group.scaling is not None
         and old.scaling is not None
         and group.count == group.scaling.min
-        and was == old.scaling.min
+        and previous == old.scaling.min
     )
-    return group.count != was and not follows
+    return group.count != previous and not follows
 
 
 def _file_count(group: TaskGroup) -> int:

@@ -52,7 +52,7 @@ class Sizing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_sizings(job: Job) -> tuple[dict[Target, Sizing], list[str]]:
-    """Return the usable policies of a job's tasks, and a sentence for each error of the others."""
+    """Return the valid policies of a job's tasks, and the error messages for the rest."""
     usable, notes = {}, []
     for target, policy in sizing_policies(job).items():
         problems: list[str] = []
@@ -74,10 +74,10 @@ def _read(job: Job, target: Target, policy: ScalingPolicy, problems: list[str]) 
         problems.append("periodic and parameterized jobs are not measured")
     if not current:
         problems.append("the task reserves whole cores")
-    least = max(policy.min, LEAST[resource])
-    most = min(limit for limit in (policy.max, _memory_max(job, target), MOST) if limit > 0)
-    if most < least:
-        problems.append(f"the minimum ({least}) is greater than the maximum ({most})")
+    minimum = max(policy.min, LEAST[resource])
+    maximum = min(limit for limit in (policy.max, _memory_max(job, target), MOST) if limit > 0)
+    if maximum < minimum:
+        problems.append(f"the minimum ({minimum}) is greater than the maximum ({maximum})")
     problems += unknown_settings(block, ("check", "cooldown", "evaluation_interval", "target"), "")
     checks = list(labelled(block.get("check")))
     if len(checks) > MAX_CHECKS:
@@ -86,8 +86,8 @@ def _read(job: Job, target: Target, policy: ScalingPolicy, problems: list[str]) 
     return Sizing(
         policy_id=policy.id,
         current=current,
-        least=least,
-        most=most,
+        least=minimum,
+        most=maximum,
         percents=percents or (_DEFAULT_PERCENT[resource],),
         cooldown_ns=read_duration(block, "cooldown", _DAY_NS, problems),
     )
@@ -106,11 +106,14 @@ def _percent(name: str, check: dict[str, Any], problems: list[str]) -> float | N
             return 100.0
         case [("app-sizing-percentile", settings)]:
             problems += unknown_settings(settings, ("percentile",), f'check "{name}"')
-            given = str(settings.get("percentile", 99))
-            if given.replace(".", "", 1).isdecimal() and 0 < float(given) <= 100:
-                return float(given)
+            percentile_text = str(settings.get("percentile", 99))
+            if (
+                percentile_text.replace(".", "", 1).isdecimal()
+                and 0 < float(percentile_text) <= 100
+            ):
+                return float(percentile_text)
             problems.append(
-                f'check "{name}": percentile must be greater than 0 and at most 100, not {given[:40]!r}'
+                f'check "{name}": percentile must be greater than 0 and at most 100, not {percentile_text[:40]!r}'
             )
         case _:
             problems.append(
@@ -178,5 +181,5 @@ def _recommendation(sizing: Sizing, usage: Usage, value: int, *, after_oom: bool
         resource=resource,
         value=value,
         meta=meta,
-        stats={name: round(one, 2) for name, one in stats.items()},
+        stats={name: round(stat, 2) for name, stat in stats.items()},
     )

@@ -15,7 +15,7 @@ import msgspec
 
 _MOST = 1e9
 _ROUNDING = 1e-9
-"""A count times a factor such as 0.1 may lie this much above a whole number."""
+"""The floating-point tolerance when rounding up a count times a factor such as 0.1."""
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,22 +51,22 @@ class Strategy(msgspec.Struct, frozen=True, kw_only=True, tag=True):
         return True
 
     def text(self) -> str:
-        """What it aims at, in a few words."""
+        """Briefly describe the strategy's goal."""
         raise NotImplementedError
 
     def advise(self, found: Measurement, count: int) -> Advice:
-        """Return what the measurement asks for while the group has this count."""
+        """Return the recommendation for a measurement, given the group's current count."""
         if not found.points:
             return Advice(None, "there is nothing to measure yet")
         advice = self.wanted(found, count)
         if advice.count is None:
             return advice
-        most = count + self.max_up if self.max_up else advice.count
-        least = count - self.max_down if self.max_down else 0
-        return Advice(max(0, least, min(advice.count, most)), advice.why)
+        maximum = count + self.max_up if self.max_up else advice.count
+        minimum = count - self.max_down if self.max_down else 0
+        return Advice(max(0, minimum, min(advice.count, maximum)), advice.why)
 
     def wanted(self, found: Measurement, count: int) -> Advice:
-        """The same before the limits of one step; there is at least one point."""
+        """Like `advise`, but without the step limits. The measurement has at least one point."""
         raise NotImplementedError
 
 
@@ -87,16 +87,21 @@ class TargetValue(Strategy, frozen=True, kw_only=True, tag="target-value"):
         """See Strategy."""
         value = found.points[-1]
         factor = value / self.target if self.target else value
-        why = f"measured {_number(value)} against a target of {self.target:g}"
+        reason = f"measured {_number(value)} against a target of {self.target:g}"
         if count == 0:
-            return Advice(_up(factor), why)
+            return Advice(_up(factor), reason)
         if abs(factor - 1) <= self.threshold:
-            return Advice(None, why)
+            return Advice(None, reason)
         measured = count if found.of is None else min(found.of, count)
         unmeasured = count - measured
         # Unmeasured allocations count as idle when scaling out, and as loaded when scaling in.
-        more, less = _up(measured * factor), _up(measured * factor) + unmeasured
-        return Advice(more if more > count else min(less, count), why)
+        scale_out_count, scale_in_count = (
+            _up(measured * factor),
+            _up(measured * factor) + unmeasured,
+        )
+        return Advice(
+            scale_out_count if scale_out_count > count else min(scale_in_count, count), reason
+        )
 
 
 class Threshold(Strategy, frozen=True, kw_only=True, tag="threshold"):
@@ -119,16 +124,16 @@ class Threshold(Strategy, frozen=True, kw_only=True, tag="threshold"):
     def wanted(self, found: Measurement, count: int) -> Advice:
         """See Strategy."""
         value = found.points[-1]
-        inside = sum(self.lower <= point < self.upper for point in found.points)
-        between = f"{self.lower:g} and {self.upper:g}"
-        if inside < min(self.needed, len(found.points)):
-            return Advice(None, f"measured {_number(value)}, which is not between {between}")
-        why = f"measured {_number(value)}, which is between {between}"
+        points_in_range = sum(self.lower <= point < self.upper for point in found.points)
+        bounds = f"{self.lower:g} and {self.upper:g}"
+        if points_in_range < min(self.needed, len(found.points)):
+            return Advice(None, f"measured {_number(value)}, which is not between {bounds}")
+        reason = f"measured {_number(value)}, which is between {bounds}"
         if self.delta is not None:
-            return Advice(count + self.delta, why)
+            return Advice(count + self.delta, reason)
         if self.percentage is not None:
-            return Advice(_up(count * (1 + self.percentage / 100)), why)
-        return Advice(self.value, why)
+            return Advice(_up(count * (1 + self.percentage / 100)), reason)
+        return Advice(self.value, reason)
 
 
 class FixedValue(Strategy, frozen=True, kw_only=True, tag="fixed-value"):
@@ -171,7 +176,7 @@ def _number(value: float) -> str:
     return f"{value:.4g}" if abs(value) < 10_000 else f"{value:.0f}"
 
 
-# -- reading them --------------------------------------------------------------------------------------------
+# -- parsing -------------------------------------------------------------------------------------------------
 
 
 class _Body:
@@ -186,23 +191,23 @@ class _Body:
         if value is None or value == "":
             return None
         try:
-            found = float(value) if isinstance(value, str | int | float) else math.nan
+            parsed = float(value) if isinstance(value, str | int | float) else math.nan
         except (ValueError, OverflowError):
-            found = math.nan
-        if isinstance(value, bool) or not math.isfinite(found):
+            parsed = math.nan
+        if isinstance(value, bool) or not math.isfinite(parsed):
             self.problems.append(f"{name} must be a number, not {str(value)[:80]!r}")
             return None
-        return found
+        return parsed
 
     def whole(self, name: str, low: int | None = None) -> int | None:
-        found = self.number(name)
-        if found is None:
+        value = self.number(name)
+        if value is None:
             return None
-        if found != int(found) or abs(found) > 1e9 or (low is not None and found < low):
-            least = "" if low is None else f" of at least {low}"
-            self.problems.append(f"{name} must be a whole number{least}, not {found:g}")
+        if value != int(value) or abs(value) > 1e9 or (low is not None and value < low):
+            minimum_text = "" if low is None else f" of at least {low}"
+            self.problems.append(f"{name} must be a whole number{minimum_text}, not {value:g}")
             return None
-        return int(found)
+        return int(value)
 
     def steps(self) -> dict[str, int]:
         return {
@@ -230,7 +235,7 @@ def _threshold(body: _Body) -> Strategy | None:
     value, needed = body.whole("value", 0), body.whole("within_bounds_trigger", 0)
     if lower is None and upper is None:
         body.problems.append("requires lower_bound or upper_bound")
-    if sum(one is not None for one in (delta, percentage, value)) != 1:
+    if sum(setting is not None for setting in (delta, percentage, value)) != 1:
         body.problems.append("requires exactly one of delta, percentage, or value")
     return Threshold(
         lower=-math.inf if lower is None else lower,
@@ -278,7 +283,7 @@ SETTINGS: dict[str, tuple[str, ...]] = {
     "fixed-value": ("value",),
     "pass-through": _STEPS,
 }
-"""What each strategy knows. Job files may have more, such as `driver`."""
+"""Each strategy's settings. Job files can have others, such as `driver`."""
 
 
 def read_strategy(name: str, values: Mapping[str, Any]) -> tuple[Strategy | None, list[str]]:

@@ -20,7 +20,7 @@ _GROWTH = 1.05
 
 
 def with_samples(usage: Usage, samples: Sequence[float], elapsed_s: float) -> Usage:
-    """Add at least one sample, in MHz or MiB. elapsed_s: observed since the last ones, less than a day."""
+    """Add one or more samples, in MHz or MiB. elapsed_s: the observed time since the last samples, under a day."""
     observed_s = usage.observed_s + elapsed_s
     weights = {b: w for b, w in enumerate(usage.weights, usage.lowest) if w}
     peaks = usage.peaks or (0.0,)
@@ -45,7 +45,7 @@ def peak(usage: Usage) -> float:
 
 
 def percentile(usage: Usage, percent: float) -> float:
-    """The value that this share of the weight does not exceed; at most one bucket too high."""
+    """The weighted percentile; at most one bucket too high."""
     needed = sum(usage.weights) * percent / 100
     for bucket, below in enumerate(itertools.accumulate(usage.weights), usage.lowest):
         if percent < 100 and below >= needed:

@@ -41,7 +41,7 @@ _CLIENT_FAULTS = (
 def run_fencing_seed(
     seed: int, *, servers: int = 3, clients: int | None = None, trouble_s: float | None = None
 ) -> Verdict:
-    """Run one seed to its verdict."""
+    """Run one seed and return its result."""
 
     async def main() -> Verdict:
         return await _FencedScenario(seed, servers, clients or 3).run(trouble_s or 150.0)
@@ -70,7 +70,7 @@ class _FencedScenario(_Scenario):
         return job
 
     async def _operate(self) -> None:
-        """Nobody confirms that a host is off."""
+        """Do nothing: no operator confirms that a host is off."""
 
 
 class _LongFaults(AgentFaults):

@@ -76,7 +76,7 @@ def _task(name: str) -> dict[str, Any]:
 def run_csi_seed(
     seed: int, *, servers: int = 3, clients: int | None = None, trouble_s: float | None = None
 ) -> Verdict:
-    """Run one seed to its verdict."""
+    """Run one seed and return its result."""
     return virtual.run(lambda: _Scenario(seed, servers, clients or 3).run(trouble_s or 60.0))
 
 
@@ -110,7 +110,7 @@ class _Scenario:
             await self._set_up()
             cluster.tasks.start(self._observe(), name="csi-invariants")
             cluster.tasks.start(self._operate(), name="csi-operator")
-            await self._trouble(trouble_s)
+            await self._inject_faults(trouble_s)
             await self._settle()
         except (ViolationError, AssertionError) as error:
             verdict.violation = str(error) or type(error).__name__
@@ -126,14 +126,14 @@ class _Scenario:
     async def _set_up(self) -> None:
         await self._cluster.start()
         for plugin in (BLOCK, SHARED):
-            await self._insist(jobs.REGISTER, calls.JobWrite(job=plugin_job(plugin)))
+            await self._call_with_retries(jobs.REGISTER, calls.JobWrite(job=plugin_job(plugin)))
         for name, plugin in self._databases.items():
             volume = CSIVolume(id=name, plugin_id=plugin, requested_capabilities=[self._capability])
-            await self._insist(csi.CREATE, calls.CSIVolumeWrite(payload=[volume]))
-            await self._insist(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
+            await self._call_with_retries(csi.CREATE, calls.CSIVolumeWrite(payload=[volume]))
+            await self._call_with_retries(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
         await until(self._on_leader(self._not_running), SETTLE_S, "the databases to start")
 
-    async def _trouble(self, trouble_s: float) -> None:
+    async def _inject_faults(self, trouble_s: float) -> None:
         self._storage.reliable = False
         stop = asyncio.Event()
         async with asyncio.TaskGroup() as group:
@@ -153,13 +153,13 @@ class _Scenario:
             assert loop.time() < healed_s + FORM_S, f"drains did not end: {reason}"
             await asyncio.sleep(0.25)
         for plugin in (BLOCK, SHARED):
-            await self._insist(jobs.REGISTER, calls.JobWrite(job=plugin_job(plugin)))
+            await self._call_with_retries(jobs.REGISTER, calls.JobWrite(job=plugin_job(plugin)))
         for name in DATABASES:
-            await self._insist(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
+            await self._call_with_retries(jobs.REGISTER, calls.JobWrite(job=self._next_job(name)))
         await until(self._on_leader(self._not_running), SETTLE_S, "the databases to run")
         self._verdict.settled_s = loop.time() - healed_s
         for name in DATABASES:
-            await self._insist(jobs.DEREGISTER, calls.JobDeregister(job_id=name))
+            await self._call_with_retries(jobs.DEREGISTER, calls.JobDeregister(job_id=name))
         await until(self._on_leader(self._not_released), SETTLE_S, "the volumes to be released")
 
     # -- users ------------------------------------------------------------------------------------------
@@ -213,7 +213,7 @@ class _Scenario:
             return True
         return False
 
-    async def _insist(self, method: Method[Q, R], request: Q) -> None:
+    async def _call_with_retries(self, method: Method[Q, R], request: Q) -> None:
         for _ in range(round(FORM_S)):
             if await self._ask(method, request):
                 return
@@ -240,12 +240,12 @@ class _Scenario:
         leader = self._cluster.leader()
         return leader.process.store.snapshot() if leader and leader.process else None
 
-    def _on_leader(self, look: Callable[[Snapshot], str]) -> Callable[[], str]:
+    def _on_leader(self, check: Callable[[Snapshot], str]) -> Callable[[], str]:
         def on_leader() -> str:
             if self._storage.violations:
                 raise ViolationError(self._storage.violations[0])
             snapshot = self._state()
-            return "no leader" if snapshot is None else look(snapshot)
+            return "no leader" if snapshot is None else check(snapshot)
 
         return on_leader
 

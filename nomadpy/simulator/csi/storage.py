@@ -1,7 +1,7 @@
 """A simulated storage provider and its CSI plugins.
 
-The provider is deliberately permissive: it attaches a volume to any number of hosts, so that only the cluster prevents two
-writers. It records what a real provider would suffer in `violations`.
+The provider is deliberately permissive: it attaches a volume to any number of hosts, so that only the cluster prevents
+two writers. It records unsafe operations in `violations`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Storage:
         """CreateVolume."""
         volume = f"ext-{request['name']}"
         self.attached.setdefault(volume, set())
-        modes = {one["access_mode"]["mode"] for one in request["volume_capabilities"]}
+        modes = {capability["access_mode"]["mode"] for capability in request["volume_capabilities"]}
         if modes == {"SINGLE_NODE_WRITER"}:
             self.exclusive.add(volume)
         return {
@@ -218,7 +218,7 @@ class CSIClient(RealClient):
 
     def writers(self) -> list[tuple[str, str]]:
         """Return the volume and allocation of every running task whose writes reach the storage."""
-        found = []
+        writers = []
         for task in self.tasks():
             for mount in task.volumes:
                 volume = self.plugins.mounts.get(mount.path)
@@ -227,8 +227,8 @@ class CSIClient(RealClient):
                 elif not mount.read_only and (
                     f"/{SHARED}-" in mount.path or self.name in self._storage.attached[volume]
                 ):
-                    found.append((volume, task.alloc_id))
-        return found
+                    writers.append((volume, task.alloc_id))
+        return writers
 
     def start(self) -> None:
         """See RealClient."""

@@ -44,28 +44,28 @@ class AgentFaults(Faults):
             assert isinstance(client, RealClient)
             if client.alive:
                 self.done.append(kind)
-                await self._harm(client, kind)
+                await self._inject_agent_fault(client, kind)
 
     async def heal(self) -> None:
-        """Everything runs, every link works, and no task fails any more."""
+        """Restore every host and link, and stop injecting task failures."""
         for client in self._cluster.clients:
             assert isinstance(client, RealClient)
             client.calm_down()
         await super().heal()
 
-    async def _harm(self, client: RealClient, kind: str) -> None:
+    async def _inject_agent_fault(self, client: RealClient, kind: str) -> None:
         entropy, network = self._entropy, self._cluster.network
         if kind in ("kill-agent", "power-agent"):
             await self._crash_client(client, power=kind == "power-agent")
         elif kind == LONG_CUT:
-            # Longer than a heartbeat and its grace, and than some groups wait for their node.
+            # Longer than the heartbeat TTL plus grace period, and than some groups' disconnect timeouts.
             network.partition([client.name], [h for h in self._hosts() if h != client.name])
             await asyncio.sleep(entropy.uniform(8.0, 30.0))
             network.heal()
         elif kind == TWICE:
             await client.crash(power=False)
             client.start()
-            # In the middle of taking up what ran.
+            # Crash in the middle of task recovery.
             await asyncio.sleep(entropy.uniform(0.0, 0.5))
             if client.alive:
                 await client.crash(power=False)

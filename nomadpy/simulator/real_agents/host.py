@@ -53,7 +53,7 @@ class NoLogs:
 
 
 class RealClient(SimClient):
-    """Runs `nomadpy.agent.agent.Agent`. Its tasks outlive the agent's process, but not the host's power."""
+    """Runs `nomadpy.agent.agent.Agent`. Its tasks survive an agent crash, but not a power loss."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
         super().__init__(cluster, number)
@@ -64,30 +64,30 @@ class RealClient(SimClient):
         self.driver = ScriptedDriver("mock_driver", self._script)
         self.storage: ProcessStorage | None = None
         self.csi_host: PluginHost | None = None
-        # Allocations of which a record was lost, or a task by a power cut.
+        # Allocations that lost a stored record, or lost a task to a power failure.
         self.lost: set[str] = set()
         self._process: Agent | None = None
         self._watchdogs: SimWatchdogs | None = None
         self._node_id = ""
-        self._chance = SeededEntropy(f"{cluster.seed}-{self.name}-tasks")
+        self._task_entropy = SeededEntropy(f"{cluster.seed}-{self.name}-tasks")
 
     @property
     def alive(self) -> bool:
-        """Whether the agent's process runs."""
+        """Whether the agent is running."""
         return self._process is not None
 
     @property
     def node_id(self) -> str:
-        """What the agent calls its node; "" before its first start has come so far."""
+        """The node ID, or "" until the agent's first start has generated it."""
         return (self._process.node_id if self._process is not None else "") or self._node_id
 
     @property
     def running(self) -> list[str]:
-        """Ids of the allocations whose tasks run on this host, agent or no agent."""
-        return list(dict.fromkeys(one.config.alloc_id for one in self.driver.running()))
+        """Return the IDs of the allocations with running tasks on this host, even if the agent is down."""
+        return list(dict.fromkeys(process.config.alloc_id for process in self.driver.running()))
 
     def start(self) -> None:
-        """Start the next agent process on what the host has, if none runs."""
+        """Start an agent process with the host's existing data, unless one is running."""
         if self.alive:
             return
         self.boots += 1
@@ -149,7 +149,7 @@ class RealClient(SimClient):
             await pool.close()
 
     async def crash(self, *, power: bool) -> None:
-        """The agent's process is gone; with power, so are its tasks."""
+        """Kill the agent. With `power`, also kill its tasks."""
         if self._process is None:
             return
         self._cluster.network.crash(self.name, silent=power)
@@ -171,7 +171,7 @@ class RealClient(SimClient):
         assert self.storage is not None
         self._node_id = self.node_id
         if self.storage.refused:
-            # Of what the disk did not take, the next agent process may know less than this one.
+            # If the disk rejected writes, the next agent process may know less than this one.
             self.lost |= {record.alloc.id for record in self.state.records()}
         self.storage.end()
         self._process = None
@@ -181,24 +181,24 @@ class RealClient(SimClient):
             await asyncio.wait([task])
 
     async def lose_state(self) -> None:
-        """The agent's state is damaged, and so empty at its next start: the node joins as a new one."""
+        """Corrupt the agent's state, so that it restarts empty and joins as a new node."""
         await self.crash(power=False)
         self._forget({record.alloc.id for record in self.state.records()})
         self.state = DamageableState()
 
     async def lose_alloc(self) -> None:
-        """What is stored of one allocation is damaged."""
+        """Corrupt one allocation's stored record."""
         await self.crash(power=False)
-        if lost := self.state.lose_alloc(self._chance):
+        if lost := self.state.lose_alloc(self._task_entropy):
             self._forget({lost})
 
     def _forget(self, alloc_ids: set[str]) -> None:
         self.lost |= alloc_ids
-        # Nobody can know what hooks have made for them.
+        # There is no longer any record of what hooks created for them.
         self.effects.made = {n: i for n, i in self.effects.made.items() if i not in alloc_ids}
 
     def calm_down(self) -> None:
-        """Nothing fails by chance any more."""
+        """Stop injecting random failures."""
         self.calm = True
         if self.storage is not None:
             self.storage.full = False
@@ -209,24 +209,24 @@ class RealClient(SimClient):
         return msgspec.structs.replace(self.node, id="", secret_id="", attributes=attributes)
 
     def _script(self, task: TaskConfig) -> Script:
-        """What this start of a task does: what its config says, and mishaps."""
-        chance = self._chance
+        """Return the script for one run of a task: its configured behavior, plus random failures."""
+        entropy = self._task_entropy
         run_for = task.config.get("run_for")
         script = Script(
             runs_s=None if run_for is None else float(run_for),
             exit_code=int(task.config.get("exit_code", 0)),
-            start_s=chance.uniform(0.02, 0.4),
+            start_s=entropy.uniform(0.02, 0.4),
             stop_s=float(task.config.get("stop_for", 0.2)),
-            begins_alone=chance.uniform(0, 1) < 0.5,
+            begins_alone=entropy.uniform(0, 1) < 0.5,
         )
         if self.calm:
             return script
-        mishap = chance.uniform(0, 1)
+        mishap = entropy.uniform(0, 1)
         if mishap < 0.05:
             script.start_error = "the runtime is busy"
         elif mishap < 0.2:
-            script.runs_s = chance.uniform(0.0, 15.0)
-            script.exit_code = int(chance.uniform(1, 120))
+            script.runs_s = entropy.uniform(0.0, 15.0)
+            script.exit_code = int(entropy.uniform(1, 120))
         elif mishap < 0.3:
             script.stop_s = None
         elif mishap < 0.35:

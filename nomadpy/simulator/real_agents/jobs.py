@@ -16,9 +16,9 @@ class TaskUser(User):
     may_scale = False
 
     def _job(self, generation: int) -> dict[str, Any]:
-        made = super()._job(generation)
-        chance = self._entropy.uniform
-        group = made["TaskGroups"][0]
+        job = super()._job(generation)
+        uniform = self._entropy.uniform
+        group = job["TaskGroups"][0]
         group["RestartPolicy"] = {
             "Attempts": 2,
             "Delay": _SECOND,
@@ -26,7 +26,7 @@ class TaskUser(User):
             "Mode": "fail",
         }
         if self.promise.kind == "batch":
-            # A batch job must come to its end, however often its tasks fail on the way.
+            # A batch job must eventually finish, however often its tasks fail.
             group["ReschedulePolicy"] = {
                 "Attempts": 0,
                 "Interval": 0,
@@ -36,21 +36,21 @@ class TaskUser(User):
             }
         elif int(self.promise.job_id.rpartition("-")[2]) % 2:
             group["Disconnect"] = self._disconnect()
-        if chance(0, 1) < 0.3:
+        if uniform(0, 1) < 0.3:
             group["ShutdownDelay"] = _SECOND
-        if chance(0, 1) < 0.3:
+        if uniform(0, 1) < 0.3:
             group["EphemeralDisk"] = {"Sticky": True, "SizeMB": 300}
         main = group["Tasks"][0]
         group["Services"] = [{"Name": "group", "PortLabel": "80"}]
         main["Services"] = [{"Name": "task", "PortLabel": "81", "Tags": [str(generation)]}]
         if generation // 2 % 3 == 1:
             group["Tasks"] += [
-                _beside("first", "prestart", {"run_for": 0.5}),
-                _beside("sidecar", "prestart", {}, sidecar=True),
-                _beside("last", "poststop", {"run_for": 0.5}),
+                _lifecycle_task("first", "prestart", {"run_for": 0.5}),
+                _lifecycle_task("sidecar", "prestart", {}, sidecar=True),
+                _lifecycle_task("last", "poststop", {"run_for": 0.5}),
             ]
         main["KillTimeout"] = 3 * _SECOND
-        return made
+        return job
 
     def _disconnect(self) -> dict[str, Any]:
         if self._entropy.uniform(0, 1) < 0.2:
@@ -62,7 +62,7 @@ class TaskUser(User):
         }
 
 
-def _beside(
+def _lifecycle_task(
     name: str, hook: str, config: dict[str, Any], *, sidecar: bool = False
 ) -> dict[str, Any]:
     return {

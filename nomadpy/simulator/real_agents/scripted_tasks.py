@@ -54,7 +54,7 @@ class Process:
     signals: list[str] = field(default_factory=list)
 
     def end(self, result: ExitResult) -> None:
-        """Once; a second end changes nothing."""
+        """Exit with this result. Later calls are ignored."""
         if not self.ended.done():
             self.ended.set_result(result)
 
@@ -81,14 +81,14 @@ class ScriptedDriver:
         self.network: DriverNetwork | None = None
         self._choose = choose or self._next_script
 
-    # -- for the world around it ------------------------------------------------------------------
+    # -- simulation controls ----------------------------------------------------------------------
 
     def script(self, task: str, *scripts: Script) -> None:
         """Set what a task does; the last script repeats."""
         self.scripts[task] = list(scripts)
 
     def live(self) -> list[str]:
-        """Names of the tasks that run, sorted."""
+        """Return the sorted names of the running tasks."""
         return sorted(p.config.task for p in self.running())
 
     def running(self) -> list[Process]:
@@ -96,7 +96,7 @@ class ScriptedDriver:
         return [process for process in self.processes.values() if not process.ended.done()]
 
     def power_cut(self) -> None:
-        """Nothing runs any more, and nothing is known of what ran. The agent must be dead."""
+        """Stop and forget all tasks. The agent must already be dead."""
         for process in self.processes.values():
             process.ended.cancel()
         self.processes.clear()
@@ -104,11 +104,11 @@ class ScriptedDriver:
     # -- see Driver -------------------------------------------------------------------------------
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Always there."""
+        """The driver is always available."""
         return DriverFingerprint(detected=True, healthy=True, description="Healthy")
 
     def validate(self, config: dict[str, Any]) -> list[str]:
-        """Only `bad` is a fault."""
+        """Only `bad` is an error."""
         return ["command must not be empty"] if config.get("bad") else []
 
     async def start(self, task: TaskConfig) -> Started:
@@ -151,7 +151,7 @@ class ScriptedDriver:
         if signal == "SIGKILL":
             process.end(KILLED)
         elif stop_s is not None and stop_s < timeout_s:
-            # The task has its signal, and ends whatever becomes of the agent.
+            # The task has been signaled, so it exits even if the agent dies.
             result = ExitResult(exit_code=130, signal=2)
             asyncio.get_running_loop().call_later(stop_s, process.end, result)
         try:
@@ -168,13 +168,13 @@ class ScriptedDriver:
         """See Driver."""
         process = self._find(task_id)
         if not process.ended.done():
-            self._break(f"{task_id} is destroyed while it runs")
+            self._record_violation(f"{task_id} is destroyed while it runs")
         self.calls.append(f"destroy {process.config.task}")
         del self.processes[task_id]
 
     async def end_strays(self, alloc_id: str, root: str) -> int:  # noqa: ARG002
         """See EndsStrays."""
-        strays = [one for one in self.running() if one.config.alloc_id == alloc_id]
+        strays = [process for process in self.running() if process.config.alloc_id == alloc_id]
         for task_id, process in list(self.processes.items()):
             if process.config.alloc_id == alloc_id:
                 process.end(KILLED)
@@ -194,7 +194,7 @@ class ScriptedDriver:
         tty: bool,  # noqa: ARG002
         inputs: AsyncIterator[ExecInput],
     ) -> AsyncIterator[ExecOutput]:
-        """Answer with the command, with what is typed in capitals, and with the terminal's size."""
+        """Echo the command, the input in uppercase, and the terminal size."""
         yield ExecOutput(channel="stdout", data=" ".join(command).encode())
         async for item in inputs:
             if item.closed:
@@ -218,7 +218,7 @@ class ScriptedDriver:
     def _begin(self, task: TaskConfig, script: Script) -> None:
         old = self.processes.get(task.id)
         if old is not None and not old.ended.done():
-            self._break(f"{task.id} is started while it runs")
+            self._record_violation(f"{task.id} is started while it runs")
         loop = asyncio.get_running_loop()
         process = Process(task, script, loop.create_future())
         process.ended.add_done_callback(lambda ended: self._note_end(task.id, ended))
@@ -238,6 +238,6 @@ class ScriptedDriver:
             raise TaskNotFoundError(f"no task {task_id}")
         return process
 
-    def _break(self, what: str) -> None:
-        self.broken.append(what)
-        raise AssertionError(what)
+    def _record_violation(self, message: str) -> None:
+        self.broken.append(message)
+        raise AssertionError(message)

@@ -14,7 +14,7 @@ from nomadpy.runtime.entropy import Entropy
 
 STEP_S = (0.0, 0.05)
 FAILURES = 0.05
-"""How often a step fails in a world with faults."""
+"""The probability that a step fails while faults are being injected."""
 
 
 class SideEffects:
@@ -25,7 +25,7 @@ class SideEffects:
         self._next = 0
 
     def number(self) -> int:
-        """A number that no side effect had."""
+        """Return an unused number."""
         self._next += 1
         return self._next
 
@@ -36,11 +36,11 @@ class EffectHook(Hook[Any]):
     def __init__(
         self, name: str, effects: SideEffects, entropy: Entropy, calm: Callable[[], bool]
     ) -> None:
-        """calm: whether nothing fails any more."""
+        """calm: returns whether fault injection has stopped."""
         self.name = name
         self._effects = effects
         self._entropy = entropy
-        self._calm = calm
+        self._faults_stopped = calm
 
     async def prepare(self, subject: Any, state: HookState) -> Prepared:
         """See Hook."""
@@ -61,7 +61,7 @@ class EffectHook(Hook[Any]):
 
     async def _work(self, step: str) -> None:
         await asyncio.sleep(self._entropy.uniform(*STEP_S))
-        if not self._calm() and self._entropy.uniform(0, 1) < FAILURES:
+        if not self._faults_stopped() and self._entropy.uniform(0, 1) < FAILURES:
             raise SetupError(f"{self.name} cannot {step}", recoverable=True)
 
 

@@ -20,8 +20,8 @@ from nomadpy.agent.state.local_state import AllocRecord, LocalState, MemoryState
 from nomadpy.runtime.entropy import Entropy
 
 WRITE_S = (0.0005, 0.008)
-_NEED_ROOM = ("put_", "delete_", "build", "write", "adopt")
-"""How the names of methods begin that a full disk refuses."""
+_NEED_SPACE = ("put_", "delete_", "build", "write", "adopt")
+"""The name prefixes of the methods that fail on a full disk."""
 
 T = TypeVar("T")
 
@@ -37,11 +37,11 @@ class ProcessStorage:
         self._dead = False
         self._under_way: deque[tuple[Coroutine[Any, Any, Any], asyncio.Future[Any]]] = deque()
         self._last_s = 0.0
-        self.state = cast(LocalState, _Seen(state, self, _full_disk))
-        self.directories = cast(TaskDirectories, _Seen(directories, self, _full_directory))
+        self.state = cast(LocalState, _OrderedProxy(state, self, _full_disk))
+        self.directories = cast(TaskDirectories, _OrderedProxy(directories, self, _full_directory))
 
     def end(self) -> None:
-        """The process is dead: decide what became of the writes under way."""
+        """Decide which in-flight writes survive the crash."""
         self._dead = True
         survive = int(self._entropy.uniform(0, len(self._under_way) + 0.999))
         for number, (work, _) in enumerate(self._under_way):
@@ -56,7 +56,7 @@ class ProcessStorage:
         if self._dead:
             raise asyncio.CancelledError
         loop = asyncio.get_running_loop()
-        # Strictly later than the one before: timers of the same moment have no order.
+        # Strictly later than the previous operation, because simultaneous timers are unordered.
         self._last_s = max(self._last_s + 1e-6, loop.time() + self._entropy.uniform(*WRITE_S))
         done: asyncio.Future[T] = loop.create_future()
         self._under_way.append((work(), done))
@@ -77,16 +77,16 @@ class ProcessStorage:
                 done.set_result(result)
 
 
-class _Seen:
+class _OrderedProxy:
     """A proxy that forwards calls in order."""
 
     def __init__(
         self, inner: Any, storage: ProcessStorage, refusal: Callable[[], Exception]
     ) -> None:
-        """refusal: what is raised when the disk is full."""
+        """refusal: the error to raise when the disk is full."""
         self._inner = inner
         self._storage = storage
-        self._refusal = refusal
+        self._disk_full_error = refusal
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._inner, name)
@@ -94,9 +94,9 @@ class _Seen:
             return method
 
         async def call(*values: Any, **named: Any) -> Any:
-            if self._storage.full and name.startswith(_NEED_ROOM):
+            if self._storage.full and name.startswith(_NEED_SPACE):
                 self._storage.refused = True
-                raise self._refusal()
+                raise self._disk_full_error()
             return await self._storage.do(lambda: method(*values, **named))
 
         return call
@@ -114,7 +114,7 @@ class DamageableState(MemoryState):
     """A MemoryState that can lose its contents."""
 
     def lose_alloc(self, entropy: Entropy) -> str:
-        """One damaged row is left out. Returns the id of the allocation, "" when there was none."""
+        """Drop one row as if it were corrupt. Returns its allocation ID, or "" if there is none."""
         if not self._allocs:
             return ""
         lost = entropy.choice(sorted(self._allocs))
@@ -122,11 +122,11 @@ class DamageableState(MemoryState):
         return lost
 
     def records(self) -> list[AllocRecord]:
-        """What is stored of allocations, as the next agent process finds it."""
+        """Return the allocation records that the next agent process will load."""
         return [self._allocs[key] for key in sorted(self._allocs)]
 
     def check(self) -> str:
-        """What could not be stored in a file, or would not be the same when it is read; "" when all could."""
+        """Describe a record that would not survive a round trip through a file, or return ""."""
         for record in self.records():
             if msgspec.msgpack.decode(msgspec.msgpack.encode(record), type=AllocRecord) != record:
                 return f"the record of {record.alloc.id} is not the same when it is read"
@@ -142,7 +142,7 @@ def _full_directory() -> Exception:
 
 
 def _run(work: Coroutine[Any, Any, T]) -> T:
-    """Run what never waits."""
+    """Run a coroutine that never suspends."""
     try:
         work.send(None)
     except StopIteration as done:

@@ -19,10 +19,10 @@ from nomadpy.state.tables.services import SILENT
 
 STEP_S = 0.2
 OBEY_S = 40.0
-"""Within this time a connected agent has ended what servers stopped, hooks, delays and tasks that ignore signals included."""
+"""The time limit for a connected agent to stop an allocation, including hooks, delays and tasks that ignore signals."""
 CLEAN_S = 60.0
 SERVICES_S = 40.0
-"""Within this time an agent hears from a heartbeat that servers lack registrations, and reports them."""
+"""The time limit for an agent to learn from a heartbeat that registrations are missing, and report them."""
 
 
 class AgentWatch:
@@ -36,10 +36,10 @@ class AgentWatch:
     @property
     def hosts(self) -> list[RealClient]:
         """The cluster's clients."""
-        return [one for one in self._cluster.clients if isinstance(one, RealClient)]
+        return [client for client in self._cluster.clients if isinstance(client, RealClient)]
 
     async def run(self) -> None:
-        """Look every STEP_S."""
+        """Check every STEP_S."""
         while True:
             try:
                 self.look()
@@ -49,14 +49,14 @@ class AgentWatch:
             await asyncio.sleep(STEP_S)
 
     def look(self) -> None:
-        """Look at what every host runs now."""
+        """Check what is running on every host."""
         snapshot = self._snapshot()
         now_s = asyncio.get_running_loop().time()
         if snapshot is not None and (twice := _wanted_twice(snapshot)):
             self.violations.append(f"servers want {twice} twice, on nodes that are both connected")
         unwanted: dict[str, None] = {}
         for host in self.hosts:
-            self.violations += [f"{host.name}: {what}" for what in host.driver.broken]
+            self.violations += [f"{host.name}: {violation}" for violation in host.driver.broken]
             host.driver.broken.clear()
             known = host.directories.ids()
             for process in host.driver.running():
@@ -86,12 +86,12 @@ class AgentWatch:
         leader = self._cluster.leader()
         return None if leader is None or leader.process is None else leader.process.store.snapshot()
 
-    # -- when all is healed -----------------------------------------------------------------------
+    # -- after healing ----------------------------------------------------------------------------
 
     async def settle(self, *, restored: bool) -> None:
-        """Compare exit codes, have everything collected that has ended, and see that nothing is left of it.
+        """Compare exit codes, garbage collect terminal allocations, and check that they leave nothing behind.
 
-        restored: an earlier state was put back, which may know less than what was reported. Raises ViolationError.
+        restored: a snapshot was restored, so some reports may be missing. Raises ViolationError.
         """
         snapshot = self._snapshot()
         assert snapshot is not None
@@ -141,9 +141,9 @@ class AgentWatch:
                     for service in [*(task.services or ()), *(group.services or ())]
                     if task.lifecycle is None
                 }
-                found = {row.service_name for row in snapshot.services_by_alloc(alloc.id)}
-                if found != wanted:
-                    return f"{host.name}: {alloc.id} has the services {sorted(found)}, not {sorted(wanted)}"
+                registered = {row.service_name for row in snapshot.services_by_alloc(alloc.id)}
+                if registered != wanted:
+                    return f"{host.name}: {alloc.id} has the services {sorted(registered)}, not {sorted(wanted)}"
         return ""
 
     def _left_over(self) -> str:
@@ -151,23 +151,23 @@ class AgentWatch:
         if snapshot is None:
             return "no leader"
         for host in self.hosts:
-            allocs = {one.id: one for one in snapshot.allocs_by_node(host.node_id)}
-            over = {i for i, one in allocs.items() if one.client_status in CLIENT_TERMINAL}
+            allocs = {alloc.id: alloc for alloc in snapshot.allocs_by_node(host.node_id)}
+            terminal = {i for i, alloc in allocs.items() if alloc.client_status in CLIENT_TERMINAL}
             tasks = [process.config.alloc_id for process in host.driver.processes.values()]
             effects = list(host.effects.made.values())
-            for what, found, allowed in (
-                ("tasks", tasks, allocs.keys() - over),
-                ("side effects of hooks", effects, allocs.keys() - over),
+            for kind, actual, allowed in (
+                ("tasks", tasks, allocs.keys() - terminal),
+                ("side effects of hooks", effects, allocs.keys() - terminal),
                 ("records", [r.alloc.id for r in host.state.records()], allocs.keys()),
                 ("directories", host.directories.ids(), allocs.keys()),
             ):
-                if left := _first_outside(found, allowed):
-                    return f"{host.name} has {what} of {left}"
+                if left := _first_outside(actual, allowed):
+                    return f"{host.name} has {kind} of {left}"
         return ""
 
 
 def _services_left(snapshot: Snapshot) -> list[str]:
-    """Registrations of what has ended, or may have."""
+    """Return the registrations of allocations that have stopped, or may have."""
     left = []
     for row in snapshot.services():
         alloc, node = snapshot.alloc(row.alloc_id), snapshot.node(row.node_id)
@@ -179,7 +179,7 @@ def _services_left(snapshot: Snapshot) -> list[str]:
 
 
 def _wanted_twice(snapshot: Snapshot) -> str:
-    """The name of which a service without a `disconnect` block has two allocations that are to run; "" when none has."""
+    """Return a name that two live allocations share in a service without a `disconnect` block, or ""."""
     seen: set[tuple[str, str, str]] = set()
     for alloc in snapshot.allocs():
         group = find_group(alloc.job, alloc.task_group)
@@ -202,21 +202,23 @@ def _wanted(snapshot: Snapshot, host: RealClient, alloc_id: str) -> bool:
     )
 
 
-def _first_outside(found: Iterable[str], allowed: Iterable[str]) -> str:
-    return min(set(found) - set(allowed), default="")
+def _first_outside(actual: Iterable[str], allowed: Iterable[str]) -> str:
+    return min(set(actual) - set(allowed), default="")
 
 
 def _check_exits(host: RealClient, alloc: Allocation, *, complete: bool) -> None:
-    """The exit codes that servers show are those that the tasks had, in their order.
+    """Check that the servers show the tasks' actual exit codes, in order.
 
-    complete: the last one must be among them, when the allocation is over and its host lost nothing of it.
+    complete: also require the last one, if the allocation is terminal and its host lost none of its state.
     """
     for name, state in (alloc.task_states or {}).items():
-        had = [one.exit_code for one in host.driver.exits.get(f"{alloc.id}/{name}", [])]
-        shown = [one.exit_code for one in state.events or [] if one.type == "Terminated"]
-        rest = iter(had)
-        if not all(code in rest for code in shown):
-            raise ViolationError(f"{alloc.id}/{name} ended with {had}; servers show {shown}")
-        over = alloc.client_status in ("complete", "failed") and alloc.id not in host.lost
-        if complete and over and had and (not shown or shown[-1] != had[-1]):
-            raise ViolationError(f"{alloc.id}/{name} ended with {had}; servers show only {shown}")
+        actual = [result.exit_code for result in host.driver.exits.get(f"{alloc.id}/{name}", [])]
+        reported = [event.exit_code for event in state.events or [] if event.type == "Terminated"]
+        rest = iter(actual)
+        if not all(code in rest for code in reported):
+            raise ViolationError(f"{alloc.id}/{name} ended with {actual}; servers show {reported}")
+        is_finished = alloc.client_status in ("complete", "failed") and alloc.id not in host.lost
+        if complete and is_finished and actual and (not reported or reported[-1] != actual[-1]):
+            raise ViolationError(
+                f"{alloc.id}/{name} ended with {actual}; servers show only {reported}"
+            )

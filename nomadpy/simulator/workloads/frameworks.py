@@ -45,8 +45,8 @@ async def events_of(stream: Stream) -> AsyncIterator[FrameworkEvent]:
     """Yield the events of a framework's or an executor's stream."""
     rest = b""
     while (chunk := await stream.receive()) is not None:
-        *whole, rest = (rest + chunk).split(b"\n\n")
-        for text in whole:
+        *complete, rest = (rest + chunk).split(b"\n\n")
+        for text in complete:
             yield msgspec.json.decode(text.partition(b"\ndata: ")[2], type=FrameworkEvent)
 
 
@@ -69,18 +69,18 @@ class SimFramework:
         self.ended: set[str] = set()
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Subscribe again and again, until cancelled. Launches nothing once `stop` is set."""
+        """Keep resubscribing until canceled. Launches nothing once `stop` is set."""
         settings = Framework(id=self.id, task_size=self._size)
         while True:
             with contextlib.suppress(NomadError, TimeoutError):
-                # The limit stands for a kill of its process, at any step.
+                # The timeout simulates killing the process at an arbitrary step.
                 async with asyncio.timeout(self._entropy.uniform(2, 25)):
                     await self._call(frameworks.REGISTER, own.RegisterCall(body=settings))
                     await self._follow(stop)
             await asyncio.sleep(self._entropy.uniform(0.2, 4))
 
     def unsettled(self, restored_at: int) -> str:
-        """What it still waits for, "" nothing. A restore takes back what was launched before its index."""
+        """Return what it is still waiting for, or "". A restore undoes the launches before its index."""
         due = [
             task
             for task, at in self.launched.items()
@@ -122,13 +122,13 @@ class SimFramework:
             {"ID": name, "Task": {"Driver": "mock_driver", "Config": config}} for name in names
         ]
         try:
-            answer = await self._call(
+            response = await self._call(
                 frameworks.ACCEPT, own.AcceptCall(id=self.id, offer_ids=[offer.id], tasks=tasks)
             )
         except DefiniteError:
             self.refused.update(names)
         else:
-            self.launched.update(dict.fromkeys(names, answer.index))
+            self.launched.update(dict.fromkeys(names, response.index))
 
     async def _updated(self, status: TaskStatus) -> None:
         if status.state in TASK_TERMINAL:
@@ -145,40 +145,42 @@ class SimFramework:
 
 
 class FrameworkWorkload:
-    """Three frameworks, and the check of every entry."""
+    """Runs three frameworks, and checks every entry."""
 
     def __init__(self, cluster: SimCluster, seed: int) -> None:
         self._cluster = cluster
-        made = [
+        instances = [
             SimFramework(cluster, n, SeededEntropy(f"{seed}-framework-{n}"))
             for n in range(len(_SIZES))
         ]
-        self._frameworks = {one.id: one for one in made}
+        self._frameworks = {framework.id: framework for framework in instances}
 
     def start(self, stop: asyncio.Event) -> None:
-        """Run the frameworks as long as the cluster."""
-        for one in self._frameworks.values():
-            self._cluster.tasks.start(one.run(stop), name=one.id)
+        """Run the frameworks for the lifetime of the cluster."""
+        for framework in self._frameworks.values():
+            self._cluster.tasks.start(framework.run(stop), name=framework.id)
 
     @property
     def launched(self) -> int:
         """How many tasks are known to have been launched."""
-        return sum(len(one.launched) for one in self._frameworks.values())
+        return sum(len(framework.launched) for framework in self._frameworks.values())
 
     def unsettled(self, restored_at: int) -> str:
-        """Why not every task has ended and been acknowledged yet; "" when all have."""
+        """Return why some task has not finished and been acknowledged yet, or ""."""
         leader = self._cluster.leader()
         if leader is None or leader.process is None:
             return "no leader"
-        for one in self._frameworks.values():
-            if reason := one.unsettled(restored_at):
+        for framework in self._frameworks.values():
+            if reason := framework.unsettled(restored_at):
                 return reason
-            if left := leader.process.store.snapshot().framework_tasks((DEFAULT_NAMESPACE, one.id)):
-                return f"{one.id} still has {left[0].status}"
+            if left := leader.process.store.snapshot().framework_tasks(
+                (DEFAULT_NAMESPACE, framework.id)
+            ):
+                return f"{framework.id} still has {left[0].status}"
         return ""
 
     def problem(self, snapshot: Snapshot, changes: ChangeSet) -> str:
-        """What an entry has broken, "" nothing."""
+        """Return the invariant that an entry violated, or ""."""
         for change in changes.changes:
             before, after = change.before, change.after
             if change.table == FRAMEWORK_TASKS.name:

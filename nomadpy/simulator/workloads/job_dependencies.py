@@ -54,12 +54,11 @@ class Planned(msgspec.Struct, frozen=True):
 
     @property
     def job_id(self) -> str:
-        """Its id."""
         return f"graph-{self.number:02}"
 
 
 def plan_graph(entropy: SeededEntropy) -> list[Planned]:
-    """A random graph without circles: each job depends on up to three earlier ones."""
+    """Return a random acyclic graph, in which each job depends on up to three earlier ones."""
     graph: list[Planned] = []
     for number in range(JOBS):
         service = entropy.uniform(0, 1) < 0.2
@@ -75,18 +74,18 @@ def plan_graph(entropy: SeededEntropy) -> list[Planned]:
 
 
 def outcomes(graph: list[Planned]) -> dict[str, str]:
-    """What becomes of each job in the end: done (or running), failed (of itself), refused (by a dependency), waits."""
-    ends: dict[int, str] = {}
-    for one in graph:
-        end = "failed" if one.fails else "done"
-        for other, _, on_failure in one.needs:
-            if ends[other] in ("failed", "refused") and on_failure == "fail":
+    """Return each job's expected outcome: done (or running), failed (on its own), refused (by a dependency) or waits."""
+    expected: dict[int, str] = {}
+    for planned in graph:
+        end = "failed" if planned.fails else "done"
+        for other, _, on_failure in planned.needs:
+            if expected[other] in ("failed", "refused") and on_failure == "fail":
                 end = "refused"
                 break
-            if ends[other] == "waits" or (ends[other] != "done" and on_failure == "wait"):
+            if expected[other] == "waits" or (expected[other] != "done" and on_failure == "wait"):
                 end = "waits"
-        ends[one.number] = end
-    return {one.job_id: ends[one.number] for one in graph}
+        expected[planned.number] = end
+    return {planned.job_id: expected[planned.number] for planned in graph}
 
 
 class GraphUser:
@@ -101,7 +100,7 @@ class GraphUser:
         self._last = ""
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Write at random moments until `stop` is set."""
+        """Write at random intervals until `stop` is set."""
         waiting = list(self._order)
         while not stop.is_set():
             await asyncio.sleep(self._entropy.uniform(0.1, 2.5))
@@ -116,12 +115,12 @@ class GraphUser:
                 await self._dispatch(token)
 
     async def settle(self) -> None:
-        """With the world healed: whatever is not there is written again, until all is acknowledged."""
+        """After healing, retry the missing writes until all are acknowledged."""
         while len(self._tokens) < DISPATCHES:
             self._tokens[f"token-{len(self._tokens)}"] = self._entropy.choice(_KEYS)
-        for one in self._order:
-            if self._snapshot().job(DEFAULT_NAMESPACE, one.job_id) is None:
-                await self._until(lambda one=one: self._register(one), one.job_id)
+        for planned in self._order:
+            if self._snapshot().job(DEFAULT_NAMESPACE, planned.job_id) is None:
+                await self._until(lambda one=planned: self._register(one), planned.job_id)
         await self._until(self._register_queue, QUEUE)
         for token in self._tokens:
             await self._until(lambda token=token: self._dispatch(token), token)
@@ -140,13 +139,13 @@ class GraphUser:
         return leader.process.store.snapshot()
 
     def unsettled(self) -> str:
-        """What has not come to its end yet; "" when all has."""
+        """Return what has not reached its expected outcome yet, or ""."""
         snapshot = self._snapshot()
-        ends = outcomes(self.graph)
-        for one in self.graph:
-            reason = _unsettled(snapshot, one, ends[one.job_id])
+        expected = outcomes(self.graph)
+        for planned in self.graph:
+            reason = _unsettled(snapshot, planned, expected[planned.job_id])
             if reason:
-                return f"{one.job_id} {reason}"
+                return f"{planned.job_id} {reason}"
         children = snapshot.jobs_by_parent(DEFAULT_NAMESPACE, QUEUE)
         if len(children) != len(self._tokens):
             return f"{len(children)} jobs were made of {len(self._tokens)} dispatches"
@@ -219,22 +218,22 @@ def _task(config: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _unsettled(snapshot: Snapshot, one: Planned, end: str) -> str:
+def _unsettled(snapshot: Snapshot, one: Planned, expected: str) -> str:
     job = snapshot.job(DEFAULT_NAMESPACE, one.job_id)
     if job is None:
         return "is not there"
     allocs = snapshot.allocs_by_job(DEFAULT_NAMESPACE, one.job_id)
-    if end == "done" and one.service:
+    if expected == "done" and one.service:
         running = sum(a.client_status == "running" and a.desired_status == "run" for a in allocs)
         wanted = (job.task_groups or [])[0].count
         return "" if running == wanted else f"has {running} running allocations, wants {wanted}"
-    if end == "done":
+    if expected == "done":
         return "" if _complete(snapshot, job) else f"is {job.status} and not complete"
-    if end == "waits":
+    if expected == "waits":
         return "" if job.status == "pending" and not allocs else f"is {job.status}, should wait"
     if job.status != "dead":
         return f"is {job.status}, should have failed"
-    return f"was placed after {end}" if end == "refused" and allocs else ""
+    return f"was placed after {expected}" if expected == "refused" and allocs else ""
 
 
 def _complete(snapshot: Snapshot, job: Job) -> bool:
@@ -252,17 +251,17 @@ class GraphWatch:
     """Checks every applied entry."""
 
     def __init__(self, graph: list[Planned]) -> None:
-        self._graph = {one.job_id: one for one in graph}
+        self._graph = {planned.job_id: planned for planned in graph}
         # Services that were seen running: a plan is decided a little before it is applied.
-        self._ran: set[str] = set()
+        self._seen_running: set[str] = set()
 
     def problem(self, snapshot: Snapshot, changes: ChangeSet) -> str:
-        """What this entry did too early or too often; "" nothing."""
+        """Describe anything that this entry placed too early or too often, or return ""."""
         allocs = [change for change in changes.changes if change.table == "allocs"]
         for change in allocs:
             alloc: Allocation | None = change.after
             if alloc is not None and alloc.client_status == "running":
-                self._ran.add(alloc.job_id)
+                self._seen_running.add(alloc.job_id)
         for change in allocs:
             alloc = change.after
             if change.before is None and alloc is not None and alloc.job_id in self._graph:
@@ -278,11 +277,11 @@ class GraphWatch:
             if other is None:
                 return f"before {name} was there"
             statuses = {alloc.client_status for alloc in _of_version(snapshot, other)}
-            over = other.status == "dead" or "failed" in statuses
-            if on_failure == "run" and over and statuses <= CLIENT_TERMINAL:
+            is_finished = other.status == "dead" or "failed" in statuses
+            if on_failure == "run" and is_finished and statuses <= CLIENT_TERMINAL:
                 continue
             if condition != "complete":
-                if name not in self._ran:
+                if name not in self._seen_running:
                     return f"before {name} ran"
             elif not _complete(snapshot, other):
                 return f"before {name} was complete"
@@ -290,7 +289,7 @@ class GraphWatch:
 
 
 def _too_many(snapshot: Snapshot) -> str:
-    """Whether more dispatches of one key have allocations that are not over than may."""
+    """Describe a key whose active dispatches exceed the limit, or return ""."""
     running: dict[str, int] = {}
     for child in snapshot.jobs_by_parent(DEFAULT_NAMESPACE, QUEUE):
         allocs = snapshot.allocs_by_job(DEFAULT_NAMESPACE, child.id)

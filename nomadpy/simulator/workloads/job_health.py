@@ -63,12 +63,12 @@ class HealthReceiver:
         event = msgspec.json.decode(json, type=HealthNotification)
         if self._bodies.setdefault(event.id, json) != json:
             self._cluster.broken.append(f"health event {event.id} was sent with two bodies")
-        chance = 1.0 if self.reliable else self._entropy.uniform(0, 1)
-        if chance < 0.1:
+        roll = 1.0 if self.reliable else self._entropy.uniform(0, 1)
+        if roll < 0.1:
             return WebReply(503, b"")
         self.accepted[event.id] = event
         await asyncio.sleep(0.01 if self.reliable else self._entropy.uniform(0.01, 1.0))
-        if chance < 0.2:
+        if roll < 0.2:
             raise ProviderError("the response was lost")
         return WebReply(204, b"")
 

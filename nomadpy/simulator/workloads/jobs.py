@@ -24,10 +24,10 @@ SCALED_TO = 3
 
 
 At = tuple[int, bool]
-"""Where a job is: its generation, and whether it is stopped."""
+"""A job's state: its generation, and whether it is stopped."""
 
 NOWHERE: At = (0, True)
-"""Where a job is that does not exist."""
+"""The state of a job that does not exist."""
 
 
 class Promise(msgspec.Struct):
@@ -50,18 +50,18 @@ class Promise(msgspec.Struct):
 
     @property
     def possible(self) -> list[At]:
-        """Everywhere that the job may be now, as long as nobody puts an earlier state back."""
+        """Return every state that the job could be in, barring a restore."""
         return [*self.at, *self.doubts]
 
     def acknowledge(self, at: list[At], *, index: int) -> None:
-        """The server said yes: nothing older can be the truth any more."""
+        """Record an acknowledged write, which rules out all older states."""
         self.at, self.doubts = at, []
         self.acknowledged += 1
         self.acknowledged_at = index
 
     def doubt(self, at: list[At]) -> None:
-        """No answer: it may have happened, or may yet."""
-        self.doubts = [*self.doubts, *(one for one in at if one not in self.doubts)]
+        """Record a write with no response, which may have taken effect or still may."""
+        self.doubts = [*self.doubts, *(state for state in at if state not in self.doubts)]
 
 
 class User:
@@ -80,7 +80,7 @@ class User:
         self._scaled = self.may_scale and number % 4 == 1
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Change the job at random moments until `stop` is set."""
+        """Change the job at random intervals until `stop` is set."""
         while not stop.is_set():
             await asyncio.sleep(self._entropy.uniform(0.5, 6.0))
             if stop.is_set():
@@ -91,7 +91,7 @@ class User:
                 await self._change_job()
 
     async def settle(self) -> None:
-        """With the world healed: one last change that must be acknowledged, so that no doubt is left."""
+        """After healing, make one last change that must be acknowledged, so that the job's state is known."""
         for _ in range(20):
             await self._change_job()
             if not self.promise.doubts:
@@ -128,14 +128,14 @@ class User:
         self.promise.doubt(at)
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
-                answer = await server.server.call(method, request)
+                response = await server.server.call(method, request)
         except (TimeoutError, IndefiniteError):
             return
         except NomadError:
             self.promise.doubts = before
             return
-        assert isinstance(answer, Answer)
-        self.promise.acknowledge(at, index=answer.index)
+        assert isinstance(response, Answer)
+        self.promise.acknowledge(at, index=response.index)
 
     def _job(self, generation: int) -> dict[str, Any]:
         batch = self.promise.kind == "batch"
@@ -172,7 +172,7 @@ class User:
             group["Networks"] = [{"DynamicPorts": [{"Label": "http"}]}]
         elif network < 0.6:
             group["Networks"] = [{"ReservedPorts": [{"Label": "http", "Value": self._port}]}]
-            # A node has the port once.
+            # Only one allocation per node can use the port.
             group["Count"] = min(group["Count"], len(self._cluster.clients))
         job: dict[str, Any] = {
             "ID": self.promise.job_id,

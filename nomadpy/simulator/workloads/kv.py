@@ -76,11 +76,11 @@ class KVWorkload:
     async def _transfer(self) -> None:
         acknowledged = self._acknowledged
         try:
-            answer = await self._ask(kv.GET, calls.Read(id="bank/", flags={"recurse": ""}))
+            response = await self._call(kv.GET, calls.Read(id="bank/", flags={"recurse": ""}))
         except CorruptionError as error:
             self._violations.append(error.message)
             raise
-        pairs = _decode_pairs(answer.body)
+        pairs = _decode_pairs(response.body)
         if acknowledged > max([self._restored_at, *(pair.modify_index for pair in pairs)]):
             self._violations.append(f"a KV read missed the write at index {acknowledged}")
         balances = {pair.key: int(pair.value or b"") for pair in pairs}
@@ -100,7 +100,7 @@ class KVWorkload:
         ]
         request = calls.KVTransaction(operations=operations, options=self._options())
         self._acknowledged = max(
-            (await self._ask(kv.TRANSACTION, request)).index, self._acknowledged
+            (await self._call(kv.TRANSACTION, request)).index, self._acknowledged
         )
 
     async def _lead(self) -> None:
@@ -114,13 +114,13 @@ class KVWorkload:
             node_checks=(),
             options=self._options(),
         )
-        session = msgspec.json.decode((await self._ask(kv.CREATE_SESSION, create)).body)["ID"]
+        session = msgspec.json.decode((await self._call(kv.CREATE_SESSION, create)).body)["ID"]
         self._leases[session] = sent_s + 2 * TTL_S
         if await self._lock_operation("lock", session):
             for _ in range(self._entropy.choice((0, 1, 3))):
                 await asyncio.sleep(self._entropy.uniform(0.0, TTL_S / 2))
                 sent_s = _now_s()
-                await self._ask(kv.RENEW_SESSION, calls.Write(id=session))
+                await self._call(kv.RENEW_SESSION, calls.Write(id=session))
                 self._leases[session] = sent_s + 2 * TTL_S
             ending = self._entropy.choice(("release", "release", "destroy", "destroy", "abandon"))
             if ending == "abandon":
@@ -128,20 +128,20 @@ class KVWorkload:
             if ending == "release":
                 await self._lock_operation("unlock", session)
         del self._leases[session]
-        await self._ask(kv.DESTROY_SESSION, calls.Write(id=session, options=self._options()))
+        await self._call(kv.DESTROY_SESSION, calls.Write(id=session, options=self._options()))
 
     async def _lock_operation(self, verb: Verb, session: str) -> bool:
         operation = KVOperation(verb=verb, key=LOCK, value=session.encode(), session=session)
         request = calls.KVWrite(operation=operation, options=self._options())
-        return (await self._ask(kv.APPLY, request)).body == b"true"
+        return (await self._call(kv.APPLY, request)).body == b"true"
 
     async def _rekey(self) -> None:
-        await self._ask(keyring.ROTATE, calls.Write(flags={"full": "true"}))
+        await self._call(keyring.ROTATE, calls.Write(flags={"full": "true"}))
 
     def _options(self) -> WriteOptions:
         return WriteOptions(request_id=self._entropy.uuid())
 
-    async def _ask(self, method: Method[Q, R], request: Q) -> R:
+    async def _call(self, method: Method[Q, R], request: Q) -> R:
         return await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
     # -- invariants of the log ------------------------------------------------------------------------

@@ -62,7 +62,7 @@ class ClaimUsers:
         return WriteOptions(request_id=self._entropy.uuid())
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> None:
-        # Most are rejected; the invariant judges what was stored.
+        # Most are rejected. The invariant checks what was stored.
         with contextlib.suppress(TimeoutError, NomadError):
             await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
@@ -100,7 +100,7 @@ def claim_problem(snapshot: Snapshot) -> str:
         for alloc in snapshot.allocs_by_job(job.namespace, job.id):
             for _, port, _, _ in () if alloc.client_status in CLIENT_TERMINAL else ports_of(alloc):
                 # A job may replace its own static port with a proxy port or a host name.
-                own = port == INGRESS_PORT and bool(host_names(job))
-                if exclusive.get(port, job.id) != job.id and not own:
+                is_own_ingress = port == INGRESS_PORT and bool(host_names(job))
+                if exclusive.get(port, job.id) != job.id and not is_own_ingress:
                     return f"an allocation of {job.id} and {exclusive[port]} both hold {port}"
     return ""

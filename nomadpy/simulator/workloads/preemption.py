@@ -32,7 +32,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 PER_ALLOC, STICKY = "per_alloc", "sticky"
 """Service jobs with host volumes."""
-# Type and priority of each user's job, how much of a small node's cpu one allocation takes, and how many thousandths of a device.
+# Each job's type, priority, share of a small node's CPU per allocation, and device share in thousandths.
 JOBS = (
     ("service", 90, 700, 0),
     ("batch", 20, 900, 400),
@@ -73,10 +73,10 @@ class PreemptionUser(User):
         self._port = 9000 + number % 4
 
     def _job(self, generation: int) -> dict[str, Any]:
-        made = super()._job(generation)
+        job = super()._job(generation)
         kind = self.promise.kind
-        made["Priority"] = self._priority
-        group = made["TaskGroups"][0]
+        job["Priority"] = self._priority
+        group = job["TaskGroups"][0]
         task = group["Tasks"][0]
         task["Resources"] = {"CPU": self._cpu, "MemoryMB": 200}
         if self._milli:
@@ -86,7 +86,7 @@ class PreemptionUser(User):
             task["Config"] = {"run_for": 3}
         if kind in ("system", "sysbatch"):
             group["Count"] = 1
-            made.pop("Update", None)
+            job.pop("Update", None)
             group.pop("ReschedulePolicy", None)
         elif kind == "service":
             group["Migrate"] = {
@@ -98,12 +98,12 @@ class PreemptionUser(User):
             if self._entropy.uniform(0, 1) < 0.5:
                 group["Disconnect"] = {"LostAfter": 8_000_000_000, "Replace": True}
             if self._entropy.uniform(0, 1) < 0.3:
-                made["AllAtOnce"] = True
+                job["AllAtOnce"] = True
             if self._volume:
                 group["Volumes"] = {"data": _volume(self._volume)}
             if self._entropy.uniform(0, 1) < 0.3:
                 group["EphemeralDisk"] = {"Sticky": True, "SizeMB": 300}
-        return made
+        return job
 
 
 def _volume(kind: str) -> dict[str, Any]:
@@ -119,7 +119,7 @@ def _volume(kind: str) -> dict[str, Any]:
 
 
 async def configure(cluster: SimCluster) -> None:
-    """Allow preemption for every type, and take the seed's algorithm; raises AssertionError when no server would."""
+    """Enable preemption for every job type, and set the seed's algorithm. Raises AssertionError if no server accepts."""
     algorithm = SCHEDULER_ALGORITHMS[cluster.seed % len(SCHEDULER_ALGORITHMS)]
     config = msgspec.structs.replace(_CONFIG, scheduler_algorithm=algorithm)
     for attempt in range(20):
@@ -137,7 +137,7 @@ async def configure(cluster: SimCluster) -> None:
 
 
 def waits_for_nothing(snapshot: Snapshot, promises: list[Promise], now_ns: int) -> str:
-    """Which job could be placed and is not; "" when none could."""
+    """Describe a job that is unplaced even though it could be placed, or return ""."""
     entropy = SeededEntropy("check")
     for promise in promises:
         job = snapshot.job(promise.namespace, promise.job_id)
@@ -171,5 +171,5 @@ def waits_for_nothing(snapshot: Snapshot, promises: list[Promise], now_ns: int) 
 
 
 def preempted(snapshot: Snapshot) -> int:
-    """How many allocations were evicted in all."""
+    """Return the total number of preempted allocations."""
     return sum(alloc.desired_status == "evict" for alloc in snapshot.allocs())

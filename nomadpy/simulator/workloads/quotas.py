@@ -32,20 +32,20 @@ class QuotaUser:
         self._entropy = entropy
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Change the limits at random moments until `stop` is set."""
+        """Change the limits at random intervals until `stop` is set."""
         while not stop.is_set():
             low = int(self._entropy.uniform(600, 3000))
             allocations = int(self._entropy.uniform(0, 12))
             await self._write(cpu=low, allocations=allocations)
             await asyncio.sleep(self._entropy.uniform(0.5, 3.0))
-            # Whoever is woken by the higher limit plans while it goes down again.
+            # Lower the limit again while the evaluations that it unblocked are being planned.
             await self._limit(cpu=2 * low, allocations=0)
             if self._entropy.uniform(0, 1) < 0.7:
                 await self._limit(cpu=low, allocations=allocations)
             await asyncio.sleep(self._entropy.uniform(0.5, 3.0))
 
     async def settle(self) -> None:
-        """With the world healed: the namespaces are there, and their quota has its last limits."""
+        """After healing, make sure that the namespaces exist and their quota has its final limits."""
         for _ in range(20):
             if await self._write(cpu=3000, allocations=0):
                 return
@@ -53,7 +53,7 @@ class QuotaUser:
         raise AssertionError("the namespaces were not made after healing")
 
     async def _write(self, *, cpu: int, allocations: int) -> bool:
-        """Whether all of it was acknowledged."""
+        """Return whether every write was acknowledged."""
         if not await self._limit(cpu=cpu, allocations=allocations):
             return False
         for name in SHARED:
@@ -83,15 +83,15 @@ class QuotaWatch:
         self._used: dict[str, usage.Use] = {}
 
     def restored(self) -> None:
-        """Another state was put in place."""
+        """Handle a snapshot restore."""
         self._used.clear()
 
     def problem(self, snapshot: Snapshot, changed: set[str]) -> str:
-        """What is wrong since the last entry, "" nothing. changed: the tables that it wrote."""
+        """Return any violation since the last entry, or "". changed: the tables that the entry wrote."""
         if changed.isdisjoint(("allocs", "namespaces")):
             return ""
         for quota in snapshot.quotas():
-            members = {one.name for one in snapshot.namespaces_of_quota(quota.name)}
+            members = {namespace.name for namespace in snapshot.namespaces_of_quota(quota.name)}
             used = snapshot.use_of_quota(quota.name)
             counted = usage.merged(
                 usage.allocated(alloc.allocated_resources)
@@ -106,10 +106,10 @@ class QuotaWatch:
                         f"quota {quota.name} counts {used}, and its allocations add up to {counted}"
                     )
             if "namespaces" in changed:
-                # A namespace may bring what it has.
+                # A namespace that joins the quota keeps its existing usage.
                 continue
             for limit in limits(quota):
-                taken = used.get(limit.name, 0)
-                if taken > max(limit.most, before.get(limit.name, 0)):
-                    return f"quota {quota.name} has {taken} {limit.name}, and {limit.most} is its limit"
+                amount = used.get(limit.name, 0)
+                if amount > max(limit.most, before.get(limit.name, 0)):
+                    return f"quota {quota.name} has {amount} {limit.name}, and {limit.most} is its limit"
         return ""

@@ -84,14 +84,14 @@ class SubnetUsers:
         )
         if update is not None and update.index > table.index:
             table.apply(update)
-        own = table.of_node(node.id)
-        if own is None:
+        assigned = table.of_node(node.id)
+        if assigned is None:
             return in_use
-        if in_use and own.subnet != in_use:
-            self.violation = f"{node.name} moved from {in_use} to {own.subnet}"
-        if self._users.setdefault(own.subnet, node.id) != node.id:
-            self.violation = f"two hosts use {own.subnet}"
-        return own.subnet
+        if in_use and assigned.subnet != in_use:
+            self.violation = f"{node.name} moved from {in_use} to {assigned.subnet}"
+        if self._users.setdefault(assigned.subnet, node.id) != node.id:
+            self.violation = f"two hosts use {assigned.subnet}"
+        return assigned.subnet
 
     async def _purge(self, node_id: str) -> None:
         await self._call(nodes.PURGE, calls.Write(id=node_id, options=self._options()))

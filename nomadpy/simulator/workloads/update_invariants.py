@@ -16,9 +16,9 @@ ROLLED_BACK = " - rolling back to job version "
 
 
 def update_problem(snapshot: Snapshot, changes: list[Change]) -> str:
-    """Return what an entry has broken, "" for nothing."""
+    """Return the invariant that an entry violated, or ""."""
     if snapshot.log_format() < ROLLBACK_FORMAT:
-        # Servers of earlier releases may be among those that decide.
+        # Some decisions may come from servers on an earlier release.
         return ""
     stopped: dict[tuple[str, str, str], int] = {}
     placed: dict[tuple[str, str, str], Allocation] = {}
@@ -44,14 +44,16 @@ def update_problem(snapshot: Snapshot, changes: list[Change]) -> str:
 
 
 def _step_problem(snapshot: Snapshot, alloc: Allocation, stopped: int) -> str:
-    """alloc: placed by the entry. stopped: how many of its group were stopped for the update with it."""
+    """alloc: placed by the entry. stopped: how many allocations in its group the same entry stopped for the update."""
     live = [
-        one
-        for one in snapshot.allocs_by_job(alloc.namespace, alloc.job_id)
-        if one.task_group == alloc.task_group and not terminal(one)
+        other
+        for other in snapshot.allocs_by_job(alloc.namespace, alloc.job_id)
+        if other.task_group == alloc.task_group and not terminal(other)
     ]
-    # While canaries wait, what was lost comes back in the old version; the newest one has the say.
-    job = max((one.job for one in (alloc, *live) if one.job), key=lambda j: j.version, default=None)
+    # While canaries wait, lost allocations are replaced at the old version, but the newest version sets the limits.
+    job = max(
+        (other.job for other in (alloc, *live) if other.job), key=lambda j: j.version, default=None
+    )
     group = find_group(job, alloc.task_group)
     update = group.update if group is not None else None
     if job is None or group is None or update is None or job.type != "service":
@@ -62,12 +64,12 @@ def _step_problem(snapshot: Snapshot, alloc: Allocation, stopped: int) -> str:
     count = group.count
     if update.canary and not _is_promoted(snapshot, job, group.name):
         # A lower count waits for the promotion. Older allocations may have been updated in place since.
-        earlier = [one.job for one in live] + list(snapshot.job_versions(job.namespace, job.id))
+        earlier = [other.job for other in live] + list(snapshot.job_versions(job.namespace, job.id))
         count = max(g.count for j in earlier if (g := find_group(j, group.name)) is not None)
-    most = count + update.canary
-    if len(live) > most:
-        present = sorted((one.name, one.job.version if one.job else -1) for one in live)
-        return f"{name}: count and canaries are {most}, and there are {present}"
+    limit = count + update.canary
+    if len(live) > limit:
+        present = sorted((other.name, other.job.version if other.job else -1) for other in live)
+        return f"{name}: count and canaries are {limit}, and there are {present}"
     return ""
 
 
@@ -80,9 +82,11 @@ def _is_promoted(snapshot: Snapshot, job: Job, group: str) -> bool:
 
 
 def _rollback_problem(snapshot: Snapshot, before: Deployment | None, after: Deployment) -> str:
-    """A rollback lands on the last stable version, and nothing that was rolled back to is rolled back."""
-    text, found, number = after.status_description.rpartition(ROLLED_BACK)
-    if not found or (before is not None and before.status_description == after.status_description):
+    """Check that a rollback targets the last stable version, and is never itself rolled back."""
+    text, separator, number = after.status_description.rpartition(ROLLED_BACK)
+    if not separator or (
+        before is not None and before.status_description == after.status_description
+    ):
         return ""
     name = f"{after.job_id}: {text} at version {after.job_version}"
     key = (after.namespace, after.job_id)

@@ -37,10 +37,10 @@ class UpdateUser(User):
         super().__init__(cluster, number, entropy)
         self.promise.kind = "system" if number == 4 else "service"
         self.promise.may_revert = True
-        self._calm = False
+        self._settling = False
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Change the job, and look after its deployments."""
+        """Keep changing the job and managing its deployments."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(super().run(stop), name="changes")
             tasks.create_task(self._operate(stop), name="operates")
@@ -48,51 +48,53 @@ class UpdateUser(User):
     async def _operate(self, stop: asyncio.Event) -> None:
         while not stop.is_set():
             await asyncio.sleep(self._entropy.uniform(0.5, 4.0))
-            chance = self._entropy.uniform(0, 1)
-            found = self._active()
-            if found is None:
+            roll = self._entropy.uniform(0, 1)
+            active = self._active()
+            if active is None:
                 continue
-            if chance < 0.1:
-                await self._ask(deployments.FAIL, Write(id=found[1].id))
-            elif chance < 0.2:
-                await self._ask(deployments.PAUSE, Write(id=found[1].id, flags={"pause": "true"}))
+            if roll < 0.1:
+                await self._try_call(deployments.FAIL, Write(id=active[1].id))
+            elif roll < 0.2:
+                await self._try_call(
+                    deployments.PAUSE, Write(id=active[1].id, flags={"pause": "true"})
+                )
             else:
                 await self.attend()
 
     async def finish(self) -> None:
-        """With the world healed: change the job at random once more, and see its deployments through.
+        """After healing, make one more random change and drive its deployments to completion.
 
-        Raises AssertionError when one does not end.
+        Raises AssertionError if one does not finish.
         """
         await self._change_job()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + ENDS_S
         quiet = 0
         while quiet < 5:
-            found = self._active()
-            quiet = quiet + 1 if found is None else 0
+            active = self._active()
+            quiet = quiet + 1 if active is None else 0
             if loop.time() > deadline:
-                assert found is not None
+                assert active is not None
                 raise AssertionError(
-                    f"{self.promise.job_id}: a deployment did not end within {ENDS_S:g} s: {found[1]}"
+                    f"{self.promise.job_id}: a deployment did not end within {ENDS_S:g} s: {active[1]}"
                 )
             await self.attend()
             await asyncio.sleep(1.0)
 
     async def settle(self) -> None:
-        """See User: the last version works and needs nobody."""
-        self._calm = True
+        """See User. The last version is healthy and needs no manual action."""
+        self._settling = True
         await super().settle()
 
     async def attend(self) -> None:
-        """Do what the deployment under way waits for."""
-        found = self._active()
-        if found is None:
+        """Take the action that the active deployment is waiting for."""
+        active = self._active()
+        if active is None:
             return
-        snapshot, deployment = found
+        snapshot, deployment = active
         if deployment.status == "paused":
             request = Write(id=deployment.id, flags={"pause": "false"})
-            await self._ask(deployments.PAUSE, request)
+            await self._try_call(deployments.PAUSE, request)
             return
         undecided = [
             alloc.id
@@ -111,7 +113,7 @@ class UpdateUser(User):
                 healthy=[] if bad else undecided,
                 unhealthy=undecided if bad else [],
             )
-            await self._ask(deployments.SET_ALLOC_HEALTH, health)
+            await self._try_call(deployments.SET_ALLOC_HEALTH, health)
         waiting = [
             name
             for name, state in (deployment.task_groups or {}).items()
@@ -120,7 +122,7 @@ class UpdateUser(User):
         if waiting:
             groups = [self._entropy.choice(waiting)] if self._entropy.uniform(0, 1) < 0.5 else None
             promotion = DeploymentPromoteWrite(deployment_id=deployment.id, groups=groups)
-            await self._ask(deployments.PROMOTE, promotion)
+            await self._try_call(deployments.PROMOTE, promotion)
 
     def _active(self) -> tuple[Snapshot, Deployment] | None:
         leader = self._cluster.leader()
@@ -132,43 +134,43 @@ class UpdateUser(User):
             return None
         return snapshot, latest
 
-    async def _ask(self, method: Method[Q, R], request: Q) -> None:
+    async def _try_call(self, method: Method[Q, R], request: Q) -> None:
         try:
             await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (NomadError, TimeoutError):
-            # Most often too early or too late; nothing depends on it.
+            # Usually too early or too late. Nothing depends on it.
             return
 
     def _job(self, generation: int) -> dict[str, Any]:
-        made = super()._job(generation)
-        chance = self._entropy.uniform
-        (group,) = made["TaskGroups"]
+        job = super()._job(generation)
+        uniform = self._entropy.uniform
+        (group,) = job["TaskGroups"]
         # A static port would block canaries.
         group.pop("Networks", None)
         system = self.promise.kind == "system"
         if system:
             group["Count"] = 1
             group.pop("ReschedulePolicy", None)
-        elif chance(0, 1) < 0.5:
+        elif uniform(0, 1) < 0.5:
             group["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
-        calm = self._calm
-        canary = 0 if calm else int(chance(0, 2.99))
-        manual = not calm and chance(0, 1) < 0.25
-        made["Update"] = {
-            "MaxParallel": int(chance(1, 2.99)),
+        settling = self._settling
+        canary = 0 if settling else int(uniform(0, 2.99))
+        manual = not settling and uniform(0, 1) < 0.25
+        job["Update"] = {
+            "MaxParallel": int(uniform(1, 2.99)),
             "MinHealthyTime": SECOND // 2,
             "HealthCheck": "manual" if manual else "task_states",
             "HealthyDeadline": 15 * SECOND,
             "ProgressDeadline": DEADLINE_S * SECOND,
             "Canary": canary * 30 if system else canary,
-            "AutoPromote": canary > 0 and chance(0, 1) < 0.6,
-            "AutoRevert": chance(0, 1) < 0.7,
+            "AutoPromote": canary > 0 and uniform(0, 1) < 0.6,
+            "AutoRevert": uniform(0, 1) < 0.7,
         }
-        if not calm and chance(0, 1) < 0.35:
+        if not settling and uniform(0, 1) < 0.35:
             group["Tasks"][0]["Config"] = {"run_for": 0.2, "exit_code": 1}
             group["Tasks"][0]["Env"]["STYLE"] = f"bad-{generation}"
-        if not system and chance(0, 1) < 0.3:
-            made["TaskGroups"] = [
+        if not system and uniform(0, 1) < 0.3:
+            job["TaskGroups"] = [
                 group,
                 {
                     **group,
@@ -177,4 +179,4 @@ class UpdateUser(User):
                     "Update": {"Canary": 0, "AutoPromote": False},
                 },
             ]
-        return made
+        return job

@@ -45,39 +45,39 @@ class VolumeUser:
         self._cluster = cluster
         self._entropy = entropy
         self._requests: dict[tuple[str, int], str] = {}
-        self._made: dict[tuple[str, int], str] = {}
-        self._unsure: set[str] = set()  # requests of which some try had no certain answer
+        self._created: dict[tuple[str, int], str] = {}
+        self._unsure: set[str] = set()  # requests with at least one indeterminate attempt
         self._scratch = 0
         self._left: str | None = None  # a volume that an error asked to delete
         self._last = ""
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Ask at random moments until `stop` is set."""
+        """Send requests at random intervals until `stop` is set."""
         while not stop.is_set():
-            missing = [one for one in WANTED if one not in self._made]
+            missing = [key for key in WANTED if key not in self._created]
             if missing:
-                await self._make(*missing[0])
+                await self._create(*missing[0])
             elif self._scratch % 2:
-                await self._unmake((f"scratch-{self._scratch // 2}", self._scratch % 5))
+                await self._remove((f"scratch-{self._scratch // 2}", self._scratch % 5))
             else:
-                await self._make(f"scratch-{self._scratch // 2}", (self._scratch + 1) % 5)
+                await self._create(f"scratch-{self._scratch // 2}", (self._scratch + 1) % 5)
             await asyncio.sleep(self._entropy.uniform(0.2, 3.0))
 
     async def settle(self) -> None:
-        """With the world healed: whatever was asked and had no answer gets one."""
-        for one in [*WANTED, *(key for key in self._requests if key not in WANTED)]:
+        """After healing, retry every unanswered request until it gets a response."""
+        for volume_key in [*WANTED, *(key for key in self._requests if key not in WANTED)]:
             for _ in range(20):
-                if one in self._made:
+                if volume_key in self._created:
                     break
-                await self._make(*one)
+                await self._create(*volume_key)
                 await asyncio.sleep(0.5)
             else:
-                raise ViolationError(f"volume {one[0]} cannot be made: {self._last}")
+                raise ViolationError(f"volume {volume_key[0]} cannot be made: {self._last}")
 
-    async def _make(self, name: str, number: int) -> None:
+    async def _create(self, name: str, number: int) -> None:
         if self._left is not None:
-            answer = await self._delete(self._left)
-            if not isinstance(answer, Answer) and "not found" not in self._last:
+            response = await self._delete(self._left)
+            if not isinstance(response, Answer) and "not found" not in self._last:
                 return
             self._left = None
         key = (name, number)
@@ -91,29 +91,29 @@ class VolumeUser:
                 HostVolumeCapability(attachment_mode=FILE_SYSTEM, access_mode=SINGLE_WRITER)
             ],
         )
-        answer = await self._call(
+        response = await self._call(
             host_volumes.CREATE,
             HostVolumeWrite(volume=volume, options=WriteOptions(request_id=request_id)),
         )
-        if isinstance(answer, NomadError):
-            if not isinstance(answer, DefiniteError):
+        if isinstance(response, NomadError):
+            if not isinstance(response, DefiniteError):
                 self._unsure.add(request_id)
-            elif left := STILL_LISTED.search(answer.message):
+            elif left := STILL_LISTED.search(response.message):
                 self._left = left[1]
                 self._requests[key] = self._entropy.uuid()
-            elif request_id not in self._unsure or TAKEN_BACK in answer.message:
-                # Nothing was made, so the next try is a new request.
+            elif request_id not in self._unsure or TAKEN_BACK in response.message:
+                # Nothing was created, so the next attempt is a new request.
                 self._requests[key] = self._entropy.uuid()
-        elif answer is None:
+        elif response is None:
             self._unsure.add(request_id)
         else:
-            made = msgspec.json.decode(answer.body, type=HostVolumeWritten)
-            assert made.volume is not None
-            self._made[key] = made.volume.id
+            created = msgspec.json.decode(response.body, type=HostVolumeWritten)
+            assert created.volume is not None
+            self._created[key] = created.volume.id
             self._scratch += name.startswith("scratch")
 
-    async def _unmake(self, key: tuple[str, int]) -> None:
-        volume_id = next((v for (name, _), v in self._made.items() if name == key[0]), "")
+    async def _remove(self, key: tuple[str, int]) -> None:
+        volume_id = next((v for (name, _), v in self._created.items() if name == key[0]), "")
         if await self._delete(volume_id) is not None:
             self._scratch += 1
 
@@ -121,11 +121,11 @@ class VolumeUser:
         return await self._call(host_volumes.DELETE, Write(id=volume_id, options=WriteOptions()))
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> Answer | NomadError | None:
-        """The answer, the error, or None when there was neither."""
+        """Return the response, the error, or None if there was neither."""
         if not self._cluster.live():
             return None
         try:
-            answer = await self._cluster.ask(
+            response = await self._cluster.ask(
                 self._entropy, method, request, within_s=CALL_TIMEOUT_S
             )
         except TimeoutError:
@@ -133,28 +133,30 @@ class VolumeUser:
         except NomadError as error:
             self._last = error.message
             return error
-        assert isinstance(answer, Answer)
-        return answer
+        assert isinstance(response, Answer)
+        return response
 
 
 def check_volumes(cluster: SimCluster, snapshot: Snapshot, *, restored: bool) -> None:
-    """With the world settled: nodes have the volumes that servers know, and jobs have theirs.
+    """Check that the settled nodes and servers agree on the volumes, and that jobs have theirs.
 
-    restored: an operator put an earlier state back, which knows nothing of what was made since.
+    restored: a snapshot was restored, so the servers do not know about volumes created after it.
     """
     for client in cluster.clients:
         node = snapshot.node(client.node.id)
-        there = {one.id for one in client.volumes.offered.values()}
-        reported = {one.id for one in ((node.host_volumes if node else None) or {}).values()}
-        known = {one.id for one in snapshot.host_volumes_by_node(client.node.id)}
+        on_disk = {volume.id for volume in client.volumes.offered.values()}
+        reported = {volume.id for volume in ((node.host_volumes if node else None) or {}).values()}
+        known = {volume.id for volume in snapshot.host_volumes_by_node(client.node.id)}
         ready = {
-            one.id for one in snapshot.host_volumes_by_node(client.node.id) if one.state == READY
+            volume.id
+            for volume in snapshot.host_volumes_by_node(client.node.id)
+            if volume.state == READY
         }
-        if reported != there:
-            raise ViolationError(f"{client.name} has volumes {there}, but reports {reported}")
-        if not restored and (ready - there or there - known):
+        if reported != on_disk:
+            raise ViolationError(f"{client.name} has volumes {on_disk}, but reports {reported}")
+        if not restored and (ready - on_disk or on_disk - known):
             raise ViolationError(
-                f"{client.name} has volumes {there}; servers know {known}, ready {ready}"
+                f"{client.name} has volumes {on_disk}; servers know {known}, ready {ready}"
             )
     for claim in snapshot.volume_claims():
         alloc = snapshot.alloc(claim.alloc_id)

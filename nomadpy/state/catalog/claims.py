@@ -67,7 +67,7 @@ def _oldest(reads: Reads, claims: Iterable[NameClaim], reader: str) -> NameClaim
         since = _share(reads, claim.namespace).since
         if shared_since(since, reader) is not None:
             ranked.append(((claim_age(claim.create_index, since, reader), claim.namespace), claim))
-    return min(ranked, key=lambda one: one[0])[1] if ranked else None
+    return min(ranked, key=lambda entry: entry[0])[1] if ranked else None
 
 
 def _share(reads: Reads, namespace: str) -> Share:

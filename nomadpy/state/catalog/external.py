@@ -1,7 +1,7 @@
 """Writes for external services, nodes and checks, which are registered through Consul's API instead of by a job.
 
-An external service is a row of the services table that has no allocation, so Nomad's view lists it too. Everything here belongs
-to one namespace: two namespaces can use the same node name, service ID or check ID without meeting.
+An external service is a row of the services table that has no allocation, so Nomad's view lists it too. Everything here
+belongs to one namespace: two namespaces can use the same node name, service ID or check ID without conflict.
 """
 
 from __future__ import annotations
@@ -82,17 +82,21 @@ def affected_names(reads: Reads, change: Registration | Removal) -> list[str]:
     names, ids = [], [service_id for service_id, _ in change.checks]
     known = _checks_by_id(reads, namespace, node)
     ids += [known[check.id].service_id for _, check in change.checks if check.id in known]
-    own = change.service.id if change.service else None
+    registered_id = change.service.id if change.service else None
     if change.service is not None:
         names.append(change.service.name)
         if stored_service(reads, namespace, node, change.service.id) is not None:
             names.append(name_of(reads, namespace, node, change.service.id))
     before = node_entry(reads, namespace, node)
     if change.entry is not None and (before is None or before != _merged(before, change.entry)):
-        ids += [one.service_id for one in external_services(reads, namespace, node)]
+        ids += [service.service_id for service in external_services(reads, namespace, node)]
         if change.service is None:
             names.append(ANY_NAME)
-    names += [name_of(reads, namespace, node, one) for one in ids if one != own]
+    names += [
+        name_of(reads, namespace, node, service_id)
+        for service_id in ids
+        if service_id != registered_id
+    ]
     return list(dict.fromkeys(names)) or [ANY_NAME]
 
 
@@ -116,23 +120,23 @@ def register(tx: Transaction, change: Registration) -> None:
         _register_service(tx, namespace, node, change.service, kept)
     known = _checks_by_id(tx, namespace, node)
     for service_id, check in change.checks:
-        found, registered = known.get(check.id), check
-        if found is not None and found.service_id != service_id:
-            _set_check(tx, namespace, node, found.service_id, check.id, None)
-        elif found is not None and _is_same_kind(check, found.check):
+        existing, registered = known.get(check.id), check
+        if existing is not None and existing.service_id != service_id:
+            _set_check(tx, namespace, node, existing.service_id, check.id, None)
+        elif existing is not None and _is_same_kind(check, existing.check):
             # Applications register again periodically, which must not make them unhealthy.
-            registered = replace(check, status=found.check.status, output=found.check.output)
+            registered = replace(check, status=existing.check.status, output=existing.check.output)
         _set_check(tx, namespace, node, service_id, check.id, registered)
 
 
 def remove(tx: Transaction, change: Removal) -> None:
-    """Apply a removal. What does not exist is already removed."""
+    """Apply a removal, ignoring anything that does not exist."""
     namespace, node = change.namespace, change.node
     if change.service_id:
         tx.delete(schema.SERVICES, (namespace, _row_id(node, change.service_id)))
     elif change.check_id:
-        if found := find_check(tx, namespace, node, change.check_id):
-            _set_check(tx, namespace, node, found.service_id, change.check_id, None)
+        if existing := find_check(tx, namespace, node, change.check_id):
+            _set_check(tx, namespace, node, existing.service_id, change.check_id, None)
     else:
         for stored in external_services(tx, namespace, node):
             tx.delete(schema.SERVICES, (namespace, stored.id))
@@ -143,19 +147,19 @@ def update_check(
     tx: Transaction, namespace: str, node: str, check_id: str, status: CheckStatus, output: str
 ) -> None:
     """Set a check's status and output. Raises NotFoundError."""
-    found = known_check(tx, namespace, node, check_id)
-    updated = replace(found.check, status=status, output=output)
-    _set_check(tx, namespace, node, found.service_id, check_id, updated)
+    existing = known_check(tx, namespace, node, check_id)
+    updated = replace(existing.check, status=status, output=output)
+    _set_check(tx, namespace, node, existing.service_id, check_id, updated)
 
 
 def known_check(reads: Reads, namespace: str, node: str, check_id: str) -> FoundCheck:
     """Like `find_check`, but raises NotFoundError."""
-    found = find_check(reads, namespace, node, check_id)
-    if found is None:
+    existing = find_check(reads, namespace, node, check_id)
+    if existing is None:
         raise NotFoundError(
             f'Unknown check ID "{check_id[:128]}". Pass the ID of a check that was registered on this node, not its name'
         )
-    return found
+    return existing
 
 
 def _is_same_kind(check: CheckState, before: CheckState) -> bool:
@@ -168,10 +172,10 @@ def _removed_names(reads: Reads, change: Removal) -> list[str]:
     if change.service_id:
         return [name_of(reads, namespace, node, change.service_id)]
     if change.check_id:
-        found = known_check(reads, namespace, node, change.check_id)
-        return [name_of(reads, namespace, node, found.service_id)]
-    ids = ["", *(one.service_id for one in external_services(reads, namespace, node))]
-    return list(dict.fromkeys(name_of(reads, namespace, node, one) for one in ids))
+        existing = known_check(reads, namespace, node, change.check_id)
+        return [name_of(reads, namespace, node, existing.service_id)]
+    ids = ["", *(service.service_id for service in external_services(reads, namespace, node))]
+    return list(dict.fromkeys(name_of(reads, namespace, node, service_id) for service_id in ids))
 
 
 def _register_node(tx: Transaction, entry: NodeEntry) -> None:
@@ -266,11 +270,11 @@ def _set_check(
     """Add, replace or, for None, remove a check of a service or of the node."""
 
     def changed(checks: list[CheckState]) -> list[CheckState]:
-        others = [one for one in checks if one.id != check_id]
+        others = [other for other in checks if other.id != check_id]
         if check is None:
             return others
         _check_limit(len(others) + 1, MAX_CHECKS, "checks per service or node")
-        return sorted([*others, check], key=lambda one: one.id)
+        return sorted([*others, check], key=lambda state: state.id)
 
     if not service_id:
         before = node_entry(tx, namespace, node)
@@ -288,10 +292,12 @@ def _set_check(
 
 def _checks_by_id(reads: Reads, namespace: str, node: str) -> dict[str, FoundCheck]:
     entry = node_entry(reads, namespace, node)
-    found = {check.id: FoundCheck(check, "") for check in (entry.checks if entry else ())}
+    checks = {check.id: FoundCheck(check, "") for check in (entry.checks if entry else ())}
     for stored in external_services(reads, namespace, node):
-        found.update((one.id, FoundCheck(one, stored.service_id)) for one in stored.details.checks)
-    return found
+        checks.update(
+            (check.id, FoundCheck(check, stored.service_id)) for check in stored.details.checks
+        )
+    return checks
 
 
 def _address_of(reads: Reads, namespace: str, node: str) -> str:
@@ -305,6 +311,6 @@ def _row_id(node: str, service_id: str) -> str:
     return f"_external:{node.lower()}:{service_id}"
 
 
-def _check_limit(count: int, limit: int, what: str) -> None:
+def _check_limit(count: int, limit: int, label: str) -> None:
     if count > limit:
-        raise InvalidRequestError(f"the limit is {limit} {what}; deregister some first")
+        raise InvalidRequestError(f"the limit is {limit} {label}; deregister some first")

@@ -26,7 +26,7 @@ _NO_DETAILS = ServiceDetails()
 def client_node(reads: Reads, name: str) -> Node | None:
     """Return the client node with a name. If several share it, prefer one that is alive, and then the newest."""
     nodes = select(reads.rows(schema.NODES), "name", name.lower())
-    return max(nodes, key=lambda one: (one.status not in SILENT, one.create_index), default=None)
+    return max(nodes, key=lambda node: (node.status not in SILENT, node.create_index), default=None)
 
 
 def node_address(node: Node) -> str:
@@ -57,7 +57,7 @@ def serf_health(*, alive: bool) -> CheckState:
 
 def registered_checks(reads: Reads, namespace: str, name: str) -> list[CheckState]:
     """Return the node checks that apply to a namespace's services on a node, apart from `serfHealth`."""
-    entries = (node_entry(reads, one, name) for one in (ALL_TENANTS, namespace))
+    entries = (node_entry(reads, owner, name) for owner in (ALL_TENANTS, namespace))
     return [check for entry in entries if entry is not None for check in entry.checks]
 
 
@@ -78,7 +78,9 @@ def shown_details(reads: Reads, row: ServiceRegistration) -> ServiceDetails:
 
 def check_status(reads: Reads, namespace: str, node: str, check_id: str) -> CheckStatus | None:
     """Return the status of a check on the node with this name, or None if the namespace has no such check."""
-    return next((one.status for one in _checks(reads, namespace, node) if one.id == check_id), None)
+    return next(
+        (check.status for check in _checks(reads, namespace, node) if check.id == check_id), None
+    )
 
 
 def _checks(reads: Reads, namespace: str, name: str) -> Iterator[CheckState]:

@@ -79,10 +79,16 @@ class _Upkeep:
 
     def node(self, change: Change) -> None:
         tx, node = self._tx, change.after or change.before
-        if change.before and change.after and _shown(change.before) == _shown(change.after):
+        if (
+            change.before
+            and change.after
+            and _visible_fields(change.before) == _visible_fields(change.after)
+        ):
             return
         self._touch(tx.services_by_node(node.id))
-        for name in dict.fromkeys(one.name for one in (change.before, change.after) if one):
+        for name in dict.fromkeys(
+            version.name for version in (change.before, change.after) if version
+        ):
             rows = self._external(name)
             self._touch(rows)
             if client_node(tx, name) is None:
@@ -127,7 +133,9 @@ class _Upkeep:
             namespace, name = key
             before = tx.rows(schema.NAME_CLAIMS).get(key)
             known = dict.fromkeys((*(before.jobs if before else ()), *candidates))
-            jobs = [one for one in known if self._holds(namespace, one, name)][:MAX_HOLDERS]
+            jobs = [job_id for job_id in known if self._holds(namespace, job_id, name)][
+                :MAX_HOLDERS
+            ]
             if not jobs and not tx.rows(schema.SERVICES).count("lowercase_name", key):
                 if tx.delete(schema.NAME_CLAIMS, key) is not None:
                     # The name may now refer to another namespace's service.
@@ -143,7 +151,7 @@ class _Upkeep:
         job = tx.job(namespace, job_id)
         declared = declared_names(job) if job is not None else []
         return name in declared or (
-            any("${" in one for one in declared)
+            any("${" in declared_name for declared_name in declared)
             and tx.rows(schema.SHARES).get(namespace) is not None
             and tx.rows(schema.NAME_CLAIMS).count("namespace", namespace)
             <= MAX_CLAIMS_WITH_INTERPOLATED
@@ -176,8 +184,8 @@ class _Upkeep:
             tx.delete(schema.CATALOG_NODES, key)
 
 
-def _shown(node: Node) -> tuple[object, ...]:
-    """What Consul's view shows of a node."""
+def _visible_fields(node: Node) -> tuple[object, ...]:
+    """Return the node fields that Consul's view exposes."""
     return node.name, node_address(node), node.meta, node.status in SILENT
 
 

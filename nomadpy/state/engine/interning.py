@@ -22,7 +22,7 @@ _replace = msgspec.structs.replace
 
 @functools.lru_cache(maxsize=1 << 15)
 def _first_text(value: str) -> str:
-    # Not sys.intern: Python 3.12 never frees what that has seen.
+    # Avoid sys.intern, because Python 3.12 never frees interned strings.
     return value
 
 
@@ -32,17 +32,17 @@ def _first_event(encoded: bytes) -> TaskEvent:
 
 
 def text(value: str) -> str:
-    """Return an equal text."""
+    """Return an equal, interned string."""
     return _first_text(value) if len(value) <= _LONGEST else value
 
 
 def task_states(states: dict[str, TaskState] | None) -> dict[str, TaskState] | None:
-    """Return equal states whose texts are shared, and whose events share all but their time."""
+    """Return equal states with interned strings, whose events share everything but their timestamps."""
     return states and {
         text(name): _replace(
             state,
             state=text(state.state),
-            events=state.events and [_event(one) for one in state.events],
+            events=state.events and [_event(event) for event in state.events],
         )
         for name, state in states.items()
     }

@@ -48,13 +48,13 @@ class Listeners:
         if changes.restored:
             return [listener for listener, _ in self._all]
         changed = frozenset([change.table for change in changes.changes])
-        found = self._by_tables.get(changed)
-        if found is None:
+        listeners = self._by_tables.get(changed)
+        if listeners is None:
             if len(self._by_tables) >= _MAX_COMBINATIONS:
                 self._by_tables.clear()
-            found = self._by_tables[changed] = [
+            listeners = self._by_tables[changed] = [
                 listener
                 for listener, tables in self._all
                 if tables is None or not tables.isdisjoint(changed)
             ]
-        return found
+        return listeners

@@ -39,15 +39,15 @@ class SortedKeys(Generic[P]):
     __slots__ = ("_chunks", "_firsts", "_length")
 
     def __init__(self, chunks: list[list[P]]) -> None:
-        """chunks: sorted, each not empty; not to be changed afterwards."""
+        """chunks: sorted, nonempty lists that must not be modified afterward."""
         self._chunks: list[_Chunk] = list(chunks)
-        # Where each chunk begins, whether or not that key is still there. Lower keys than all belong to the first.
+        # Each chunk's lower bound, which may be a deleted key. Keys below all bounds belong to the first chunk.
         self._firsts: list[Any] = [chunk[0] for chunk in chunks]
         self._length = sum(map(len, chunks))
 
     @staticmethod
     def of(keys: Iterable[P]) -> SortedKeys[P]:
-        """These keys in order."""
+        """Build a sorted set from these keys."""
         return SortedKeys(_cut(sorted(keys)))  # type: ignore[type-var]
 
     def __len__(self) -> int:
@@ -58,7 +58,7 @@ class SortedKeys(Generic[P]):
             yield from self._keys(number)
 
     def rising(self, start: Any) -> Iterator[P]:
-        """Keys from `start` on, upwards, `start` included."""
+        """Iterate in ascending order from `start`, inclusive."""
         at = self._chunk_of(start)
         for number in range(at, len(self._chunks)):
             chunk = self._keys(number)
@@ -66,7 +66,7 @@ class SortedKeys(Generic[P]):
             yield from chunk[first:] if first else chunk
 
     def falling(self, start: Any = None) -> Iterator[P]:
-        """Keys from `start` on, downwards, `start` included; None begins at the last key."""
+        """Iterate in descending order from `start`, inclusive, or from the last key if it is None."""
         at = len(self._chunks) - 1
         if start is not None:
             at = min(at, self._chunk_of(start))
@@ -77,7 +77,9 @@ class SortedKeys(Generic[P]):
             yield from reversed(chunk)
 
     def changed(self, changes: Iterable[tuple[P, bool]]) -> SortedKeys[P]:
-        """The next version after keys came (True) and went (False). A key comes once, and only one that is here goes."""
+        """Return the next version, with keys added (True) or removed (False). Added keys must be new, and removed keys
+        present.
+        """
         after = SortedKeys[P]([])
         chunks = after._chunks = list(self._chunks)
         firsts = after._firsts = list(self._firsts)
@@ -88,7 +90,7 @@ class SortedKeys(Generic[P]):
             after._length += 1 if change[1] else -1
         for at in sorted(by_chunk, reverse=True):
             chunk = chunks[at] if chunks else []
-            # Chunks gather notes at the same pace. With one limit for all, they would be copied at the same time.
+            # Chunks accumulate changes at the same rate, so with a single limit they would all be copied at the same time.
             noted = _noted(chunk, by_chunk[at], MAX_NOTED - at % MAX_NOTED * 2 // 3)
             if noted is not None:
                 chunks[at] = noted
@@ -107,10 +109,10 @@ class SortedKeys(Generic[P]):
         return keys
 
 
-def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]], most: int) -> _Chunk | None:
-    """The chunk with more notes; None when they would be too many, or when it may have to be split or dropped."""
+def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]], limit: int) -> _Chunk | None:
+    """Add pending changes to a chunk. Returns None if there would be too many, or if it may need to be split or dropped."""
     notes, size = (chunk.notes, chunk.size) if isinstance(chunk, _Noted) else (0, len(chunk))
-    if notes + len(changes) > most or not len(changes) < size <= 2 * CHUNK:
+    if notes + len(changes) > limit or not len(changes) < size <= 2 * CHUNK:
         return None
     for key, present in changes:
         notes, size = notes + 1, size + (1 if present else -1)
@@ -119,7 +121,7 @@ def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]], most: int) -> _Chunk 
 
 
 def _replayed(chunk: _Chunk) -> list[Any]:
-    """The keys of a chunk; not to be changed."""
+    """Return a chunk's keys. Callers must not modify them."""
     changes = []
     while isinstance(chunk, _Noted):
         changes.append((chunk.key, chunk.present))
@@ -128,7 +130,7 @@ def _replayed(chunk: _Chunk) -> list[Any]:
 
 
 def _merged(keys: list[Any], changes: list[tuple[Any, bool]]) -> list[Any]:
-    """A copy of sorted keys with their changes. More than MAX_NOTED changes must each be of another key."""
+    """Return a copy of sorted keys with changes applied. If there are more than MAX_NOTED, their keys must be distinct."""
     if len(changes) > MAX_NOTED:
         went = {key for key, present in changes if not present}
         kept = [key for key in keys if key not in went] if went else keys
@@ -144,7 +146,7 @@ def _merged(keys: list[Any], changes: list[tuple[Any, bool]]) -> list[Any]:
 
 
 def _cut(keys: list[P]) -> list[list[P]]:
-    """Chunks of a sorted list. One that is not much too long stays whole, so that chunks do not split at every write."""
+    """Split a sorted list into chunks. A slightly oversized list stays whole, so that chunks do not split on every write."""
     if len(keys) <= 2 * CHUNK:
         return [keys] if keys else []
     return [keys[at : at + CHUNK] for at in range(0, len(keys), CHUNK)]
@@ -164,7 +166,7 @@ class Span(Generic[V_co]):
         high: Any = None,
         keep: Callable[[Any], bool] | None = None,
     ) -> None:
-        """row: the row at a place. low: the first place, included. high: the end, excluded. keep: which rows belong to it."""
+        """row: returns the row at a sort key. low: the inclusive start. high: the exclusive end. keep: filters the rows."""
         self._places = places
         self._row = row
         self._low = low
@@ -177,51 +179,51 @@ class Span(Generic[V_co]):
     def where(self, keep: Callable[[Any], bool]) -> Span[V_co]:
         """Only the rows for which `keep` is true."""
         before = self._keep
-        both = keep if before is None else lambda row: before(row) and keep(row)
-        return Span(self._places, self._row, low=self._low, high=self._high, keep=both)
+        combined = keep if before is None else lambda row: before(row) and keep(row)
+        return Span(self._places, self._row, low=self._low, high=self._high, keep=combined)
 
     def unfiltered(self) -> tuple[Span[V_co], Callable[[Any], bool] | None]:
-        """All rows between the two places, and the test of `where`. For readers that pause between rows that fail it."""
+        """Return the unfiltered range and its predicate, for readers that need to yield while skipping rows."""
         return Span(self._places, self._row, low=self._low, high=self._high), self._keep
 
     def between(self, low: Any, high: Any) -> Span[V_co]:
-        """Only the rows at low <= place < high."""
+        """Only the rows with low <= sort key < high."""
         return Span(self._places, self._row, low=low, high=high, keep=self._keep)
 
     def first_place(self) -> Any:
-        """The lowest place of the whole table, which shows what places are; None in an empty table."""
+        """Return the table's lowest sort key, as a sample of the key type, or None if the table is empty."""
         return next(iter(self._places), None)
 
     def rows(self, start: Any = None, *, falling: bool = False) -> Iterator[V_co]:
-        """Rows from the place `start` on, included, upwards or downwards."""
-        places = self._falling(start) if falling else self._rising(start)
-        rows = map(self._row, places)
+        """Iterate from the sort key `start`, inclusive, in ascending or descending order."""
+        sort_keys = self._falling(start) if falling else self._rising(start)
+        rows = map(self._row, sort_keys)
         return rows if self._keep is None else filter(self._keep, rows)
 
     def _rising(self, start: Any) -> Iterator[Any]:
         low, high = self._low, self._high
         if low is None or (start is not None and start > low):
             low = start
-        places = iter(self._places) if low is None else self._places.rising(low)
+        sort_keys = iter(self._places) if low is None else self._places.rising(low)
         if high is None:
-            return places
-        return _until(places, lambda place: place >= high)
+            return sort_keys
+        return _until(sort_keys, lambda place: place >= high)
 
     def _falling(self, start: Any) -> Iterator[Any]:
         low, high = self._low, self._high
         if high is not None and (start is None or start >= high):
-            places = self._places.falling(high)
+            sort_keys = self._places.falling(high)
             # The end itself is excluded.
-            places = (place for place in places if place < high)
+            sort_keys = (place for place in sort_keys if place < high)
         else:
-            places = self._places.falling(start)
+            sort_keys = self._places.falling(start)
         if low is None:
-            return places
-        return _until(places, lambda place: place < low)
+            return sort_keys
+        return _until(sort_keys, lambda place: place < low)
 
 
-def _until(places: Iterator[Any], ended: Callable[[Any], bool]) -> Iterator[Any]:
-    for place in places:
+def _until(sort_keys: Iterator[Any], ended: Callable[[Any], bool]) -> Iterator[Any]:
+    for place in sort_keys:
         if ended(place):
             return
         yield place

@@ -25,17 +25,17 @@ class Snapshot(Reads):
 
     @property
     def index(self) -> int:
-        """The index of the last entry that this state has."""
+        """The index of the last applied entry."""
         return self._index
 
     @property
     def tables(self) -> dict[str, Table[Any, Any]]:
-        """All tables by name; not to be changed."""
+        """All tables by name. Callers must not modify it."""
         return self._tables
 
     @property
     def table_indexes(self) -> dict[str, int]:
-        """The index of each table; not to be changed."""
+        """The index of each table. Callers must not modify it."""
         return self._table_indexes
 
     def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
@@ -43,7 +43,7 @@ class Snapshot(Reads):
         return self._tables[spec.name]
 
     def live(self, spec: TableSpec[K, V]) -> list[V]:
-        """The evaluations, deployments or allocations that have not ended, by job; the others are not read."""
+        """Return the non-terminal evaluations, deployments or allocations, by job, without reading the rest."""
         table = self._tables[spec.name]
         jobs = sorted(table.index_keys("live_job"))
         return [row for job in jobs for row in select(table, "live_job", job)]

@@ -37,13 +37,13 @@ class StateStore:
         return self._current.index
 
     def snapshot(self) -> Snapshot:
-        """The state at this moment."""
+        """Return the current state."""
         return self._current
 
     def transaction(self, index: int, now_ns: int = 0, command: str = "") -> Transaction:
-        """Open the transaction of one entry. now_ns: the entry's time, the only one there is. command: its name.
+        """Open the transaction for one entry. now_ns: the entry's time, which is the only clock. command: its name.
 
-        Raises ValueError when the store is at this index already: entries are applied once, in order.
+        Raises ValueError if the store has already reached this index, because entries are applied once, in order.
         """
         self._check(index)
         return Transaction(self._current, index, now_ns, command, self._commit)
@@ -64,13 +64,13 @@ class StateStore:
         self._listeners.add(listener, tables)
 
     def replace(self, snapshot: Snapshot, command: str = "") -> None:
-        """Replace everything by a restored state; calls subscribers, fires every watch. command: as for a transaction."""
+        """Install a restored state, notify subscribers, and fire every watch. command: as for a transaction."""
         self._current = snapshot
         self._listeners.notify(ChangeSet(snapshot.index, [], restored=True, command=command))
         self.watch.fire_all(snapshot.index)
 
     def checksum(self) -> str:
-        """A digest of the content, equal on servers that are equal at this index; O(n)."""
+        """Return a digest of the contents, for comparing servers at the same index. O(n)."""
         return checksum(self._current)
 
     def _check(self, index: int) -> None:
