@@ -1,4 +1,4 @@
-"""The complete agent configuration. See load.py for loading and check.py for validation."""
+"""The complete agent configuration. See load.py for loading and validation.py for validation."""
 
 from __future__ import annotations
 
@@ -86,12 +86,13 @@ class Config(Settings, frozen=True, kw_only=True):
 
     In `dev_mode`, state and directories are temporary. `origins` maps the dotted path of each
     explicit setting to "file:line", "-flag" or "-dev". `sources` holds the absolute paths of
-    the loaded files and directories.
+    the loaded files and directories. `warnings` lists the invalid values that were ignored.
     """
 
     dev_mode: bool = False
     origins: dict[str, str] = msgspec.field(default_factory=dict)
     sources: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     @property
     def plugins(self) -> dict[str, dict[str, Any]]:

@@ -154,7 +154,7 @@ def unused_settings(config: Config) -> list[str]:
     """Return one line for each configured setting that has no effect, with its location and the
     reason.
     """
-    lines: list[str] = []
+    lines = list(config.warnings)
     for path, origin in sorted(config.origins.items()):
         reason = _reason(path)
         if path in _OF_FEDERATION and not config.other_regions:

@@ -6,6 +6,9 @@ import ipaddress
 import os
 import re
 import shlex
+from collections.abc import Iterator
+
+from msgspec.structs import replace
 
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
@@ -34,6 +37,9 @@ def check(config: Config) -> None:
     """Raise ConfigError that lists everything wrong with the configuration, each with file and line where known."""
     problems = _mode(config) + _names(config) + _server(config) + _client(config) + _ports(config)
     problems += _regions(config)
+    problems += (
+        f"{config.origin(path)}{path} {error}" for path, error in _ignorable_errors(config)
+    )
     problems += audit_errors(config)
     problems += consul_errors(config)
     problems += keyring_errors(config) + snapshot_agent_errors(config)
@@ -53,6 +59,34 @@ def check(config: Config) -> None:
         raise ConfigError(
             "the configuration has these errors:\n"
             + "\n".join(f"  - {problem}" for problem in problems)
+        )
+
+
+def _reset_invalid(config: Config) -> Config:
+    """Replace invalid values that a release ignored with their defaults, and record a warning for each."""
+    for path, error in list(_ignorable_errors(config)):
+        section, name = path.split(".")
+        block = getattr(config, section)
+        default = getattr(type(block)(), name)
+        warning = f"{config.origin(path)}{path} {error}; using the default, {default!r}"
+        changes = {section: replace(block, **{name: default})}
+        config = replace(config, **changes, warnings=(*config.warnings, warning))
+    return config
+
+
+def _ignorable_errors(config: Config) -> Iterator[tuple[str, str]]:
+    """Yield paths and errors. Security settings, such as `audit`, `artifact` and `host_network`, do not belong here."""
+    client = config.client
+    if config.server.job_max_count < 0:
+        yield "server.job_max_count", "must not be negative (0 means no limit)"
+    for name, version in (("bridge_network_subnet", 4), ("bridge_network_subnet_ipv6", 6)):
+        subnet = getattr(client, name)
+        if (subnet or version == 4) and (problem := _network_error(subnet, version)):
+            yield f"client.{name}", problem
+    if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", bridge := client.bridge_network_name):
+        yield (
+            "client.bridge_network_name",
+            f"must be a valid interface name of at most 15 characters, not {bridge!r}",
         )
 
 
@@ -236,8 +270,6 @@ def _server(config: Config) -> list[str]:
             "job_default_priority",
             f"must be between 1 and job_max_priority ({server.job_max_priority})",
         )
-    if server.job_max_count < 0:
-        refuse("job_max_count", "must not be negative; 0 means no limit")
     if not 0 <= server.raft_reserve_mb <= 16384:
         refuse("raft_reserve_mb", "must be between 0 and 16384; 0 reserves no disk space")
     if server.image_limit_mb < 0:
@@ -350,16 +382,6 @@ def _client(config: Config) -> list[str]:
             refuse(f"host_volume.{label}", f"requires an absolute path, not {volume.path!r}")
     for name, error in client_network_errors(client.cluster_network):
         refuse(f"cluster_network.{name}", error)
-    for name, version in (("bridge_network_subnet", 4), ("bridge_network_subnet_ipv6", 6)):
-        subnet = getattr(client, name)
-        if (subnet or version == 4) and (problem := _network_error(subnet, version)):
-            refuse(name, problem)
-    if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", client.bridge_network_name):
-        refuse(
-            "bridge_network_name",
-            "must be a valid interface name of at most 15 characters, not "
-            f"{client.bridge_network_name!r}",
-        )
     for label, network in client.host_network.items():
         if network.cidr and (problem := _network_error(network.cidr, 0)):
             refuse(f"host_network.{label}.cidr", problem)

@@ -223,10 +223,6 @@ def test_settings_without_effect_are_listed_with_place_and_reason() -> None:
 @pytest.mark.parametrize(
     ("setting", "fault"),
     [
-        ('bridge_network_subnet = "172.26.64.1/20"', "must be a CIDR block"),
-        ('bridge_network_subnet = "fd00::/64"', "must be an IPv4 CIDR block"),
-        ('bridge_network_subnet_ipv6 = "10.0.0.0/8"', "must be an IPv6 CIDR block"),
-        ('bridge_network_name = "much-too-long-a-name"', "at most 15 characters"),
         ('host_network "a" { cidr = "here" }', "host_network.a.cidr must be a CIDR block"),
         ('host_network "a" { reserved_ports = "x" }', "'x' is not a port or a range"),
     ],
