@@ -2,8 +2,6 @@
 
 import sys
 
-from nomadpy.former_attributes import FormerAttributes
-
 # mypy knows the name; importing typing itself would cost half a megabyte in every task supervisor.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,12 +28,11 @@ class _FormerNames:
 
     @staticmethod
     def find_spec(name: str, _path: object, _target: object = None) -> "ModuleSpec | None":
-        if not name.startswith("nomadpy.") or name == "nomadpy.former_names":
+        if not name.startswith("nomadpy.") or name.startswith("nomadpy._"):
             return None
-        from nomadpy.former_names import find_former_module
+        from nomadpy._compat.modules import find_former_module
 
         return find_former_module(name)
 
 
-sys.meta_path.insert(0, FormerAttributes)
 sys.meta_path.append(_FormerNames)

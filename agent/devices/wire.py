@@ -18,6 +18,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.devices.base import WHOLE, Reservation
 from nomadpy.agent.drivers.base import TaskDevice, TaskMount
 from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
@@ -254,3 +255,6 @@ def _figure(figure: Figure) -> StatValue:
     return StatValue(
         int_numerator_val=value, int_denominator_val=most, unit=figure.unit, desc=figure.desc
     )
+
+
+keep_former_attributes(__name__)

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -160,3 +161,6 @@ def _lookup(command: str, task: TaskConfig, env: Mapping[str, str]) -> str:
     if found is None:
         raise DriverError(f"failed to launch command: executable file {command!r} not found")
     return found
+
+
+keep_former_attributes(__name__)

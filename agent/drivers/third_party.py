@@ -23,7 +23,6 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskHandle,
 )
-from nomadpy.agent.drivers.former_package import accept_former_name
 from nomadpy.agent.drivers.plugin import TaskDriver
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime import logs
@@ -65,9 +64,11 @@ def load(
 
     offered: None for what is installed. Blocks, as it imports the packages.
     """
-    accept_former_name()
     found: dict[str, Driver] = {}
     for entry in metadata.entry_points(group=GROUP) if offered is None else offered:
+        from nomadpy._compat.agent_package import accept_former_name
+
+        accept_former_name()
         if entry.name in taken or entry.name in found:
             log.warning("duplicate driver name", driver=entry.name, value=entry.value)
             continue

@@ -12,6 +12,7 @@ import os
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.agent.dns import settings
 from nomadpy.agent.proxy.stats import ServiceFigures
 from nomadpy.agent.proxy.table import Listener, Table
@@ -78,3 +79,6 @@ def code_version() -> str:
         with open(path, "rb") as file:
             digest.update(file.read())
     return digest.hexdigest()
+
+
+keep_former_attributes(__name__)

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command_list import overview
 from nomadpy.cli.core.output import say, warn
@@ -120,3 +121,6 @@ def _guess(word: str, group: str) -> str:
     known = {n.split()[place] for n in names if n.startswith(group) and len(n.split()) > place}
     close = difflib.get_close_matches(word, known, n=1)
     return f" (did you mean `{' '.join(filter(None, (group, close[0])))}`?)" if close else ""
+
+
+keep_former_attributes(__name__)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.config.blocks import AuditFilter, AuditSink
 
 if TYPE_CHECKING:
@@ -62,3 +63,6 @@ def _filter(config: Config, name: str, one: AuditFilter) -> list[str]:
         # An event must match all three lists, so an empty list would filter nothing.
         problems.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
     return problems
+
+
+keep_former_attributes(__name__)

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.base import Duration
 
@@ -179,3 +180,6 @@ def _is_address(url: str) -> bool:
         )
     except ValueError:
         return False
+
+
+keep_former_attributes(__name__)

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.models.base import Duration
 
 _S = 1_000_000_000
@@ -109,3 +110,6 @@ def node_paths(text: str) -> tuple[str, str]:
     """The path of a device node on the host, and the one in containers."""
     host, _, task = text.partition(":")
     return host, task or host
+
+
+keep_former_attributes(__name__)

@@ -16,6 +16,7 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.config.blocks import Plugin
 from nomadpy.config.model import Settings
 from nomadpy.hcl import expressions as ast
@@ -386,3 +387,6 @@ def _pairs(value: Any, flag: str) -> dict[str, str]:
             raise ConfigError(f"-{flag} must be key=value, not {one!r}")
         out[key] = text
     return out
+
+
+keep_former_attributes(__name__)

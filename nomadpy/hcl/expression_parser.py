@@ -90,6 +90,8 @@ class ExpressionParser:
 
     # -- expressions
 
+    fault = problem  # Its name in release 0b19932c.
+
     def expression(self) -> ast.Node:
         """Parse an expression, which may be a conditional."""
         self._depth += 1

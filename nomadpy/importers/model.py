@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
+from nomadpy._compat import former_keywords
 from nomadpy.importers.source import Field
 
 MARK = "\0"
@@ -223,6 +224,7 @@ class Port:
     is_public: bool = False
     """Whether the files ask for a dynamic host port."""
 
+    @former_keywords(said="source_field")
     def map_from(self, static: int, source_field: Field) -> None:
         """Take this port of the node, and report at `said` when it replaces another. 0 changes nothing."""
         if static and self.static not in (0, static):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, find_group
 
@@ -175,3 +176,6 @@ def cycle_error(job: Job, find: FindJob) -> list[str]:
         return []
     circle = find_cycle(job, find)
     return [f"depends_on runs in a circle: {circle}; take one of these out"] if circle else []
+
+
+keep_former_attributes(__name__)

@@ -51,8 +51,8 @@ class TLSMaterial(msgspec.Struct, frozen=True, kw_only=True):
     ca_pem: str
     identity: Identity
     not_after_ns: int
-    not_before_ns: int
-    ca_not_after_ns: int
+    not_before_ns: int = 0
+    ca_not_after_ns: int = 0
     trusted: tuple[str, ...] = ()
     issuer: str = ""
     ca_changes: CaChanges = _UNCHANGED

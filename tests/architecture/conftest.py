@@ -3,7 +3,7 @@ import sys
 import grimp
 import pytest
 
-from nomadpy.agent.drivers.former_package import _FormerName
+from nomadpy._compat.agent_package import _FormerName
 
 
 @pytest.fixture(scope="session")

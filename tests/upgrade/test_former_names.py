@@ -8,11 +8,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from nomadpy._compat.attributes import FORMER
+from nomadpy._compat.modules import moved_modules
+from nomadpy._compat.route_handlers import former_handlers
 from nomadpy.agent.drivers import config_schema
-from nomadpy.api.former_handlers import former_handlers
 from nomadpy.api.routing import Router
-from nomadpy.former_attributes import FORMER
-from nomadpy.former_names import moved_modules
 from tests.support.docs.doc_blocks import ROOT
 
 # Internal modules that were deleted, rewritten or split into packages.
@@ -20,17 +20,11 @@ WITHOUT_SUCCESSOR = {
     "nomadpy.agent.hooks.unsupported",
     "nomadpy.agent.runner.hooks",
     "nomadpy.api.eager",
-    "nomadpy.hcl.lexer",
-    "nomadpy.hcl.parser",
-    "nomadpy.hcl.source",
-    "nomadpy.hcl.syntax",
-    "nomadpy.hcl.tokens",
-    "nomadpy.mutations",
 }
 
 CHECK = """
 import importlib
-from nomadpy.former_names import moved_modules
+from nomadpy._compat.modules import moved_modules
 for old, (new, renamed) in moved_modules().items():
     module = importlib.import_module(old)
     assert module is importlib.import_module(new), old

@@ -68,7 +68,6 @@ def repository(tmp_path: Path) -> Path:
         ".gitattributes",
         ".gitignore",
         "nomadpy/__init__.py",
-        "nomadpy/former_attributes.py",
     ):
         shutil.copy(ROOT / name, path / name)
     # These tests may themselves run from an archive.

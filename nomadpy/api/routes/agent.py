@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT, text_response
 from nomadpy.api.messages import Reply, Request
@@ -118,3 +119,6 @@ ROUTES = [
     Route("PUT POST", "/v1/agent/join", join),
     Route("PUT POST", "/v1/agent/force-leave", force_leave),
 ]
+
+
+keep_former_attributes(__name__)

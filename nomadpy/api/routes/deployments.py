@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
@@ -96,3 +97,6 @@ ROUTES = [
     Route("PUT POST", "/v1/deployment/allocation-health/{id}", set_allocation_health),
     Route("PUT POST", "/v1/deployment/unblock/{id}", unblock),
 ]
+
+
+keep_former_attributes(__name__)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, write_options
@@ -45,3 +46,6 @@ ROUTES = [
     Route("DELETE", "/v1/cluster/join-token/{id}", writer(joining.DELETE_TOKEN)),
     Route("PUT POST", "/v1/cluster/join", join),
 ]
+
+
+keep_former_attributes(__name__)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.api.context import Api, Route, StreamRoute
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
@@ -228,3 +229,6 @@ ROUTES = [
     Route("PUT POST", "/v1/operator/license", enterprise_only),
     Route("POST", "/v1/operator/utilization", enterprise_only),
 ]
+
+
+keep_former_attributes(__name__)

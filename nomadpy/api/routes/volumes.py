@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route
 from nomadpy.api.errors import text_response
@@ -113,3 +114,6 @@ ROUTES = [
     Route("PUT POST", "/v1/volume/host/{id}/cancel", _operation(host_volumes.CANCEL)),
     Route("DELETE", "/v1/volume/host/{id}/delete", delete_volume),
 ]
+
+
+keep_former_attributes(__name__)

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.fsm.commands.access import *
 from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
@@ -163,3 +164,6 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     value: Any = None
+
+
+keep_former_attributes(__name__)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from types import MappingProxyType
 from typing import Any
 
 from nomadpy.importers.aurora.values import Budget, Functions, Struct
@@ -16,7 +17,9 @@ LifecycleConfig HttpLifecycleConfig PartitionPolicy PercentageSlaPolicy CountSla
 BatchUpdateStrategy QueueUpdateStrategy VariableBatchUpdateStrategy SequentialTask Struct""".split()
 
 
-def library(budget: Budget, environment: Mapping[str, str]) -> dict[str, Any]:
+def library(
+    budget: Budget, environment: Mapping[str, str] = MappingProxyType({})
+) -> dict[str, Any]:
     """Aurora's objects and units, the types of its schemas, and a few functions of Python."""
 
     def numbers(*bounds: int) -> list[int]:

@@ -32,7 +32,9 @@ ATTRIBUTES = {
 _ALL_AT_ONCE = 1000
 
 
-def add_deployment(service: Field, workload: Workload, *, awaited: bool, swarm: bool) -> None:
+def add_deployment(
+    service: Field, workload: Workload, *, awaited: bool, swarm: bool = True
+) -> None:
     """awaited: whether another service waits for this one to end. swarm: use Swarm's defaults, not Compose's."""
     deploy, group = service["deploy"], workload.groups[0]
     workload.type = deploy["mode"].choice(MODES, "service")

@@ -8,6 +8,7 @@ import re
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.parsing.durations import go_quote
@@ -164,3 +165,6 @@ def _hash(namespace: Namespace) -> str:
     written = msgspec.structs.replace(namespace, hash=None, create_index=0, modify_index=0)
     encoded = msgspec.msgpack.Encoder(order="deterministic").encode(written)
     return base64.b64encode(hashlib.blake2b(encoded, digest_size=32).digest()).decode("ascii")
+
+
+keep_former_attributes(__name__)

@@ -7,6 +7,7 @@ import hmac
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
@@ -261,3 +262,6 @@ def node_event(message: str, subsystem: str, now_ns: int) -> NodeEvent:
     return NodeEvent(
         message=message, subsystem=subsystem, timestamp=from_ns(now_ns - now_ns % 1_000_000_000)
     )
+
+
+keep_former_attributes(__name__)

@@ -9,6 +9,7 @@ from functools import partial
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.validation.error_list import format_errors
@@ -219,3 +220,6 @@ def _digest(written: msgspec.Struct) -> str:
     """A digest of what an operator wrote, base64."""
     encoded = msgspec.msgpack.Encoder(order="deterministic").encode(written)
     return base64.b64encode(hashlib.blake2b(encoded, digest_size=32).digest()).decode("ascii")
+
+
+keep_former_attributes(__name__)

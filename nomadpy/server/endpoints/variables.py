@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.fsm import commands
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models import calls
@@ -381,3 +382,6 @@ def _wire_lock(lock: HeldLock | None, *, with_id: bool = True) -> VariableLock |
         ttl=format_duration(lock.ttl),
         lock_delay=format_duration(lock.delay),
     )
+
+
+keep_former_attributes(__name__)

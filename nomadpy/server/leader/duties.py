@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.models.cluster.operator import LeaderLoop
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
@@ -135,3 +136,6 @@ class LeaderDuties:
     def _on_change(self, changes: ChangeSet) -> None:
         if self.active:
             self._listeners.notify(changes)
+
+
+keep_former_attributes(__name__)

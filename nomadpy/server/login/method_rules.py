@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from nomadpy._compat import keep_former_attributes
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.access.auth_method import (
     JWT,
@@ -225,3 +226,6 @@ def _texts(value: object) -> list[str]:
     if isinstance(value, dict):
         return [text for pair in value.items() for one in pair for text in _texts(one)]
     return [text for one in value for text in _texts(one)] if isinstance(value, list) else []
+
+
+keep_former_attributes(__name__)

@@ -1,11 +1,15 @@
 """Keep functions and classes available where a release had them, if their module still exists.
 
-former_names.py covers modules that have moved. Every process imports this one, so keep its imports small.
+modules.py covers modules that have moved. Each module listed here calls `keep_former_attributes`.
 """
 
+import warnings
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
 from types import ModuleType
+
+from nomadpy._compat import keep_former_attributes
 
 FORMER = {
     "agent.devices.wire": {"agent.devices.wire": "fault=problem"},
@@ -62,51 +66,31 @@ _ROUTES = "nomadpy.api.routes."
 
 
 class FormerAttributes:
-    """An import finder that gives the modules in FORMER and the route modules a `__getattr__`."""
+    """An import finder for the modules in FORMER that no longer exist."""
 
     @staticmethod
-    def find_spec(name: str, path: object, _target: object = None) -> ModuleSpec | None:
-        is_listed = name.startswith("nomadpy.") and name.removeprefix("nomadpy.") in FORMER
-        if not is_listed and not name.startswith(_ROUTES):
+    def find_spec(name: str, path: object, _target: object = None) -> ModuleSpec | None:  # noqa: ARG004
+        if not name.startswith("nomadpy.") or name.removeprefix("nomadpy.") not in FORMER:
             return None
-        spec = PathFinder.find_spec(name, path)  # type: ignore[arg-type]
-        if spec is None or spec.loader is None:
-            if not is_listed:
-                return None
-            # Only the former names of its submodules are left.
-            spec = ModuleSpec(name, None, is_package=True)
-        spec.loader = _Loader(spec.loader)  # type: ignore[assignment]
-        return spec
+        # A package, because its former submodules can be imported too.
+        return ModuleSpec(name, _EmptyLoader(), is_package=True)
 
 
-class _Loader:
-    """Wraps a module's real loader, or None for an empty package."""
-
-    def __init__(self, real: object) -> None:
-        self._real = real
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._real, name)
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType:
-        module = ModuleType(spec.name)
-        vars(module)["__getattr__"] = lambda name: _resolve(spec.name, name)
-        return module
-
+class _EmptyLoader(Loader):
     def exec_module(self, module: ModuleType) -> None:
-        if self._real is not None:
-            self._real.exec_module(module)  # type: ignore[attr-defined]
+        keep_former_attributes(module.__name__)
 
 
-def _resolve(module: str, name: str) -> object:
+def resolve(module: str, name: str) -> object:
+    """Return a former attribute, with a warning. Raises AttributeError."""
     for target, names in FORMER.get(module.removeprefix("nomadpy."), {}).items():
-        for old, _, new in (one.partition("=") for one in names.split()):
+        for old, _, new in (pair.partition("=") for pair in names.split()):
             if old == name:
                 path = f"nomadpy.{target}"
                 _warn(f"{module}.{name} has moved to {path}.{new or old}")
                 return getattr(import_module(path), new or old)
     if module.startswith(_ROUTES) and not name.startswith("_"):
-        handlers = import_module("nomadpy.api.former_handlers")
+        handlers = import_module("nomadpy._compat.route_handlers")
         if route := handlers.find_former_route(module, name):
             _warn(f"{module}.{name} is now the handler of {route.path} in {module}.ROUTES")
             return route.handler
@@ -114,6 +98,4 @@ def _resolve(module: str, name: str) -> object:
 
 
 def _warn(message: str) -> None:
-    import warnings
-
     warnings.warn(message, DeprecationWarning, stacklevel=4)

@@ -1,6 +1,6 @@
 """Keep modules importable under the names that they had in a release.
 
-former_names.tsv has one row per former module: its old name, its current name, and any renamed
+modules.tsv has one row per former module: its old name, its current name, and any renamed
 attributes as OLD=NEW or OLD=MODULE:NEW. Module names are relative to `nomadpy`.
 """
 
@@ -13,6 +13,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from pkgutil import resolve_name
 from types import CodeType, ModuleType
+
+from nomadpy._compat.adapters import adapt
+from nomadpy._compat.attributes import FormerAttributes
 
 
 @functools.cache
@@ -40,6 +43,7 @@ class AliasLoader:
         for old, new in self._renamed.items():
             path = f"nomadpy.{new}" if ":" in new else f"{self._target}:{new}"
             setattr(module, old, resolve_name(path))
+        adapt(placeholder.__name__, module)
 
     def get_code(self, _name: str) -> CodeType | None:
         """Support `python -m`, which an agent that is still running after an upgrade uses."""
@@ -53,10 +57,13 @@ def alias_spec(name: str, target: str, renamed: dict[str, str] | None = None) ->
 
 def find_former_module(name: str) -> ModuleSpec | None:
     """Return the spec for a former module or package, or None if there never was one."""
+    if spec := FormerAttributes.find_spec(name, None):
+        return spec
     moved = moved_modules()
     if name in moved:
         target, renamed = moved[name]
-        warnings.warn(f"{name} has moved to {target}", DeprecationWarning, stacklevel=3)
+        status = "is deprecated" if "._compat." in target else f"has moved to {target}"
+        warnings.warn(f"{name} {status}", DeprecationWarning, stacklevel=3)
         return alias_spec(name, target, renamed)
     if any(old.startswith(f"{name}.") for old in moved):
         # An empty package, so that its modules are aliased too instead of being loaded twice.

@@ -1,6 +1,6 @@
 """Keep the route handlers that a release defined by name available, now that factories build them.
 
-former_handlers.tsv has one row per handler: its module in `routes`, its name, and its route's method and path.
+route_handlers.tsv has one row per handler: its module in `routes`, its name, and its route's method and path.
 """
 
 from __future__ import annotations

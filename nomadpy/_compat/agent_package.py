@@ -10,7 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 import nomadpy.agent
-from nomadpy.former_names import alias_spec
+from nomadpy._compat.modules import alias_spec
 
 _FORMER = "agent"
 _OURS = Path(nomadpy.agent.__file__).resolve()

@@ -1,0 +1,121 @@
+"""Programs and configurations written for the oldest releases still work, and so does the documented Python API."""
+
+import re
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+from nomadpy.config.load import load_text, unused_settings
+from nomadpy.runtime.errors import ConfigError
+from tests.support.docs.doc_blocks import ROOT
+
+MANUAL = (ROOT / "docs/reference/python-api.md").read_text()
+AGENT = 'data_dir = "/data"\nserver { enabled = true }\n'
+
+# Each program also passes on its release.
+PROGRAMS = {
+    "7652b5c": """
+from nomadpy import mutations
+from nomadpy.errors import ConfigError
+from nomadpy.hcl.parser import parse, parse_json
+from nomadpy.hcl.source import HclError
+from nomadpy.jobspec.patterns import compile_regexp, regexp_fault
+from nomadpy.models.host_volume import group_of
+
+(block,) = parse('job "web" { count = 2 }').body.items
+assert (block.type, block.labels[0].text, block.body.items[0].value.value) == ("job", "web", 2)
+assert parse_json('{"a": 1}').body.items[0].name == "a"
+try:
+    parse("a = ")
+except HclError as error:
+    assert ":1,3" in str(error)
+else:
+    raise AssertionError
+assert compile_regexp("a+").fullmatch("aa") and "missing closing" in regexp_fault("(")
+assert group_of(None, "web") is None
+assert len(mutations.MUTATIONS) == 16
+mutations.apply(None, {}, None)
+try:
+    mutations.apply(None, {"NOMADPY_MUTATION": "lose-job"}, None)
+except ConfigError:
+    pass
+else:
+    raise AssertionError
+""",
+    "0b19932c": """
+from nomadpy.chaos.history import Call, Op
+from nomadpy.hcl.faults import FaultError, HclFaultsError, NamedText
+from nomadpy.jobspec.faults import format_errors, nested
+from nomadpy.scheduler.scaling.policy import read_duration
+
+assert "* bad" in format_errors(faults=["bad"]) and nested("Task", faults=[]) == []
+text, fault = NamedText("a.hcl", "a = 1"), FaultError(0, 1, "Bad", "name").fault
+assert text.brief(fault=fault) == "a.hcl:1,1-2: Bad; name"
+assert HclFaultsError([(text, fault)]).faults == [(text, fault)]
+assert read_duration({"wait": "2s"}, "wait", 0, faults=[]) == 2 * 10**9
+op = Op(time=0, process=0, type="ok", f="read", key="counter")
+assert "read counter" in Call(invoke=op, done=op).told()
+""",
+}
+
+
+def run(program):
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
+
+
+@pytest.mark.parametrize("release", PROGRAMS)
+def test_program_for_an_old_release_runs(release):
+    assert run(PROGRAMS[release] + "print('passed')") == "passed"
+
+
+def test_current_names_load_no_compatibility_code():
+    program = """
+import sys
+finders = list(sys.meta_path)
+import nomadpy
+assert sys.meta_path[:-1] == finders
+import nomadpy.daemon.main, nomadpy.daemon.process, nomadpy.cli.main
+print([name for name in sys.modules if name.startswith("nomadpy._compat.")])
+"""
+    assert run(program) == "[]"
+
+
+def test_documented_names_exist():
+    rows = re.findall(r"\| `(nomadpy\.[\w.]+)` \| (.*) \|", MANUAL)
+    assert len(rows) > 10
+    for module, names in rows:
+        assert set(re.findall(r"\w+", names)) <= set(vars(import_module(module)))
+
+
+def test_documented_example_prints_its_comment():
+    (example,) = re.findall(r"```python\n(.*?)```", MANUAL, re.DOTALL)
+    assert run(example) == example.rpartition("# ")[2].strip()
+
+
+@pytest.mark.parametrize(
+    ("block", "name", "value"),
+    [
+        ("server", "job_max_count", "-1"),
+        ("client", "bridge_network_name", '"two words"'),
+        ("client", "bridge_network_subnet", '"10.0.0.1/8"'),
+        ("client", "bridge_network_subnet_ipv6", '"10.0.0.0/8"'),
+    ],
+)
+def test_formerly_ignored_value_warns_and_uses_the_default(block, name, value):
+    config = load_text(f"{AGENT}{block} {{ {name} = {value} }}")
+    assert getattr(config, block) == getattr(load_text(AGENT), block)
+    (warning,) = unused_settings(config)
+    assert warning.startswith(f"config.hcl:3: {block}.{name} must")
+    assert "using the default" in warning
+
+
+@pytest.mark.parametrize(
+    "text", ["audit { enable = true }", 'client { host_network "private" { cidr = "10/8" } }']
+)
+def test_invalid_security_setting_is_rejected(text):
+    with pytest.raises(ConfigError, match=r"config\.hcl:3"):
+        load_text(AGENT + text)
