@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.fsm.commands import NodeStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.job import find_group
-from nomadpy.models.nodes.node import NodeEvent
+from nomadpy.models.nodes.node import NodeEvent, is_drained
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -77,6 +77,13 @@ class SilentNodes(Duty):
     @counted
     async def _expired(self, node_ids: list[str]) -> None:
         """Handle missed heartbeats: mark the nodes now, or queue them if there are many."""
+        # A drained node has no work to move, and shutting it down is no sign of an outage.
+        snapshot = self._core.snapshot()
+        retired = {node_id for node_id in node_ids if _is_retired(snapshot, node_id)}
+        await self._mark(sorted(retired))
+        node_ids = [node_id for node_id in node_ids if node_id not in retired]
+        if not node_ids:
+            return
         pace, now = self._core.settings.eviction_pace, self._core.clock.monotonic()
         # A node that has returned, or that fails repeatedly, is no sign of a wider outage.
         self._marked = {
@@ -167,6 +174,11 @@ class SilentNodes(Duty):
             except NomadError as error:
                 log.warning("failed to mark node down", node_id=node_id, error=error.message)
                 self.heartbeats.reset(node_id)
+
+
+def _is_retired(snapshot: Snapshot, node_id: str) -> bool:
+    node = snapshot.node(node_id)
+    return node is not None and node.drain_strategy is None and is_drained(node)
 
 
 def status_when_silent(snapshot: Snapshot, node_id: str) -> str:
