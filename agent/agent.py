@@ -124,7 +124,11 @@ class Agent:
         a directory is unusable.
         """
         self.config = config
+        self._caller = caller
+        self._clock = clock
+        self._entropy = entropy
         self._drivers = drivers
+        self._host_stats = host_stats
         self._on_reply = on_reply
         self.loaded = asyncio.Event()
         self._attributes_by_source: dict[str, dict[str, str]] = {}
@@ -134,80 +138,8 @@ class Agent:
         )
         self._directories = directories or HostDirectories(Path(config.alloc_dir))
         self._identity = NodeIdentity(id="", secret="")
-        self.tokens = TokenCheck(
-            caller,
-            self._state,
-            clock,
-            enabled=config.acl_enabled,
-            ttl_s=config.acl_token_ttl_s,
-        )
-        self.home = HomeCluster(self._state)
-        self.registration = Registration(
-            caller,
-            fingerprint,
-            self._describe,
-            clock,
-            entropy,
-            region=config.region,
-            servers=servers,
-            fingerprint_interval_s=config.fingerprint_interval_s,
-            on_reply=self._on_server_reply,
-            introduction=config.intro_token,
-            home=self._home,
-            local_addresses=local_addresses,
-        )
-        self.identity = NodeIdentityToken(
-            caller, clock, self.credentials, self.registration.registered
-        )
-        self._pressure = (
-            None
-            if config.pressure is None
-            else Pressure(config.pressure, host_stats, self._changed)
-        )
-        self.metadata = Metadata(config.meta, self._state, self._changed)
-        volume_rule = config.options.get(_VOLUMES_OPTION, "").lower()
-        if volume_rule not in ("", "0", "1", "false", "true"):
-            log.warning(
-                "option must be true or false; using false",
-                option=_VOLUMES_OPTION,
-                value=volume_rule,
-            )
-        enforce_sizes = volume_rule in ("1", "true")
-        self.volumes = HostVolumes(
-            self._state,
-            volumes_dir=config.host_volumes_dir,
-            plugin_dir=config.host_volume_plugin_dir,
-            node_pool=config.node_pool,
-            node_id=lambda: self._identity.id,
-            static=config.host_volumes,
-            changed=self._changed,
-            users=self._users_of_volume,
-            enforce_sizes=enforce_sizes,
-        )
-        publish = functools.partial(self.say, "volume backups")
-        self._backup_settings = BackupSettings(caller, self.credentials, publish)
-        self._backups = BackupTasks(
-            config.volume_backups or VolumeBackupsBlock(),
-            self.volumes,
-            cache_dir=Path(config.data_dir) / "restic-cache",
-            users=lambda name: [self.sync.runners[user] for user in self._users_of_volume(name)],
-            publish=publish if config.volume_backups else self._backup_settings.on_attributes,
-        )
-        if config.volume_backups:
-            self._attributes_by_source["cluster settings"] = {APPLIED_ATTRIBUTE: LOCAL}
-        self.csi = NodeCSI(
-            caller,
-            csi_host or PluginHost(),
-            sockets_dir=str(Path(config.data_dir) / "csi"),
-            mounts_dir=config.csi_dir or str(Path(config.data_dir).parent / "csi"),
-            credentials=self.credentials,
-            allocations=lambda: self.sync,
-            changed=self._changed,
-            clock=clock,
-            entropy=entropy,
-        )
-        self.images = NodeImages(caller, Path(config.data_dir) / "images", clock, self.credentials)
-        self.images.backups = partial(self._backups.for_images, self.images.blobs)
+        self._init_node(fingerprint, servers, local_addresses)
+        self._init_storage(csi_host)
         self.devices = devices or Devices()
         signed = credentials or ServerCredentials(
             caller,
@@ -218,73 +150,9 @@ class Agent:
             certificates=config.task_certificates,
             wait_s=config.credentials_wait_s,
         )
-        self._reports = ServiceReports(
-            caller,
-            self._proof,
-            entropy,
-            registered=self.registration.registered,
-            settled=self.settled,
-        )
-        allowed = allowed_networks(config.options.get(CHECKS_ALLOWED, ""))
-        self._consul = consul = self._external_consul(signed, clock, entropy)
-        self.services = NodeServices(
-            self._reports,
-            Checks(clock, entropy, allowed, inside, confine=config.artifacts.confine),
-            clock,
-            self.host_ip,
-            consul.registrar if consul else None,
-        )
-        sessions = SessionParts(
-            sign=signed.named_identity,
-            directories=self._directories,
-            clock=clock,
-            entropy=entropy,
-            poll_s=config.templates.vault_poll_s,
-        )
-        self._vaults = TaskVaults(config.vault, sessions, self.say, connect_vault)
-        self._templates = TemplateParts(
-            vault=self._vaults.reader,
-            has_builtin_vault=lambda task: bool(self._vaults.cluster_of(task).builtin),
-            consul=consul.reader if consul else None,
-            settings=config.templates,
-            watches=Watches(config.templates, entropy),
-            renderer=renderer or ProcessRenderer(),
-            directories=self._directories,
-            clock=clock,
-            entropy=entropy,
-        )
-        disk_rule = config.options.get(DISK_OPTION, "").lower()
-        if disk_rule not in ("", "0", "1", "false", "true", "pressure"):
-            log.warning(
-                "option must be true, false or pressure; using true",
-                option=DISK_OPTION,
-                value=disk_rule,
-            )
-        full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
-        hooks = standard_hooks(
-            credentials=signed,
-            devices=self.devices,
-            directories=self._directories,
-            migration=DiskMigration(caller, self._directories, lambda: self._identity),
-            node=lambda: self.registration.node,
-            clock=clock,
-            disk_enforced=disk_rule not in ("0", "false", "pressure"),
-            disk_evict_percent=full_percent if disk_rule == "pressure" else 0.0,
-            volumes=self.volumes.meter,
-            volume_stop_percent=full_percent if enforce_sizes else 0.0,
-            host_stats=host_stats,
-            services=self.services,
-            artifacts=Fetcher(
-                config.artifacts,
-                clock,
-                Path(config.data_dir) / "artifacts" if config.data_dir else None,
-            ),
-            templates=self._templates,
-            vaults=self._vaults,
-            consul=consul.hook if consul else None,
-            csi=self.csi,
-            drivers=drivers,
-        )
+        self._init_services(signed, inside)
+        self._init_templates(signed, renderer, connect_vault)
+        hooks = self._standard_hooks(signed)
         hooks = hooks if more_hooks is None else hooks.then(more_hooks)
         self._events = NodeEvents(caller, self.credentials)
         orphans = self._orphan_sweep(hooks)
@@ -307,10 +175,180 @@ class Agent:
             image_archive=self.images.archive,
             watchdogs=watchdogs or self._host_watchdogs(),
         )
-        self._entropy = entropy
+        self._init_allocations(context, orphans, task_logs)
+
+    def _init_node(
+        self,
+        fingerprint: Fingerprint,
+        servers: ServerList | None,
+        local_addresses: Callable[[], list[str]],
+    ) -> None:
+        config = self.config
+        self.tokens = TokenCheck(
+            self._caller,
+            self._state,
+            self._clock,
+            enabled=config.acl_enabled,
+            ttl_s=config.acl_token_ttl_s,
+        )
+        self.home = HomeCluster(self._state)
+        self.registration = Registration(
+            self._caller,
+            fingerprint,
+            self._describe,
+            self._clock,
+            self._entropy,
+            region=config.region,
+            servers=servers,
+            fingerprint_interval_s=config.fingerprint_interval_s,
+            on_reply=self._on_server_reply,
+            introduction=config.intro_token,
+            home=self._home,
+            local_addresses=local_addresses,
+        )
+        self.identity = NodeIdentityToken(
+            self._caller, self._clock, self.credentials, self.registration.registered
+        )
+        self._pressure = (
+            None
+            if config.pressure is None
+            else Pressure(config.pressure, self._host_stats, self._changed)
+        )
+        self.metadata = Metadata(config.meta, self._state, self._changed)
+
+    def _init_storage(self, csi_host: PluginHost | None) -> None:
+        config = self.config
+        volume_rule = config.options.get(_VOLUMES_OPTION, "").lower()
+        if volume_rule not in ("", "0", "1", "false", "true"):
+            log.warning(
+                "option must be true or false; using false",
+                option=_VOLUMES_OPTION,
+                value=volume_rule,
+            )
+        self._enforce_sizes = volume_rule in ("1", "true")
+        self.volumes = HostVolumes(
+            self._state,
+            volumes_dir=config.host_volumes_dir,
+            plugin_dir=config.host_volume_plugin_dir,
+            node_pool=config.node_pool,
+            node_id=lambda: self._identity.id,
+            static=config.host_volumes,
+            changed=self._changed,
+            users=self._users_of_volume,
+            enforce_sizes=self._enforce_sizes,
+        )
+        publish = functools.partial(self.say, "volume backups")
+        self._backup_settings = BackupSettings(self._caller, self.credentials, publish)
+        self._backups = BackupTasks(
+            config.volume_backups or VolumeBackupsBlock(),
+            self.volumes,
+            cache_dir=Path(config.data_dir) / "restic-cache",
+            users=lambda name: [self.sync.runners[user] for user in self._users_of_volume(name)],
+            publish=publish if config.volume_backups else self._backup_settings.on_attributes,
+        )
+        if config.volume_backups:
+            self._attributes_by_source["cluster settings"] = {APPLIED_ATTRIBUTE: LOCAL}
+        self.csi = NodeCSI(
+            self._caller,
+            csi_host or PluginHost(),
+            sockets_dir=str(Path(config.data_dir) / "csi"),
+            mounts_dir=config.csi_dir or str(Path(config.data_dir).parent / "csi"),
+            credentials=self.credentials,
+            allocations=lambda: self.sync,
+            changed=self._changed,
+            clock=self._clock,
+            entropy=self._entropy,
+        )
+        self.images = NodeImages(
+            self._caller, Path(config.data_dir) / "images", self._clock, self.credentials
+        )
+        self.images.backups = partial(self._backups.for_images, self.images.blobs)
+
+    def _init_services(self, signed: Credentials, inside: Callable[[str], str]) -> None:
+        config = self.config
+        self._reports = ServiceReports(
+            self._caller,
+            self._proof,
+            self._entropy,
+            registered=self.registration.registered,
+            settled=self.settled,
+        )
+        allowed = allowed_networks(config.options.get(CHECKS_ALLOWED, ""))
+        self._consul = consul = self._external_consul(signed)
+        self.services = NodeServices(
+            self._reports,
+            Checks(self._clock, self._entropy, allowed, inside, confine=config.artifacts.confine),
+            self._clock,
+            self.host_ip,
+            consul.registrar if consul else None,
+        )
+
+    def _init_templates(
+        self, signed: Credentials, renderer: Renderer | None, connect_vault: Connect | None
+    ) -> None:
+        config = self.config
+        sessions = SessionParts(
+            sign=signed.named_identity,
+            directories=self._directories,
+            clock=self._clock,
+            entropy=self._entropy,
+            poll_s=config.templates.vault_poll_s,
+        )
+        self._vaults = TaskVaults(config.vault, sessions, self.say, connect_vault)
+        self._templates = TemplateParts(
+            vault=self._vaults.reader,
+            has_builtin_vault=lambda task: bool(self._vaults.cluster_of(task).builtin),
+            consul=self._consul.reader if self._consul else None,
+            settings=config.templates,
+            watches=Watches(config.templates, self._entropy),
+            renderer=renderer or ProcessRenderer(),
+            directories=self._directories,
+            clock=self._clock,
+            entropy=self._entropy,
+        )
+
+    def _standard_hooks(self, signed: Credentials) -> HookOrder:
+        config = self.config
+        disk_rule = config.options.get(DISK_OPTION, "").lower()
+        if disk_rule not in ("", "0", "1", "false", "true", "pressure"):
+            log.warning(
+                "option must be true, false or pressure; using true",
+                option=DISK_OPTION,
+                value=disk_rule,
+            )
+        full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
+        return standard_hooks(
+            credentials=signed,
+            devices=self.devices,
+            directories=self._directories,
+            migration=DiskMigration(self._caller, self._directories, lambda: self._identity),
+            node=lambda: self.registration.node,
+            clock=self._clock,
+            disk_enforced=disk_rule not in ("0", "false", "pressure"),
+            disk_evict_percent=full_percent if disk_rule == "pressure" else 0.0,
+            volumes=self.volumes.meter,
+            volume_stop_percent=full_percent if self._enforce_sizes else 0.0,
+            host_stats=self._host_stats,
+            services=self.services,
+            artifacts=Fetcher(
+                config.artifacts,
+                self._clock,
+                Path(config.data_dir) / "artifacts" if config.data_dir else None,
+            ),
+            templates=self._templates,
+            vaults=self._vaults,
+            consul=self._consul.hook if self._consul else None,
+            csi=self.csi,
+            drivers=self._drivers,
+        )
+
+    def _init_allocations(
+        self, context: RunnerContext, orphans: OrphanSweep | None, task_logs: TaskLogs
+    ) -> None:
+        config = self.config
         self.sync: AllocSync = AllocSync(
             context,
-            caller,
+            self._caller,
             self._proof,
             self.registration.silence_s,
             self.registration.registered,
@@ -319,14 +357,14 @@ class Agent:
             orphans.removed if orphans else lambda *_: None,
         )
         self._garbage = GarbageCollector(
-            self.sync, self._directories, clock, config.garbage, orphans
+            self.sync, self._directories, self._clock, config.garbage, orphans
         )
         self._endpoints = Endpoints(
             self.sync,
             self._garbage,
             self.metadata,
-            clock,
-            host_stats=host_stats,
+            self._clock,
+            host_stats=self._host_stats,
             alloc_root=self._directories.root,
             logs=task_logs,
             remote_exec=config.remote_exec,
@@ -353,17 +391,15 @@ class Agent:
             partial(self._events.emit, "Driver"),
         )
 
-    def _external_consul(
-        self, credentials: Credentials, clock: Clock, entropy: Entropy
-    ) -> ExternalConsul | None:
+    def _external_consul(self, credentials: Credentials) -> ExternalConsul | None:
         if self.config.external_consul is None:
             return None
         return ExternalConsul(
             self.config.external_consul,
             credentials,
             self._directories,
-            clock,
-            entropy,
+            self._clock,
+            self._entropy,
             state_dir=Path(self.config.data_dir),
             node_id=lambda: self._identity.id,
             is_running=lambda one: self.holds(one) and not self.sync.runners[one].is_terminal,

@@ -11,7 +11,8 @@ import os
 import statistics
 import sys
 from collections.abc import Sequence
-from typing import Any
+
+import msgspec
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
@@ -19,6 +20,33 @@ from nomadpy.simulator.csi._fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed
+
+
+class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
+    """The options that a worker process needs to run a seed."""
+
+    servers: int
+    clients: int | None
+    trouble_s: float | None = msgspec.field(name="seconds")
+    real_agents: bool
+    claims: bool
+    crowded: bool
+    csi: bool
+    fencing: bool
+    frameworks: bool
+    graphs: bool
+    kv: bool
+    planners: bool
+    subnets: bool
+    updates: bool
+
+    def run(self, seed: int) -> Verdict:
+        if self.csi or self.fencing:
+            run = run_csi_seed if self.csi else run_fencing_seed
+            return run(seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s)
+        options = msgspec.structs.asdict(self)
+        del options["csi"], options["fencing"]
+        return run_seed(seed, **options)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -123,30 +151,12 @@ def main() -> int:
 def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool) -> int:
     clock = SystemClock()
     began = clock.monotonic()
-    arguments = [
-        (
-            seed,
-            options.servers,
-            options.clients,
-            options.seconds,
-            options.crowded,
-            options.updates,
-            real,
-            options.graphs,
-            options.frameworks,
-            options.planners,
-            options.claims,
-            options.kv,
-            options.subnets,
-        )
-        for seed in seeds
-    ]
+    scenario = msgspec.convert({**vars(options), "real_agents": real}, _Scenario)
     settled_s: list[float] = []
     bad = entries = acknowledged = evicted = restores = 0
     virtual_s = 0.0
-    run = _one_fencing if options.fencing else _one_csi if options.csi else _one
     with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
-        for verdict in pool.map(run, arguments):
+        for verdict in pool.map(scenario.run, seeds):
             entries += verdict.entries
             acknowledged += verdict.acknowledged
             evicted += verdict.evicted
@@ -215,40 +225,6 @@ def _seeds(text: str) -> range:
     if not seeds:
         raise ValueError(f"--seeds {text} is an empty range: the first seed is above the last")
     return seeds
-
-
-def _one_csi(arguments: tuple[Any, ...]) -> Verdict:
-    seed, servers, clients, seconds, *_ = arguments
-    return run_csi_seed(seed, servers=servers, clients=clients, trouble_s=seconds)
-
-
-def _one_fencing(arguments: tuple[Any, ...]) -> Verdict:
-    seed, servers, clients, seconds, *_ = arguments
-    return run_fencing_seed(seed, servers=servers, clients=clients, trouble_s=seconds)
-
-
-def _one(
-    arguments: tuple[
-        int, int, int | None, float | None, bool, bool, bool, bool, bool, bool, bool, bool, bool
-    ],
-) -> Verdict:
-    seed, servers, clients, seconds, *switches = arguments
-    crowded, updates, real, graphs, frameworks, planners, claims, kv, subnets = switches
-    return run_seed(
-        seed,
-        servers=servers,
-        clients=clients,
-        trouble_s=seconds,
-        crowded=crowded,
-        updates=updates,
-        real_agents=real,
-        graphs=graphs,
-        frameworks=frameworks,
-        planners=planners,
-        claims=claims,
-        kv=kv,
-        subnets=subnets,
-    )
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from tests.support.docs.doc_blocks import DOCUMENTS, ROOT, Block, blocks_of
 from tests.support.docs.doc_steps import file_name
 
 BLOCKS = [block for document in DOCUMENTS for block in blocks_of(document)]
-KNOWN = {"sh", "console", "hcl", "json", "yaml", "text"}
+KNOWN = {"sh", "console", "hcl", "json", "python", "yaml", "text"}
 EXAMPLES = sorted(
     path
     for path in (ROOT / "docs" / "examples").iterdir()
