@@ -29,18 +29,18 @@ V_co = TypeVar("V_co", covariant=True)
 
 IndexKey = Hashable
 IndexOf = Callable[[Any], IndexKey | None]
-"""Names the index key of a row; None leaves the row out of the index."""
+"""Returns a row's index key, or None to leave the row out of the index."""
 MultiIndexOf = Callable[[Any], frozenset[IndexKey]]
-"""Names all index keys of a row in a multivalued index."""
+"""Returns all of a row's keys in a multivalued index."""
 
 LAST_CHARACTER = "\U0010ffff"
-"""Sorts behind every text that begins with the same prefix."""
+"""Appended to a prefix, sorts after every string with that prefix."""
 
 _Members = Map[Any, None]
 _NO_MEMBERS: _Members = Map()
 
 Amounts = Mapping[str, int]
-"""Numbers by name; one that is missing is 0."""
+"""Amounts by name. A missing name means 0."""
 _NOTHING: Amounts = {}
 
 
@@ -48,9 +48,9 @@ class OrderSpec(NamedTuple):
     """A secondary sort order. Each row must have a unique position in it."""
 
     place: Callable[[Any], Any]
-    """The place of a row."""
+    """Returns a row's sort key."""
     key: Callable[[Any], Any]
-    """The key of the row at a place."""
+    """Returns the row key for a sort key."""
 
 
 class SumSpec(NamedTuple):
@@ -116,7 +116,7 @@ class Rows(Protocol[K, V_co]):
         ...
 
     def places(self, order: str) -> SortedKeys[Any]:
-        """All places of one of the table's other orders."""
+        """All sort keys of a secondary order."""
         ...
 
     def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
@@ -128,7 +128,7 @@ class Rows(Protocol[K, V_co]):
         ...
 
     def total(self, group: Hashable) -> Amounts:
-        """The sums of one group; not to be changed."""
+        """One group's sums. Callers must not modify them."""
         ...
 
 
@@ -144,7 +144,7 @@ def select(rows: Rows[K, V], index: str, index_key: IndexKey) -> list[V]:
 
 
 def selected(rows: Rows[K, V], index: str, index_key: IndexKey) -> Span[V]:
-    """The same, each row read when its turn comes."""
+    """Like `select`, but reads rows lazily."""
     members = list(rows.members(index, index_key))
     return Span(SortedKeys([members] if members else []), rows.get)  # type: ignore[arg-type]
 
@@ -155,7 +155,7 @@ def between(rows: Rows[K, V], low: Any, high: Any) -> Span[V]:
 
 
 def ordered(rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
-    """All rows in one of the table's other orders."""
+    """All rows in a secondary order."""
     get, key = rows.get, spec.orders[order].key
     return Span(rows.places(order), lambda place: get(key(place)))  # type: ignore[arg-type, return-value]
 
@@ -174,7 +174,7 @@ class _Order(Generic[K]):
         self._state = (base, delta)
 
     def places(self, everything: Callable[[], Iterable[K]]) -> SortedKeys[K]:
-        """All places in order. everything: yields them in any order."""
+        """Return all sort keys in order. everything: yields them in arbitrary order."""
         base, delta = self._state
         if base is not None and not delta:
             return base
@@ -183,7 +183,7 @@ class _Order(Generic[K]):
         return merged
 
     def changed(self, changes: dict[K, bool]) -> _Order[K]:
-        """The order after places came (True) and went (False)."""
+        """Return the order with sort keys added (True) or removed (False)."""
         base, delta = self._state
         if base is None:
             return _Order(None, delta)
@@ -193,7 +193,7 @@ class _Order(Generic[K]):
             return _Order(base.changed(changes.items()), Map())
         mutation = delta.mutate()
         for place, present in changes.items():
-            # Two changes of one place undo each other: the base is right about it again.
+            # Two changes to the same sort key cancel out.
             if place in mutation:
                 del mutation[place]
             else:
@@ -204,7 +204,7 @@ class _Order(Generic[K]):
 MAX_UNMERGED = 192
 _NO_PLACES: SortedKeys[Any] = SortedKeys([])
 _BY_KEY = ""
-"""The name of the order of the keys themselves."""
+"""The name of the primary key order."""
 
 
 class Table(Generic[K, V]):
@@ -264,12 +264,12 @@ class Table(Generic[K, V]):
         return self._orders[_BY_KEY].places(self._rows.keys)
 
     def places(self, order: str) -> SortedKeys[Any]:
-        """All places of one of the table's other orders."""
+        """All sort keys of a secondary order."""
         place = self.spec.orders[order].place
         return self._orders[order].places(lambda: map(place, self._rows.values()))
 
     def items(self) -> Iterator[tuple[K, V]]:
-        """All keys and rows, in no order that means anything; nothing is sorted for it."""
+        """All keys and rows, unsorted."""
         return iter(self._rows.items())
 
     def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
@@ -281,15 +281,15 @@ class Table(Generic[K, V]):
         return len(self._indexes[index].get(index_key, _NO_MEMBERS))
 
     def unordered(self, index: str, index_key: IndexKey) -> Iterator[V]:
-        """The rows under one index key, in no order that means anything; the first ones cost no sorting."""
+        """The rows under one index key, unsorted, so that reading the first few is cheap."""
         return (self._rows[key] for key in self._indexes[index].get(index_key, _NO_MEMBERS))
 
     def index_keys(self, index: str) -> Iterator[Any]:
-        """The keys of one index that have rows, in no order that means anything."""
+        """The index keys that have rows, unsorted."""
         return (key for key, members in self._indexes[index].items() if members)
 
     def total(self, group: Hashable) -> Amounts:
-        """The sums of one group; not to be changed."""
+        """One group's sums. Callers must not modify them."""
         return self._sums.get(group, _NOTHING)
 
     def writer(self) -> TableWriter[K, V]:
@@ -330,14 +330,14 @@ class TableWriter(Generic[K, V]):
         self._sums = sums
         # The sums of the groups that this transaction changed.
         self._totals: dict[Any, dict[str, int]] = {}
-        # By kind, with a row of it: a kind may name an object of that row by its identity.
+        # Keep a row of each kind alive, because a kind can contain the id() of one of its objects.
         self._amounts: dict[Hashable, tuple[V | None, Hashable, Amounts]] = {}
         # The sets that this transaction changed, by index and index key.
         self._members: dict[str, dict[Any, _Members]] = {name: {} for name in indexes}
-        # Those that it changes at the moment: a plan puts thousands into one set, which is cheaper in place.
+        # The sets being mutated. A plan adds thousands of keys to one set, which is cheaper in place.
         self._open: dict[str, dict[Any, MapMutation[Any, None]]] = {name: {} for name in indexes}
         self._came_and_went: dict[K, bool] = {}
-        # The same for the places of the other orders.
+        # The same for the sort keys of secondary orders.
         self._moved: dict[str, dict[Any, bool]] = {name: {} for name in self.spec.orders}
         self._sorted: tuple[int, Table[K, V]] | None = None
 
@@ -380,7 +380,7 @@ class TableWriter(Generic[K, V]):
         return before
 
     def insert(self, rows: dict[K, V]) -> None:
-        """Insert rows under keys that the table does not have; as `put` for each, at half the cost."""
+        """Insert rows with new keys, at half the cost of calling `put` for each."""
         self._rows.update(rows)
         self._index_new(rows)
         if self.spec.multi_indexes:
@@ -426,7 +426,7 @@ class TableWriter(Generic[K, V]):
         return self._sorted[1].keys()
 
     def places(self, order: str) -> SortedKeys[Any]:
-        """All places of one of the table's other orders."""
+        """All sort keys of a secondary order."""
         return self.commit().places(order)
 
     def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
@@ -438,7 +438,7 @@ class TableWriter(Generic[K, V]):
         return len(self._set(index, index_key))
 
     def total(self, group: Hashable) -> Amounts:
-        """The sums of one group; not to be changed."""
+        """One group's sums. Callers must not modify them."""
         changed = self._totals.get(group)
         return self._sums.get(group, _NOTHING) if changed is None else changed
 
@@ -480,12 +480,12 @@ class TableWriter(Generic[K, V]):
     def _index_new(self, rows: dict[K, V]) -> None:
         """Add new rows to the indexes.
 
-        The rows of one plan are neighbours and have the same job, evaluation and deployment. Indexes that add the same rows to
+        A plan's rows are adjacent and have the same job, evaluation and deployment. Indexes that add the same rows to
         the same set share the result.
         """
         keys = list(rows)
-        # By the identity of a set and a range of `keys`: that set, which keeps its identity, and the set with these keys.
-        made: dict[tuple[int, int, int], tuple[_Members, _Members]] = {}
+        # Maps a set's id() and a range of `keys` to that set, which keeps the ID valid, and the set with those keys added.
+        cache: dict[tuple[int, int, int], tuple[_Members, _Members]] = {}
         for name, index_of in self.spec.indexes.items():
             end = 0
             for index_key, run in itertools.groupby(map(index_of, rows.values())):
@@ -497,9 +497,9 @@ class TableWriter(Generic[K, V]):
                     continue
                 before = self._set(name, index_key)
                 addition = (id(before), start, end)
-                if addition not in made:
-                    made[addition] = (before, before.update(dict.fromkeys(keys[start:end])))
-                self._members[name][index_key] = made[addition][1]
+                if addition not in cache:
+                    cache[addition] = (before, before.update(dict.fromkeys(keys[start:end])))
+                self._members[name][index_key] = cache[addition][1]
 
     def _update_multi_indexes(self, key: K, before: V | None, after: V | None) -> None:
         for name, keys_of in self.spec.multi_indexes.items():
@@ -509,7 +509,7 @@ class TableWriter(Generic[K, V]):
                 self._change(name, index_key, key, present=index_key in new)
 
     def _move_sums(self, spec: SumSpec, before: V | None, after: V | None) -> None:
-        """Take a row's amounts off its group, and add those of what comes in its place."""
+        """Subtract the old row's amounts from its group, and add the new row's."""
         old = None if before is None else spec.kind(before)
         new = None if after is None else spec.kind(after)
         if old == new:
@@ -574,7 +574,7 @@ def _without_zeros(total: Amounts) -> Amounts:
 
 
 def _toggle(changes: dict[Any, bool], place: Any, *, present: bool) -> bool:
-    """Note a change and return True. What came and went within the transaction, or the other way round, never was: False."""
+    """Record a change and return True, or return False if it cancels an earlier change in the transaction."""
     if place in changes:
         del changes[place]
         return False
@@ -583,14 +583,14 @@ def _toggle(changes: dict[Any, bool], place: Any, *, present: bool) -> bool:
 
 
 def prefixed(rows: Rows[str, V], prefix: str) -> Span[V]:
-    """Rows whose key, a text, begins with `prefix`; in key order."""
+    """Rows whose string key starts with `prefix`, in key order."""
     if not prefix:
         return values(rows)
     return between(rows, prefix, prefix + LAST_CHARACTER)
 
 
 def under(rows: Rows[Any, V], first: str, prefix: str = "") -> Span[V]:
-    """Rows whose key is a tuple of `first` and a text that begins with `prefix`; in key order."""
+    """Rows whose key is `first` and a string that starts with `prefix`, in key order."""
     return between(rows, (first, prefix), (first, prefix + LAST_CHARACTER))
 
 

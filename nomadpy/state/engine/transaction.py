@@ -33,7 +33,7 @@ class Transaction(Reads):
         self.command = command
 
     def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
-        """One table, as this transaction has it."""
+        """One table, including this transaction's writes."""
         writer = self._writers.get(spec.name)
         return self._base.rows(spec) if writer is None else writer
 
@@ -68,7 +68,7 @@ class Transaction(Reads):
         return before
 
     def changes(self) -> list[Change]:
-        """What was changed so far, a row at most once, in the order of first writes."""
+        """Return the changes so far, one per row, in order of first write."""
         return [c for c in self._changes.values() if c.before is not c.after]
 
     def __enter__(self) -> Transaction:

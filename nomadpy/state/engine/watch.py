@@ -17,10 +17,15 @@ from nomadpy.state.engine.table import IndexOf
 log = logs.get(__name__)
 
 Key = tuple[Hashable, ...]
-"""("table", name): any row of a table. ("table", name, row key): one row. ("by", name, index, index key): the rows of a
-table under one key of a secondary index, e.g. ("by", "allocs", "node", node_id). ("index",): any entry applied.
-("assigned", node_id): the allocations of a node as servers want them; what its agent reports of them is no change.
-("prefix", name, (namespace, prefix)): the rows whose key is a namespace and a string with that prefix."""
+"""What a watch depends on.
+
+- ("table", name): any row in a table.
+- ("table", name, row key): one row.
+- ("by", name, index, index key): the rows under a secondary index key, such as ("by", "allocs", "node", node_id).
+- ("index",): any applied entry.
+- ("assigned", node_id): the desired state of a node's allocations, ignoring client reports.
+- ("prefix", name, (namespace, prefix)): the rows whose key is that namespace and a string with that prefix.
+"""
 
 Callback = Callable[[int], None]
 
@@ -36,7 +41,7 @@ class WatchHandle:
         self.callback = callback
 
     def cancel(self) -> None:
-        """Forget the watch; harmless when it has fired."""
+        """Cancel the watch, unless it has already fired."""
         self._watches.forget(self)
 
 
@@ -44,11 +49,11 @@ class Watches:
     """All watches of a store. Calling it registers one."""
 
     def __init__(self, indexes: Mapping[str, Mapping[str, IndexOf]]) -> None:
-        """indexes: by table and index name, the function that names a row's index key."""
+        """indexes: the functions that return a row's index key, by table and index name."""
         self._indexes = indexes
         # Dicts instead of sets: callbacks run in the order of registration.
         self._by_key: dict[Key, dict[WatchHandle, None]] = {}
-        # How many watches need each secondary index looked at.
+        # The number of watches on each secondary index.
         self._by_index: dict[tuple[str, str], int] = {}
         # The number of prefix watches, by table and prefix length.
         self._prefix_lengths: dict[str, dict[int, int]] = {}
@@ -73,7 +78,7 @@ class Watches:
     __call__ = register
 
     def forget(self, handle: WatchHandle) -> None:
-        """Drop a watch; harmless when it is not registered."""
+        """Remove a watch if it is registered."""
         for key in handle.keys:
             handles = self._by_key.get(key)
             if handles is None or handle not in handles:
@@ -90,7 +95,7 @@ class Watches:
                 self._count_prefix(key, -1)
 
     def fire(self, index: int, changes: Iterable[Change]) -> None:
-        """Tell everyone whose keys these changes touch."""
+        """Fire the watches that these changes affect."""
         if not self._by_key:
             return
         touched: dict[Key, None] = {("index",): None}
@@ -111,7 +116,7 @@ class Watches:
         self._call(index, due)
 
     def fire_all(self, index: int) -> None:
-        """Tell everyone: the state was replaced."""
+        """Fire every watch, because the state was replaced."""
         due: dict[WatchHandle, None] = {}
         for handles in self._by_key.values():
             due.update(handles)

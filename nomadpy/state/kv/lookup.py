@@ -26,12 +26,12 @@ SCAN_STEP = 500
 
 def one(reads: Reads, namespaces: Sequence[str], key: str) -> tuple[int, list[StoredEntry]]:
     """Resolve one key. `namespaces` begins with the caller's own."""
-    own = entries.find(reads, namespaces[0], key)
-    if own is not None:
-        return own.modify_index, [own]
+    local_entry = entries.find(reads, namespaces[0], key)
+    if local_entry is not None:
+        return local_entry.modify_index, [local_entry]
     shared = [entry for name in namespaces[1:] if (entry := entries.find(reads, name, key))]
     tombstones = reads.rows(schema.KV_TOMBSTONES)
-    deleted = [found.index for name in namespaces if (found := tombstones.get((name, key)))]
+    deleted = [tombstone.index for name in namespaces if (tombstone := tombstones.get((name, key)))]
     index = max([_floor(reads, namespaces), *deleted, *(entry.modify_index for entry in shared)])
     return index, [
         min(shared, key=lambda entry: _visible_since(reads, entry, namespaces[0]))
@@ -43,7 +43,7 @@ def tree(
 ) -> Generator[None, None, tuple[int, list[StoredEntry]]]:
     """Resolve every key with a prefix, in key order."""
     index = _deleted_at(reads, namespaces, prefix)
-    found: dict[str, StoredEntry] = {}
+    resolved: dict[str, StoredEntry] = {}
     for namespace in namespaces:
         for count, entry in enumerate(entries.tree(reads, namespace, prefix), 1):
             if count % SCAN_STEP == 0:
@@ -51,12 +51,14 @@ def tree(
             if not allowed(entry.key):
                 continue
             index = max(index, entry.modify_index)
-            rival = found.setdefault(entry.key, entry)
+            rival = resolved.setdefault(entry.key, entry)
             if rival.namespace not in (namespace, namespaces[0]):
-                found[entry.key] = min(
-                    rival, entry, key=lambda one: _visible_since(reads, one, namespaces[0])
+                resolved[entry.key] = min(
+                    rival,
+                    entry,
+                    key=lambda candidate: _visible_since(reads, candidate, namespaces[0]),
                 )
-    return index, [found[key] for key in sorted(found)]
+    return index, [resolved[key] for key in sorted(resolved)]
 
 
 def names(
@@ -64,7 +66,7 @@ def names(
 ) -> Generator[None, None, tuple[int, list[str]]]:
     """List the keys with a prefix, each truncated after the first `separator` that follows it."""
     index = _deleted_at(reads, namespaces, prefix)
-    found: dict[str, None] = {}
+    key_names: dict[str, None] = {}
     for namespace in namespaces:
         children = _children(reads, namespace, prefix, separator, allowed)
         for count, (name, entry) in enumerate(children, 1):
@@ -72,8 +74,8 @@ def names(
                 yield
             if name is not None:
                 index = max(index, entry.modify_index)
-                found[name] = None
-    return index, sorted(found)
+                key_names[name] = None
+    return index, sorted(key_names)
 
 
 def _children(
@@ -111,5 +113,8 @@ def _floor(reads: Reads, namespaces: Sequence[str]) -> int:
     tombstones = reads.rows(schema.KV_TOMBSTONES)
     discarded = (tombstones.get((name, entries.EVERY_KEY)) for name in namespaces)
     return max(
-        [reads.table_index(schema.NAMESPACES.name), *(one.index for one in discarded if one)]
+        [
+            reads.table_index(schema.NAMESPACES.name),
+            *(tombstone.index for tombstone in discarded if tombstone),
+        ]
     )

@@ -195,8 +195,8 @@ def _store(
 
 def _read(reads: Reads, namespace: str, operation: SealedOperation) -> list[StoredEntry]:
     if operation.verb == "get-tree":
-        found = entries.tree(reads, namespace, operation.key)
-        return list(itertools.islice(found, MAX_TXN_RESULTS + 1))
+        subtree = entries.tree(reads, namespace, operation.key)
+        return list(itertools.islice(subtree, MAX_TXN_RESULTS + 1))
     entry, key = entries.find(reads, namespace, operation.key), go_quote(operation.key)
     match operation.verb, entry:
         case "get-or-empty", None:
@@ -215,15 +215,15 @@ def _read(reads: Reads, namespace: str, operation: SealedOperation) -> list[Stor
 
 def _checked(entry: StoredEntry | None, operation: SealedOperation) -> StoredEntry:
     """Run check-index or check-session."""
-    key, what = go_quote(operation.key), operation.verb.removeprefix("check-")
+    key, field = go_quote(operation.key), operation.verb.removeprefix("check-")
     if entry is None:
-        raise ConditionFailedError(f"failed to check {what}, key {key} doesn't exist")
-    if what == "index" and entry.modify_index != operation.index:
+        raise ConditionFailedError(f"failed to check {field}, key {key} doesn't exist")
+    if field == "index" and entry.modify_index != operation.index:
         raise ConditionFailedError(
             f"failed index check for key {key}, current modify index "
             f"{entry.modify_index} != {operation.index}"
         )
-    if what == "session" and entry.session != operation.session:
+    if field == "session" and entry.session != operation.session:
         raise ConditionFailedError(
             f"failed session check for key {key}, current session "
             f"{go_quote(entry.session)} != {go_quote(operation.session)}"

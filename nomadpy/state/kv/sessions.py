@@ -70,7 +70,7 @@ def end_lock_delay(tx: Transaction, namespace: str, key: str, index: int) -> Non
 
 
 def follow(tx: Transaction, changes: Iterable[Change]) -> None:
-    """End the sessions whose node, check or namespace these changes took away."""
+    """Invalidate the sessions that lost their node, check or namespace in these changes."""
     suspects: list[Session] = []
     for change in changes:
         if change.table == schema.NODES.name:
@@ -113,8 +113,10 @@ def _problem(
     """Return why the session cannot exist, or "". `status_of` takes a namespace, a node and a check."""
     node = reads.node(session.node_id)
     if not session.on_server:
-        found = node if session.node_id else node_entry(reads, session.namespace, session.node)
-        if found is None:
+        session_node = (
+            node if session.node_id else node_entry(reads, session.namespace, session.node)
+        )
+        if session_node is None:
             return "Missing node registration"
     for check in session.all_checks:
         status: str | None

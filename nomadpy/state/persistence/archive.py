@@ -81,7 +81,7 @@ class Contents(msgspec.Struct, frozen=True):
 
 
 def write(target: IO[bytes], meta: Meta, chunks: Iterable[bytes]) -> None:
-    """Write an archive; blocks for as long as the state is large."""
+    """Write an archive. Blocks for a time proportional to the state's size."""
     with tempfile.TemporaryFile() as state:
         digest = hashlib.sha256()
         for chunk in chunks:
@@ -116,14 +116,14 @@ def read(source: IO[bytes], present: Present | None = None) -> Contents:
 
 
 def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Contents:
-    found: dict[str, str] = {}
+    digests: dict[str, str] = {}
     meta_data = sums = b""
     size = 0
     try:
         with tarfile.open(fileobj=source, mode="r|gz") as tar:
             for member in tar:
                 file = tar.extractfile(member)
-                if file is None or member.name not in (META, STATE, SUMS) or member.name in found:
+                if file is None or member.name not in (META, STATE, SUMS) or member.name in digests:
                     raise CorruptionError(
                         f"not a snapshot: unexpected file {member.name!r} in the archive"
                     )
@@ -139,8 +139,8 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
                         meta_data += data
                     else:
                         sums += data
-                found[member.name] = digest.hexdigest()
-            # Past the tar's end: the gzip stream's own checksum is read, and whatever else there is.
+                digests[member.name] = digest.hexdigest()
+            # Read past the end of the tar, to check the gzip checksum and any trailing data.
             while source.read(_READ):
                 pass
     except (tarfile.TarError, EOFError, zlib.error, OSError) as error:
@@ -148,7 +148,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
     lines = [line.partition("  ") for line in sums.decode("latin-1").splitlines()]
     wanted = {name: digest for digest, _, name in lines}
     for name in (META, STATE):
-        if name not in found or found[name] != wanted.get(name):
+        if name not in digests or digests[name] != wanted.get(name):
             raise CorruptionError(f"the snapshot is damaged: the checksum of {name} does not match")
     try:
         meta = msgspec.json.decode(meta_data, type=Meta)
@@ -177,7 +177,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
     contents = Contents(
         meta=meta,
         size=size,
-        sha256=found[STATE],
+        sha256=digests[STATE],
         counts=reader.counts(),
         state=state,
         log_format=snapshot.log_format(),
@@ -190,13 +190,13 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
 
 
 def state_of(contents: Contents) -> Snapshot:
-    """Decode the state of a file that was found good; closes it."""
+    """Decode the state in a verified archive, and close it."""
     with contents.state as state:
         return persist.read(iter(lambda: state.read(_READ), b"")).snapshot
 
 
 def without_secrets(snapshot: Snapshot) -> Snapshot:
-    """The same state without what opens the cluster: key material, and the secrets of tokens, nodes and auth methods."""
+    """Return the state without key material or the secrets of tokens, nodes and auth methods."""
     empty = {spec.name: table_of(spec) for spec in (ONE_TIME_TOKENS, JOIN_TOKENS)}
     tables = {**snapshot.tables, **empty}
     for name, bare in _BARE.items():

@@ -22,7 +22,7 @@ from nomadpy.state.schema import TABLES
 STEP_ROWS = 32
 STEP_BYTES = 64 << 10
 INDEXES = "indexes"
-"""What the sum of the tables' indexes is called."""
+"""The name of the checksum of the table indexes."""
 
 _MODULUS = 1 << 128
 
@@ -32,7 +32,7 @@ Sums = dict[str, str]
 
 @functools.cache
 def shape() -> str:
-    """A digest of the fields that rows have here. Servers whose rows differ in shape must not compare their sums."""
+    """Return a digest of the row schemas. Servers with different schemas must not compare checksums."""
     _, parts = msgspec.json.schema_components([spec.row_type for spec in TABLES.values()])
     described = msgspec.json.encode((sorted(TABLES), parts), order="sorted")
     return hashlib.blake2b(described, digest_size=8).hexdigest()
@@ -41,9 +41,9 @@ def shape() -> str:
 def table_sums(
     snapshot: Snapshot, extras: Mapping[str, Iterable[bytes]]
 ) -> Generator[None, None, Sums]:
-    """Sum up every table and the extras; each step takes STEP_ROWS rows or STEP_BYTES bytes, whichever comes first.
+    """Checksum every table and the extras, yielding after STEP_ROWS rows or STEP_BYTES bytes, whichever comes first.
 
-    The rows of a table are digested one by one and their digests added up, so that they need no order.
+    Rows are hashed individually and their digests are summed, so order does not matter.
     """
     encoder = msgspec.msgpack.Encoder(order="deterministic")
     jobs: dict[int, tuple[Job, bytes]] = {}

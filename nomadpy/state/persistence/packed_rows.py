@@ -24,20 +24,20 @@ from nomadpy.state.persistence.row_encoder import PIECE_ROWS, JobPool, pieces, s
 from nomadpy.state.schema import ALLOCS, DEPLOYMENTS, EVALS
 
 PACKED_SINCE = 9
-"""The format of the log from which on every server reads packs."""
+"""The first log format in which every server reads packs."""
 _TABLES = (ALLOCS.name, EVALS.name, DEPLOYMENTS.name)
 _FEWEST_KEPT = PIECE_ROWS // 2
-"""Rows of a smaller pack are packed again with their neighbours, so that packs do not shrink over time."""
+"""Smaller packs are repacked with their neighbors, so that packs do not shrink over time."""
 
-_Place = tuple[int, str]
+_SortKey = tuple[int, str]
 """The index at which a row was created, and its id."""
 
 
 class Pack(msgspec.Struct, frozen=True):
     """A range of adjacent rows. `data` is the compressed rows, which refer to `jobs` by position."""
 
-    first: _Place
-    last: _Place
+    first: _SortKey
+    last: _SortKey
     count: int
     jobs: list[Job]
     data: bytes
@@ -90,18 +90,18 @@ def _unchanged(packs: list[Pack], changed: list[int]) -> Iterator[Pack]:
 
 
 def _completed(table: Table[str, Any], kept: Iterator[Pack]) -> Iterator[Pack]:
-    """The kept packs, with new ones for the rows before, between and behind them."""
-    places = table.places("created")
-    rest = iter(places)
+    """Yield the reused packs, and new ones for the rows before, between and after them."""
+    sort_keys = table.places("created")
+    rest = iter(sort_keys)
     for pack in kept:
         yield from _packed(table, itertools.takewhile(pack.first.__gt__, rest))
         yield pack
-        rest = itertools.islice(places.rising(pack.last), 1, None)
+        rest = itertools.islice(sort_keys.rising(pack.last), 1, None)
     yield from _packed(table, rest)
 
 
-def _packed(table: Table[str, Any], places: Iterator[_Place]) -> Iterator[Pack]:
-    for piece in pieces(places):
+def _packed(table: Table[str, Any], sort_keys: Iterator[_SortKey]) -> Iterator[Pack]:
+    for piece in pieces(sort_keys):
         pool = JobPool()
         encoded = msgspec.msgpack.encode([stored(key, table.get(key), pool) for _, key in piece])
         yield Pack(piece[0], piece[-1], len(piece), pool.jobs, zlib.compress(encoded, 1))

@@ -35,7 +35,7 @@ FORMAT = "nomadpy-state"
 VERSIONS = {"header": 1, "jobs": 1, "table": 1, "pack": 1, "extra": 1, "end": 1}
 MAX_FRAME = 1 << 30
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError, KeyError)
-"""What a damaged stream makes the decoder raise."""
+"""The exceptions that decoding a corrupt stream can raise."""
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -87,9 +87,9 @@ def write(
     extras: Mapping[str, Iterable[bytes]] | None = None,
     packs: Packs | None = None,
 ) -> Iterator[bytes]:
-    """Yield the stream. Reads only immutable values, so it may run in a thread while the state moves on.
+    """Yield the stream. Reads only immutable values, so it can run in a thread while the state changes.
 
-    packs: the rows of some of the snapshot's tables.
+    packs: the already packed rows of some tables.
     """
     count = 0
     for section, payload in _payloads(snapshot, extras or {}, packs or {}):
@@ -126,7 +126,7 @@ def _row_sections(snapshot: Snapshot, packs: Packs, pool: JobPool) -> Iterator[t
 
 
 def _oldest_first(table: Table[Any, Any]) -> Iterable[Any]:
-    """The keys. Rows of one age lie together in memory and in the indexes, which makes writing and reading them faster."""
+    """Return the keys, oldest first. Rows of similar age are adjacent in memory and indexes, which speeds up writes and reads."""
     order = table.spec.orders.get("created")
     return table.keys() if order is None else map(order.key, table.places("created"))
 
@@ -140,9 +140,9 @@ def _frame(section: str, payload: Any) -> bytes:
 
 
 def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
-    """Rebuild the state that `write` was given. Raises CorruptionError for a stream that is cut, damaged or newer.
+    """The inverse of `write`. Raises CorruptionError for a truncated, corrupt or newer stream.
 
-    present: a state whose equal rows are used again.
+    present: a state whose equal rows are reused.
     """
     # Nothing allocated here is garbage, and collecting would double the decoding time.
     collecting = gc.isenabled()
@@ -169,9 +169,10 @@ class Reader:
         present: Present | None = None,
         packed: bool = False,
     ) -> None:
-        """only_check: tables whose rows are decoded and counted but not kept; the state is then without them.
+        """only_check: tables whose rows are decoded and counted, but left out of the state.
 
-        packed: accept packs. An upload may have none: they have no limit of size, and older servers would refuse them.
+        packed: accept packs. Uploads must not contain any, because packs have no size limit and older servers reject
+        them.
         """
         self._packed = packed
         self.header: Header | None = None
@@ -186,7 +187,7 @@ class Reader:
         self._buffer = bytearray()
 
     def feed(self, chunk: bytes) -> None:
-        """Take the next piece, cut anywhere."""
+        """Consume the next chunk, which can end at any byte."""
         buffer = self._buffer
         buffer += chunk
         start = 0
@@ -198,11 +199,11 @@ class Reader:
                 break
             body = bytes(buffer[start + 4 : start + 4 + size])
             start += 4 + size
-            self._take(msgspec.msgpack.decode(body, type=_Frame))
+            self._read_frame(msgspec.msgpack.decode(body, type=_Frame))
         del buffer[:start]
 
     def finish(self) -> Restored:
-        """What the stream held, now that it is over."""
+        """Return the decoded contents at the end of the stream."""
         if self._buffer:
             raise CorruptionError("snapshot is truncated in the middle of a frame")
         if self.header is None or not self._ended:
@@ -214,7 +215,7 @@ class Reader:
         """Rows so far, by table."""
         return {name: len(table) for name, table in self._tables.items()} | self._checked
 
-    def _take(self, frame: _Frame) -> None:
+    def _read_frame(self, frame: _Frame) -> None:
         if self._ended:
             raise CorruptionError("snapshot has unexpected data after its end marker")
         known = VERSIONS.get(frame.section)
@@ -240,7 +241,7 @@ class Reader:
                 rows = self._decoder.rows(spec, piece.rows)
                 self._tables[piece.table] = _with_rows(self._tables[piece.table], rows)
         elif frame.section == "pack":
-            self._take_pack(msgspec.msgpack.decode(frame.payload, type=_Pack))
+            self._read_pack(msgspec.msgpack.decode(frame.payload, type=_Pack))
         elif frame.section == "extra":
             extra = msgspec.msgpack.decode(frame.payload, type=_Extra)
             self._extras.setdefault(extra.name, []).append(extra.data)
@@ -250,7 +251,7 @@ class Reader:
                 raise CorruptionError("snapshot is missing frames")
         self._count += 1
 
-    def _take_pack(self, pack: _Pack) -> None:
+    def _read_pack(self, pack: _Pack) -> None:
         if not self._packed:
             raise CorruptionError(
                 "snapshot has packed rows, which are not valid in a saved snapshot"

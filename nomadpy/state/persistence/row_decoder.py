@@ -21,7 +21,7 @@ from nomadpy.state.persistence.deduplication import Sharing
 from nomadpy.state.schema import ALLOCS, EVALS, JOB_VERSIONS, JOBS
 
 NO_JOB = -1
-"""The position of the job of an allocation that has none."""
+"""The job position of an allocation without a job."""
 
 Present = Callable[[], Snapshot]
 """Returns the state that the snapshot will replace."""
@@ -44,7 +44,7 @@ class RowDecoder:
     def rows(
         self, spec: TableSpec[Any, Any], encoded: msgspec.Raw, jobs: list[int] | None = None
     ) -> Iterator[tuple[Any, Any]]:
-        """Yield the keys and rows of one piece of a table. jobs: what the positions in a pack of allocations stand for."""
+        """Yield the keys and rows in one batch. jobs: maps the job positions in a pack of allocations to those in the stream."""
         key_type: Any = spec.key_type
         if spec in (JOBS, JOB_VERSIONS):
             for key, position in _decoder(list[tuple[key_type, int]])(encoded):
@@ -59,7 +59,7 @@ class RowDecoder:
                 yield key, self._row(spec, key, raw)
 
     def count(self, spec: TableSpec[Any, Any], encoded: msgspec.Raw) -> int:
-        """Check that one piece of a table can be decoded, and return the number of its rows. Nothing of it is kept."""
+        """Check that one batch can be decoded, and return its row count without keeping the rows."""
         if spec is not ALLOCS:
             return sum(1 for _ in self.rows(spec, encoded))
         rows = _decoder(list[tuple[str, Allocation, int]])(encoded)
@@ -100,7 +100,7 @@ class RowDecoder:
 
 
 def _equal(known: object, raw: msgspec.Raw) -> bool:
-    # Bytes are compared: `==` takes 1 for True, and ignores the order of a map.
+    # Compare bytes, because `==` treats 1 as True and ignores map order.
     return known is not None and _encode(known) == bytes(raw)
 
 

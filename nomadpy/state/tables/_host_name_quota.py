@@ -33,9 +33,9 @@ def host_name_quota_errors(reads: Reads, job: Job, names_of: NamesOf = host_name
     others = names_in_use(reads, quota.name, names_of, skip=job)
     stored = reads.job(job.namespace, job.id)
     used = len(others.union(names_of(stored) if stored else ()))
-    more = len(others | wanted) - used
+    added = len(others | wanted) - used
     return [
         f'job "{job.id}" exceeds quota "{quota.name}": {excess}. Remove host names, or ask an '
         "operator to raise the quota"
-        for excess in excesses(limits(quota), {HOST_NAMES: used}, {HOST_NAMES: more})
+        for excess in excesses(limits(quota), {HOST_NAMES: used}, {HOST_NAMES: added})
     ]

@@ -103,19 +103,19 @@ def _is_taken(reads: Reads, row: ServiceRegistration) -> bool:
 def _origins(alloc: Allocation, row_id: str, name: str) -> list[tuple[BlockKey, Service]]:
     """Return the blocks that may have produced a registration. Only clients know the values of variables."""
     blocks = service_blocks(find_group(alloc.job, alloc.task_group))
-    named = [(key, block) for key, block in blocks if block.name == name or "${" in block.name]
-    if len(named) <= 1:
-        return named
+    matching = [(key, block) for key, block in blocks if block.name == name or "${" in block.name]
+    if len(matching) <= 1:
+        return matching
 
     def prefix(key: BlockKey) -> str:
         return f"_nomad-task-{alloc.id}-{key.task or f'group-{alloc.task_group}'}-{name}-"
 
     return (
-        [(key, block) for key, block in named if row_id == prefix(key) + key.port]
+        [(key, block) for key, block in matching if row_id == prefix(key) + key.port]
         or [
             (key, block)
-            for key, block in named
+            for key, block in matching
             if "${" in key.port and row_id.startswith(prefix(key))
         ]
-        or named
+        or matching
     )

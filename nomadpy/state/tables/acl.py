@@ -12,7 +12,7 @@ from nomadpy.state.engine.transaction import Transaction
 
 
 def bootstrap(tx: Transaction, token: Token, *, reset: int = 0) -> None:
-    """Store the first management token. Raises InvalidRequestError when that was done at an index other than `reset`."""
+    """Store the first management token. Raises InvalidRequestError if already bootstrapped at an index other than `reset`."""
     cluster = tx.cluster_metadata()
     if cluster is None:
         raise InvalidRequestError("the cluster has no id yet; try again", status=500)
@@ -34,15 +34,15 @@ def upsert_policies(tx: Transaction, policies: list[Policy]) -> None:
 
 
 def delete_policies(tx: Transaction, names: list[str]) -> None:
-    """Remove policies. Tokens and roles keep the name, and have the policy again if it is made again."""
+    """Remove policies. Tokens and roles keep the name, and regain the policy if it is recreated."""
     for name in names:
         tx.delete(schema.ACL_POLICIES, name)
 
 
 def upsert_tokens(tx: Transaction, tokens: list[Token]) -> None:
-    """Insert tokens, or change the name, type, policies and roles of one that has a create_index.
+    """Insert tokens, or update the name, type, policies and roles of those with a create_index.
 
-    Raises InvalidRequestError for one that is gone, an id that another token has, or an unknown role.
+    Raises InvalidRequestError for a deleted token, a duplicate ID, or an unknown role.
     """
     for token in tokens:
         before = tx.acl_token(token.accessor_id)
@@ -69,9 +69,9 @@ def upsert_tokens(tx: Transaction, tokens: list[Token]) -> None:
 
 
 def delete_tokens(tx: Transaction, accessor_ids: list[str], *, only_expired: bool = False) -> None:
-    """Remove tokens and the one-time tokens for them. Raises InvalidRequestError when one is not there.
+    """Remove tokens and their one-time tokens. Raises InvalidRequestError if one does not exist.
 
-    only_expired: what is gone already, or has not expired, is passed over.
+    only_expired: skip missing and unexpired tokens.
     """
     missing = [accessor_id for accessor_id in accessor_ids if tx.acl_token(accessor_id) is None]
     if missing and not only_expired:
@@ -81,12 +81,14 @@ def delete_tokens(tx: Transaction, accessor_ids: list[str], *, only_expired: boo
         if token is None or (only_expired and not 0 < token.expires_ns <= tx.now_ns):
             continue
         tx.delete(schema.ACL_TOKENS, accessor_id)
-        _end_one_time_tokens(tx, accessor_id)
+        _delete_one_time_tokens(tx, accessor_id)
 
 
 def upsert_roles(tx: Transaction, roles: list[Role]) -> None:
-    """Insert or replace roles. Raises NotFoundError for one with a create_index that is gone, InvalidRequestError for a
-    policy that is not there or a name that another role has."""
+    """Insert or replace roles.
+
+    Raises NotFoundError when updating a deleted role, or InvalidRequestError for an unknown policy or a duplicate name.
+    """
     for role in roles:
         before = tx.acl_role(role.id)
         if before is None and role.create_index:
@@ -94,8 +96,8 @@ def upsert_roles(tx: Transaction, roles: list[Role]) -> None:
         for link in role.policies or []:
             if tx.acl_policy(link.name) is None:
                 raise InvalidRequestError(f"cannot find policy {link.name}")
-        named = tx.acl_role_by_name(role.name)
-        if named is not None and named.id != role.id:
+        same_name = tx.acl_role_by_name(role.name)
+        if same_name is not None and same_name.id != role.id:
             raise InvalidRequestError(f"role with name {role.name} already exists")
         created = tx.index if before is None else before.create_index
         role = msgspec.structs.replace(role, create_index=created, modify_index=tx.index)
@@ -103,38 +105,38 @@ def upsert_roles(tx: Transaction, roles: list[Role]) -> None:
 
 
 def delete_roles(tx: Transaction, ids: list[str]) -> None:
-    """Remove roles. Raises NotFoundError for one that is not there."""
+    """Remove roles. Raises NotFoundError if one does not exist."""
     for role_id in ids:
         if tx.delete(schema.ACL_ROLES, role_id) is None:
             raise NotFoundError("ACL role not found")
 
 
 def upsert_one_time_token(tx: Transaction, token: OneTimeToken) -> None:
-    """Store a one-time token. Raises NotFoundError when the token that it stands for is gone."""
+    """Store a one-time token. Raises NotFoundError if its ACL token has been deleted."""
     if tx.acl_token(token.accessor_id) is None:
         raise NotFoundError("ACL token not found")
-    _end_one_time_tokens(tx, token.accessor_id)
+    _delete_one_time_tokens(tx, token.accessor_id)
     token = msgspec.structs.replace(token, create_index=tx.index, modify_index=tx.index)
     tx.put(schema.ONE_TIME_TOKENS, token.one_time_secret_id, token)
 
 
 def exchange_one_time_token(tx: Transaction, secret_id: str) -> str:
-    """End a one-time token and return the accessor that it stood for; with "" remove the expired ones and return "".
+    """Redeem a one-time token and return its accessor ID. Given "", remove all expired ones and return "".
 
-    Raises NotFoundError when there is none, or it has expired.
+    Raises NotFoundError if it does not exist or has expired.
     """
     if not secret_id:
         for token in list(tx.one_time_tokens()):
             if token.expires_ns <= tx.now_ns:
                 tx.delete(schema.ONE_TIME_TOKENS, token.one_time_secret_id)
         return ""
-    found = tx.rows(schema.ONE_TIME_TOKENS).get(secret_id)
-    if found is None or found.expires_ns <= tx.now_ns:
+    redeemed = tx.rows(schema.ONE_TIME_TOKENS).get(secret_id)
+    if redeemed is None or redeemed.expires_ns <= tx.now_ns:
         raise NotFoundError("ACL token not found")
     tx.delete(schema.ONE_TIME_TOKENS, secret_id)
-    return found.accessor_id
+    return redeemed.accessor_id
 
 
-def _end_one_time_tokens(tx: Transaction, accessor_id: str) -> None:
+def _delete_one_time_tokens(tx: Transaction, accessor_id: str) -> None:
     for token in select(tx.rows(schema.ONE_TIME_TOKENS), "accessor", accessor_id):
         tx.delete(schema.ONE_TIME_TOKENS, token.one_time_secret_id)

@@ -158,7 +158,7 @@ def _settings_changed(tx: Transaction, change: Change) -> list[str]:
         tx.delete(VIRTUAL_ADDRESSES, row.address)
     for row in rows:
         virtual_addresses.assign(tx, row.namespace, row.name)
-    return [one.alloc_id for one in values(tx.rows(ALLOC_ENDPOINTS))]
+    return [endpoint.alloc_id for endpoint in values(tx.rows(ALLOC_ENDPOINTS))]
 
 
 def _bridged_services(job: Job) -> Iterator[str]:

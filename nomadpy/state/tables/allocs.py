@@ -88,7 +88,7 @@ def _with_health(
 
 
 def set_health(tx: Transaction, alloc: Allocation, *, healthy: bool) -> None:
-    """A server's word on an allocation's health."""
+    """Set an allocation's health from the server side."""
     tx.put(
         schema.ALLOCS,
         alloc.id,
@@ -102,7 +102,7 @@ def set_health(tx: Transaction, alloc: Allocation, *, healthy: bool) -> None:
 
 
 def end_canary(tx: Transaction, alloc: Allocation) -> None:
-    """A promoted canary is an allocation like any other."""
+    """Clear the canary flag of a promoted allocation."""
     status = alloc.deployment_status
     if status is None or not status.canary:
         return
@@ -120,12 +120,12 @@ def end_canary(tx: Transaction, alloc: Allocation) -> None:
 
 
 def transition(tx: Transaction, transitions: Mapping[str, DesiredTransition]) -> None:
-    """Merge wishes into allocations: a field that is None leaves what was wished before. Unknown ids are passed over."""
+    """Merge desired transitions into allocations. None fields keep their current value, and unknown IDs are ignored."""
     for alloc_id, wish in transitions.items():
         alloc = tx.alloc(alloc_id)
         if alloc is None:
             continue
-        asked: dict[str, Any] = {
+        updates: dict[str, Any] = {
             name: value for name, value in msgspec.structs.asdict(wish).items() if value is not None
         }
         tx.put(
@@ -134,7 +134,7 @@ def transition(tx: Transaction, transitions: Mapping[str, DesiredTransition]) ->
             msgspec.structs.replace(
                 alloc,
                 desired_transition=msgspec.structs.replace(
-                    alloc.desired_transition or DesiredTransition(), **asked
+                    alloc.desired_transition or DesiredTransition(), **updates
                 ),
                 modify_index=tx.index,
                 alloc_modify_index=tx.index,

@@ -31,9 +31,9 @@ def upsert_methods(tx: Transaction, methods: list[AuthMethod]) -> None:
 
 
 def delete_methods(tx: Transaction, names: list[str]) -> None:
-    """Remove auth methods. Their binding rules stay, and count again for a method of the same name.
+    """Remove auth methods. Their binding rules are kept, and apply to any later method with the same name.
 
-    Raises NotFoundError for one that is not there.
+    Raises NotFoundError if one does not exist.
     """
     for name in names:
         if tx.delete(schema.ACL_AUTH_METHODS, name) is None:
@@ -43,7 +43,7 @@ def delete_methods(tx: Transaction, names: list[str]) -> None:
 def upsert_rules(tx: Transaction, rules: list[BindingRule]) -> None:
     """Insert or replace binding rules.
 
-    Raises NotFoundError for one with a create_index that is gone, InvalidRequestError for an auth method that is not there.
+    Raises NotFoundError when updating a deleted rule, or InvalidRequestError for an unknown auth method.
     """
     now = from_ns(tx.now_ns)
     for rule in rules:
@@ -63,7 +63,7 @@ def upsert_rules(tx: Transaction, rules: list[BindingRule]) -> None:
 
 
 def delete_rules(tx: Transaction, ids: list[str]) -> None:
-    """Remove binding rules. Raises NotFoundError for one that is not there."""
+    """Remove binding rules. Raises NotFoundError if one does not exist."""
     for rule_id in ids:
         if tx.delete(schema.ACL_BINDING_RULES, rule_id) is None:
             raise NotFoundError("ACL binding rule not found")

@@ -20,11 +20,10 @@ from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import QUEUED_CHILDREN, JobKey, QueueKey, queue_of
 
 NO_LIMIT = 1 << 62
-"""As many as there are."""
 
 
 def follow(tx: Transaction) -> None:
-    """Take up the children that began or ended in this transaction; the statuses of jobs are settled."""
+    """Update the queues for children that started or finished in this transaction. Job statuses must be up to date."""
     children: dict[JobKey, None] = {}
     parents: dict[JobKey, None] = {}
     queued = len(tx.rows(QUEUED_CHILDREN)) > 0
@@ -44,7 +43,7 @@ def follow(tx: Transaction) -> None:
     for key in parents:
         for child in tx.queued_children(*key):
             queues.setdefault(queue_of(child), _Changed())
-    # All is read before anything is written: the order of a table that this entry has changed costs more.
+    # Read everything before writing, because ordered reads of a modified table are slower.
     written = [put for queue, changed in queues.items() for put in _advance(tx, queue, changed)]
     for changed in queues.values():
         for child in changed.left:
@@ -83,8 +82,8 @@ def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) 
     if row is None:
         if job is None or not job.parent_id or job.status == "dead":
             return
-        most, name = limit_of(job, tx.job(job.namespace, job.parent_id))
-        if not most or tx.log_format() < DEPENDENCIES_FORMAT:
+        limit, name = limit_of(job, tx.job(job.namespace, job.parent_id))
+        if not limit or tx.log_format() < DEPENDENCIES_FORMAT:
             return
         row = QueuedChild(
             namespace=job.namespace,
@@ -92,31 +91,31 @@ def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) 
             parent_id=job.parent_id,
             key=name,
             number=tx.index,
-            most=most,
+            most=limit,
         )
         queues.setdefault(queue_of(row), _Changed()).joined.append(row)
         return
     if job is not None and job.status != "dead":
         return
-    # One that was stopped keeps its place until its tasks have ended.
+    # A stopped child keeps its slot until its tasks have exited.
     if all(client_terminal(alloc) for alloc in tx.allocs_by_job(*key)):
         queues.setdefault(queue_of(row), _Changed()).left.append(row)
 
 
 def _advance(tx: Transaction, queue: QueueKey, changed: _Changed) -> list[QueuedChild]:
-    """The rows to write: those who join, and those who wait and get a place, in order."""
+    """Return the rows to write, in order: children that join the queue, and waiting children that get a slot."""
     rows = tx.rows(QUEUED_CHILDREN)
     waiting = rows.count("waiting", queue)
     if not waiting and not changed.joined:
         return []
-    gone = {row.job_id for row in changed.left}
+    left_ids = {row.job_id for row in changed.left}
     first = next(iter(tx.waiting_children(queue))) if waiting else changed.joined[0]
-    most = _most(tx, first)
-    free = most - rows.count("running", queue) + sum(row.running for row in changed.left)
+    limit = _current_limit(tx, first)
+    free = limit - rows.count("running", queue) + sum(row.running for row in changed.left)
     placed: list[QueuedChild] = []
     if waiting and free > 0:
-        line = itertools.islice(tx.waiting_children(queue), free + len(gone))
-        placed = [row for row in line if row.job_id not in gone][:free]
+        line = itertools.islice(tx.waiting_children(queue), free + len(left_ids))
+        placed = [row for row in line if row.job_id not in left_ids][:free]
     joined = [
         msgspec.structs.replace(row, running=number < free - len(placed))
         for number, row in enumerate(changed.joined)
@@ -124,8 +123,8 @@ def _advance(tx: Transaction, queue: QueueKey, changed: _Changed) -> list[Queued
     return [msgspec.structs.replace(row, running=True) for row in placed] + joined
 
 
-def _most(tx: Transaction, row: QueuedChild) -> int:
-    """The limit as the parent says it now; without a parent, as it was said last."""
+def _current_limit(tx: Transaction, row: QueuedChild) -> int:
+    """Return the parent's current limit, or the last known one if the parent has been deleted."""
     child, parent = tx.job(row.namespace, row.job_id), tx.job(row.namespace, row.parent_id)
     if child is None or (parent is None and not child.dispatched):
         return row.most

@@ -95,7 +95,7 @@ def set_status(tx: Transaction, deployment_id: str, status: str, description: st
     )
     if status == "successful":
         key = (deployment.namespace, deployment.job_id)
-        # The version may have been purged; the deployment is none the less done.
+        # The deployment succeeds even if its version has been purged.
         if tx.job_version(*key, deployment.job_version) is not None:
             jobs.set_stability(tx, *key, deployment.job_version, stable=True)
 
@@ -131,7 +131,10 @@ def roll_back(tx: Transaction, deployment_id: str, stable: Job) -> None:
 def set_alloc_health(
     tx: Transaction, deployment_id: str, *, healthy: Iterable[str], unhealthy: Iterable[str]
 ) -> None:
-    """Say which allocations are healthy. Raises NotFoundError, InvalidRequestError (ended, not of this deployment)."""
+    """Set allocation health.
+
+    Raises NotFoundError, or InvalidRequestError if the deployment is terminal or an allocation does not belong to it.
+    """
     live(tx, deployment_id)
     for health, alloc_ids in ((True, healthy), (False, unhealthy)):
         for alloc_id in alloc_ids:
@@ -166,16 +169,16 @@ def promote(tx: Transaction, deployment_id: str, groups: list[str] | None) -> No
     for name in chosen:
         state = states[name]
         canaries = [tx.alloc(alloc_id) for alloc_id in state.placed_canaries or []]
-        sound = [a for a in canaries if a is not None and _is_healthy_canary(a)]
-        if not state.promoted and len(sound) < state.desired_canaries:
+        healthy = [a for a in canaries if a is not None and _is_healthy_canary(a)]
+        if not state.promoted and len(healthy) < state.desired_canaries:
             raise InvalidRequestError(
-                f'Task group "{name}" has {len(sound)}/{state.desired_canaries} healthy allocations',
+                f'Task group "{name}" has {len(healthy)}/{state.desired_canaries} healthy allocations',
                 status=500,
             )
         states[name] = msgspec.structs.replace(
             state,
             promoted=True,
-            # However long the canaries waited: what follows has all the time that the job gives it.
+            # The rest of the rollout gets the full progress deadline, however long the canaries waited.
             require_progress_by=gotime.from_ns(tx.now_ns + state.progress_deadline)
             if state.progress_deadline
             else state.require_progress_by,
@@ -195,7 +198,7 @@ def promote(tx: Transaction, deployment_id: str, groups: list[str] | None) -> No
 
 
 def delete(tx: Transaction, deployment_ids: Iterable[str]) -> None:
-    """Remove collected deployments; unknown ids are passed over."""
+    """Remove garbage-collected deployments, ignoring unknown IDs."""
     for deployment_id in deployment_ids:
         tx.delete(schema.DEPLOYMENTS, deployment_id)
 

@@ -12,8 +12,8 @@ from nomadpy.state.tables.instance_addresses import for_dns
 
 
 def names_of(reads: Reads) -> list[ProxiedService]:
-    """Every service that has a registration or a virtual address, by namespace and name; those of instances that fail are marked."""
-    found: dict[tuple[str, str], list[ProxiedInstance]] = {}
+    """Return every service with a registration or virtual address, by namespace and name. Failing instances are marked."""
+    by_service: dict[tuple[str, str], list[ProxiedInstance]] = {}
     open_to: dict[tuple[str, str], set[str]] = {}
     for row in reads.services():
         alloc = reads.alloc(row.alloc_id)
@@ -22,7 +22,7 @@ def names_of(reads: Reads) -> list[ProxiedService]:
             entries = open_to.setdefault((row.namespace, row.service_name.lower()), set())
             entries.update(endpoint.profile.allow_from)
         instance = ProxiedInstance(
-            # Nobody asks for it, and nothing else in a row is as long.
+            # DNS does not need it, and it is the longest field in the row.
             id="",
             address=row.address,
             port=row.port,
@@ -31,19 +31,20 @@ def names_of(reads: Reads) -> list[ProxiedService]:
             failing=bool(row.status),
             alloc_address=endpoint.address if endpoint is not None else "",
         )
-        found.setdefault((row.namespace, row.service_name), []).append(
+        by_service.setdefault((row.namespace, row.service_name), []).append(
             for_dns(reads, row, instance)
         )
     virtual = {
-        (one.namespace, one.name): one.address for one in values(reads.rows(VIRTUAL_ADDRESSES))
+        (virtual.namespace, virtual.name): virtual.address
+        for virtual in values(reads.rows(VIRTUAL_ADDRESSES))
     }
     return [
         ProxiedService(
             namespace=key[0],
             name=key[1],
-            instances=found.get(key, []),
+            instances=by_service.get(key, []),
             virtual_address=virtual.get(key, ""),
             open_to=sorted(open_to.get((key[0], key[1].lower()), ())),
         )
-        for key in sorted(found.keys() | virtual.keys())
+        for key in sorted(by_service.keys() | virtual.keys())
     ]

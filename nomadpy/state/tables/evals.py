@@ -16,10 +16,10 @@ from nomadpy.state.engine.transaction import Transaction
 
 
 def upsert(tx: Transaction, evaluations: Iterable[Evaluation]) -> None:
-    """Insert or update evaluations; the last of several with one id holds.
+    """Insert or update evaluations. For duplicate IDs, the last one wins.
 
-    One blocked evaluation a job is enough: a new one cancels those before it, and an evaluation that placed everything
-    cancels all of them. Blocked evaluations of single nodes (system jobs) concern only their node.
+    A job needs only one blocked evaluation: a new one cancels the earlier ones, and an evaluation that placed
+    everything cancels them all. A system job's per-node blocked evaluations affect only their node.
     """
     for evaluation in evaluations:
         existing = tx.eval(evaluation.id)
@@ -40,7 +40,7 @@ def upsert(tx: Transaction, evaluations: Iterable[Evaluation]) -> None:
 
 
 def delete(tx: Transaction, eval_ids: Iterable[str], alloc_ids: Iterable[str]) -> None:
-    """Remove collected evaluations and allocations; unknown ids are passed over."""
+    """Remove garbage-collected evaluations and allocations, ignoring unknown IDs."""
     for eval_id in eval_ids:
         tx.delete(schema.EVALS, eval_id)
     for alloc_id in alloc_ids:
@@ -53,7 +53,7 @@ def _created_ns(tx: Transaction, evaluation: Evaluation, existing: Evaluation | 
     return evaluation.create_time or tx.now_ns
 
 
-def _cancel_blocked(tx: Transaction, cause: Evaluation, why: str) -> None:
+def _cancel_blocked(tx: Transaction, cause: Evaluation, reason: str) -> None:
     key = (cause.namespace, cause.job_id)
     for other in select(tx.rows(schema.EVALS), "blocked_job", key):
         whole_job = cause.status == "complete" and not cause.node_id
@@ -62,7 +62,7 @@ def _cancel_blocked(tx: Transaction, cause: Evaluation, why: str) -> None:
         canceled = msgspec.structs.replace(
             other,
             status="canceled",
-            status_description=why,
+            status_description=reason,
             modify_index=tx.index,
             modify_time=tx.now_ns,
         )

@@ -20,7 +20,7 @@ from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
 
 MAX_TASKS = 10_000
-"""Of one framework, with those whose end it has not acknowledged."""
+"""Per framework, including finished tasks that it has not acknowledged."""
 UPDATES_KEPT = 16
 """Unacknowledged updates of one task; older ones are dropped, so the final one never is."""
 
@@ -40,7 +40,7 @@ def refusal(state: Reads, key: FrameworkKey, task_ids: Sequence[str]) -> str:
 
 
 def add(tx: Transaction, task: FrameworkTask) -> None:
-    """Store a new task that `refusal` has let pass."""
+    """Store a new task that has passed the `refusal` check."""
     _move(tx, task, "staging", "")
 
 
@@ -61,7 +61,7 @@ def launch_in_executor(
 
 
 def report(tx: Transaction, key: FrameworkKey, status: TaskStatus) -> None:
-    """Take over what the executor in allocation `status.alloc_id` says of a task. Raises NotFoundError."""
+    """Apply a task status from the executor in allocation `status.alloc_id`. Raises NotFoundError."""
     task = tx.framework_task(key, status.task_id)
     if task is None or not task.status.executor_id or task.status.alloc_id != status.alloc_id:
         raise NotFoundError(f'this executor has no task "{status.task_id}"')
@@ -83,16 +83,16 @@ def kill(tx: Transaction, key: FrameworkKey, task_id: str) -> None:
 
 
 def acknowledge(tx: Transaction, key: FrameworkKey, sequences: Mapping[str, int]) -> None:
-    """Drop the updates of each task up to a sequence, and the task with its final one. Harmless when repeated."""
+    """Drop each task's updates up to a sequence number, and the task itself after its final update. Idempotent."""
     for task_id, sequence in sequences.items():
         task = tx.framework_task(key, task_id)
         if task is None:
             continue
-        left = [one for one in task.unacknowledged if one.sequence > sequence]
-        if task.ended and not left:
+        remaining = [update for update in task.unacknowledged if update.sequence > sequence]
+        if task.ended and not remaining:
             tx.delete(schema.FRAMEWORK_TASKS, (*key, task_id))
-        elif len(left) < len(task.unacknowledged):
-            _put(tx, msgspec.structs.replace(task, unacknowledged=left))
+        elif len(remaining) < len(task.unacknowledged):
+            _put(tx, msgspec.structs.replace(task, unacknowledged=remaining))
 
 
 def remove_all(tx: Transaction, key: FrameworkKey, reason: str) -> None:
@@ -103,7 +103,7 @@ def remove_all(tx: Transaction, key: FrameworkKey, reason: str) -> None:
 
 
 def follow(tx: Transaction, allocs: Iterable[Change]) -> None:
-    """Bring tasks to the state of their changed allocations."""
+    """Sync task states with their changed allocations."""
     if not len(tx.rows(schema.FRAMEWORK_TASKS)):
         return
     for change in allocs:

@@ -38,7 +38,7 @@ from nomadpy.state.reads import Reads
 from nomadpy.state.tables import quotas
 
 CLAIMS_SINCE = 3
-"""The log format from which placements make claims."""
+"""The first log format in which placements create claims."""
 
 _OPERATION = ("operation", "last_backup_time", "last_scheduled_time", "restore_incomplete")
 _GONE = ("down", "disconnected")
@@ -166,10 +166,10 @@ def check_quota(state: Reads, volume: HostVolume, *, present: int = 0) -> None:
             f'volume "{volume.name}" has no size, and quota "{quota.name}" limits host volume storage: '
             "set capacity_max, or capacity if you are registering the volume"
         )
-    more = {HOST_VOLUMES: size_of(volume) - present}
+    increase = {HOST_VOLUMES: size_of(volume) - present}
     # The new size covers data that already counts, but overfilling a volume must not earn it a size beyond the quota.
-    covered = {HOST_VOLUMES: min(volume.excess_bytes, more[HOST_VOLUMES])}
-    quotas.check(state, volume.namespace, more, f'volume "{volume.name}"', covered)
+    covered = {HOST_VOLUMES: min(volume.excess_bytes, increase[HOST_VOLUMES])}
+    quotas.check(state, volume.namespace, increase, f'volume "{volume.name}"', covered)
 
 
 def delete(tx: Transaction, namespace: str, ids: Sequence[str]) -> None:
@@ -187,19 +187,19 @@ def delete(tx: Transaction, namespace: str, ids: Sequence[str]) -> None:
 
 
 def delete_claim(tx: Transaction, claim_id: str) -> None:
-    """Forget a claim. Raises NotFoundError."""
+    """Delete a claim. Raises NotFoundError."""
     if tx.delete(schema.VOLUME_CLAIMS, claim_id) is None:
         raise NotFoundError("volume claim not found")
 
 
 def forget_job(tx: Transaction, namespace: str, job_id: str) -> None:
-    """The job was purged, and its claims go with it."""
+    """Delete a purged job's claims."""
     for claim in tx.volume_claims_by_job(namespace, job_id):
         tx.delete(schema.VOLUME_CLAIMS, claim.id)
 
 
 def follow(tx: Transaction, node_id: str) -> None:
-    """Bring the volumes of a node to the state that the node is in."""
+    """Sync the state of a node's volumes with the node."""
     node = tx.node(node_id)
     for volume in tx.host_volumes_by_node(node_id):
         if volume.operation and volume.operation.is_recovering and is_reachable(node, volume):
@@ -209,14 +209,14 @@ def follow(tx: Transaction, node_id: str) -> None:
             volume = msgspec.structs.replace(volume, operation=canceled, modify_index=tx.index)
             tx.put(schema.HOST_VOLUMES, (volume.namespace, volume.id), volume)
         state, path = volume.state, volume.host_path
-        there = (node.host_volumes or {}).get(volume.name) if node is not None else None
-        has = there is not None and there.id == volume.id
-        if node is None or node.status in _GONE or not has:
+        reported = (node.host_volumes or {}).get(volume.name) if node is not None else None
+        is_reported = reported is not None and reported.id == volume.id
+        if node is None or node.status in _GONE or not is_reported:
             state = UNAVAILABLE if state == READY else state
         elif not volume.is_withheld:
-            assert there is not None
-            state, path = READY, path or there.path
-        excess = _excess_bytes(tx, volume) if has else volume.excess_bytes
+            assert reported is not None
+            state, path = READY, path or reported.path
+        excess = _excess_bytes(tx, volume) if is_reported else volume.excess_bytes
         if state != volume.state or excess != volume.excess_bytes:
             volume = msgspec.structs.replace(
                 volume,
@@ -241,7 +241,7 @@ def users_of(state: Reads, volume: HostVolume) -> list[str]:
 
 
 def uses(alloc: Allocation, volume: HostVolume) -> bool:
-    """Whether an allocation of the volume's node asks for it."""
+    """Whether an allocation on the volume's node requests it."""
     index = index_of(alloc.name)
     return any(
         source_of(request, index) == volume.name
@@ -255,7 +255,7 @@ def same_name(one: HostVolume, other: HostVolume) -> bool:
 
 
 def taken(other: HostVolume) -> ConflictError:
-    """A node has a volume of that name in the namespace."""
+    """Return the error for a duplicate volume name on a node within a namespace."""
     return ConflictError(
         f'node {other.node_id} has a volume "{other.name}" in namespace "{other.namespace}" already: {other.id}. '
         "Choose another name or node, or give that ID to change it",
@@ -264,7 +264,7 @@ def taken(other: HostVolume) -> ConflictError:
 
 
 def in_use(volume: HostVolume, users: Sequence[str]) -> ConflictError:
-    """Allocations use a volume."""
+    """Return the error for a volume that allocations are using."""
     return ConflictError(
         f"volume {volume.id} is in use by allocations: {', '.join(sorted(users))}. Stop their job first",
         status=400,
@@ -275,14 +275,16 @@ def in_use(volume: HostVolume, users: Sequence[str]) -> ConflictError:
 
 
 def claim(tx: Transaction, placements: Iterable[Allocation], planned: Job | None) -> None:
-    """Claim the sticky volumes of what a plan has just placed. Nothing in a log that older servers read.
+    """Claim the sticky volumes of a plan's placements. Does nothing in log formats before CLAIMS_SINCE.
 
-    planned: the job of the placements that bring none of their own.
+    planned: the job for placements that do not carry their own.
     """
     if tx.log_format() < CLAIMS_SINCE:
         return
     groups = (planned.task_groups if planned is not None else None) or ()
-    sticky = {group.name for group in groups if any(one.sticky for one in host_requests(group))}
+    sticky = {
+        group.name for group in groups if any(request.sticky for request in host_requests(group))
+    }
     for placed in placements:
         if placed.job is None and placed.task_group not in sticky:
             continue
@@ -298,9 +300,9 @@ def _claim(tx: Transaction, alloc: Allocation) -> None:
     if node is None:
         return
     held = {
-        one.volume_id: one
-        for one in tx.volume_claims_by_job(alloc.namespace, alloc.job_id)
-        if one.task_group_name == alloc.task_group
+        existing.volume_id: existing
+        for existing in tx.volume_claims_by_job(alloc.namespace, alloc.job_id)
+        if existing.task_group_name == alloc.task_group
     }
     for request in wanted:
         volume_id = _volume_at(node, request, alloc)
@@ -319,7 +321,7 @@ def _claim(tx: Transaction, alloc: Allocation) -> None:
                 create_index=tx.index,
                 modify_index=tx.index,
             )
-        elif before.alloc_id == alloc.previous_allocation or _is_over(tx, before.alloc_id):
+        elif before.alloc_id == alloc.previous_allocation or _is_finished(tx, before.alloc_id):
             after = msgspec.structs.replace(before, alloc_id=alloc.id, modify_index=tx.index)
         else:
             # Two allocations of the group share it; the claim stays with the first.
@@ -329,16 +331,16 @@ def _claim(tx: Transaction, alloc: Allocation) -> None:
 
 
 def _volume_at(node: Node, request: VolumeRequest, alloc: Allocation) -> str:
-    there = (node.host_volumes or {}).get(source_of(request, index_of(alloc.name)))
-    return "" if there is None else there.id
+    volume = (node.host_volumes or {}).get(source_of(request, index_of(alloc.name)))
+    return "" if volume is None else volume.id
 
 
-def _is_over(tx: Transaction, alloc_id: str) -> bool:
+def _is_finished(tx: Transaction, alloc_id: str) -> bool:
     holder = tx.alloc(alloc_id)
     return holder is None or terminal(holder)
 
 
 def _claim_id(alloc_id: str, volume_id: str) -> str:
-    """The same on every server: of what is claimed by whom."""
+    """Derive the ID from the allocation and volume, so that it is the same on every server."""
     digest = hashlib.blake2b(f"{alloc_id}/{volume_id}".encode(), digest_size=16).digest()
     return str(uuid.UUID(bytes=digest))

@@ -21,11 +21,11 @@ def in_namespace(reads: Reads, namespace: str) -> list[Image]:
 
 def jobs_by_reference(reads: Reads, namespace: str) -> dict[str, list[str]]:
     """Return the IDs of the jobs that refer to each image in any of their versions."""
-    found: dict[str, dict[str, None]] = {}
+    job_ids: dict[str, dict[str, None]] = {}
     for job in select(reads.rows(schema.JOB_VERSIONS), "uses_images", namespace):
         for reference in images_of(job):
-            found.setdefault(reference, {})[job.id] = None
-    return {reference: list(jobs) for reference, jobs in found.items()}
+            job_ids.setdefault(reference, {})[job.id] = None
+    return {reference: list(jobs) for reference, jobs in job_ids.items()}
 
 
 def push(tx: Transaction, image: Image, limit_bytes: int) -> None:
@@ -107,7 +107,9 @@ def _check_limits(tx: Transaction, image: Image, limit_bytes: int) -> None:
         raise InvalidRequestError(
             f"a namespace can have at most {MAX_UPLOADS} unfinished uploads; wait for them, or {advice}"
         )
-    total = sum(blob.size for blob in {blob for one in (*others, image) for blob in one.blobs})
+    total = sum(
+        blob.size for blob in {blob for counted in (*others, image) for blob in counted.blobs}
+    )
     if total > limit_bytes:
         raise InvalidRequestError(
             f'the images of namespace "{namespace}" would use {-(-total >> 20)} MiB, but the limit is '

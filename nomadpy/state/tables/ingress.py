@@ -52,11 +52,11 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead) -> list[str]:
         return []
     others = reads.other_claimants(job, overlapping_hosts(host_names(job)) + service_keys(job))
     # Conflicts between two `proxy` blocks are reported by proxies.py.
-    routed = HostOwners(one for one in others if _blocks(one))
+    routed = HostOwners(other for other in others if _blocks(other))
     owners = HostOwners(others) if _blocks(job) else routed
-    found = [owners.conflict(job.namespace, host, may_read) for host in host_names(job)]
-    neighbors = [one for one in others if one.namespace == job.namespace]
-    return [*filter(None, found), *_within_namespace(job, neighbors)]
+    problems = [owners.conflict(job.namespace, host, may_read) for host in host_names(job)]
+    neighbors = [other for other in others if other.namespace == job.namespace]
+    return [*filter(None, problems), *_within_namespace(job, neighbors)]
 
 
 def _within_namespace(job: Job, neighbors: list[Job]) -> Iterator[str]:
@@ -64,8 +64,8 @@ def _within_namespace(job: Job, neighbors: list[Job]) -> Iterator[str]:
     for owner in (*neighbors, job):
         for service in proxied_services_of(owner):
             block = service.ingress
-            whole = service.proxy.host_names or () if service.proxy is not None else ()
-            claims = [("host", name.lower()) for name in whole]
+            proxy_hosts = service.proxy.host_names or () if service.proxy is not None else ()
+            claims = [("host", name.lower()) for name in proxy_hosts]
             if block is not None:
                 claims += [("service", service.name)]
                 claims += [("host", host) for host in block.hosts]
@@ -82,15 +82,19 @@ def _clash(claim: tuple[str, str], service: Service, held: Service) -> str:
         return "" if service.ingress == held.ingress else "their ingress blocks must be identical"
     if kind == "prefix":
         return "" if service.name == held.name else f"both route {value}; choose another path"
-    blocks = [one.ingress for one in (service, held) if one.ingress and value in one.ingress.hosts]
+    blocks = [
+        claimant.ingress
+        for claimant in (service, held)
+        if claimant.ingress and value in claimant.ingress.hosts
+    ]
     in_proxy = any(
         name.lower() == value
-        for one in (service, held)
-        for name in (one.proxy.host_names or () if one.proxy is not None else ())
+        for claimant in (service, held)
+        for name in (claimant.proxy.host_names or () if claimant.proxy is not None else ())
     )
     if blocks and in_proxy:
         return f"{value} is in both a proxy block and an ingress block; use only one kind"
-    if len({one.certificate for one in blocks}) > 1:
+    if len({block.certificate for block in blocks}) > 1:
         return f"they name different certificates for {value}; use the same one"
     return ""
 

@@ -32,11 +32,11 @@ def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance)
         return instance
     mapping = next(
         (
-            one
-            for one in _ports(alloc)
-            if (one.to if one.to > 0 else one.value) == row.port
-            and one.host_ip
-            and not contains(_LOOPBACK, one.host_ip)
+            mapping
+            for mapping in _ports(alloc)
+            if (mapping.to if mapping.to > 0 else mapping.value) == row.port
+            and mapping.host_ip
+            and not contains(_LOOPBACK, mapping.host_ip)
         ),
         None,
     )
@@ -50,7 +50,7 @@ def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance)
 def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:
     """Return where a registration's address is valid."""
     alloc = reads.alloc(row.alloc_id) if row.alloc_id else None
-    if alloc is None or any(one.host_ip == row.address for one in _ports(alloc)):
+    if alloc is None or any(mapping.host_ip == row.address for mapping in _ports(alloc)):
         return ""
     host = _node_address(reads, row)
     # Agents on loopback addresses share one host, and so its bridges.
@@ -60,7 +60,7 @@ def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:
     if subnet is not None and contains(subnet.subnet, row.address):
         return "cluster"
     groups = (alloc.job.task_groups if alloc.job else None) or ()
-    group = next((one for one in groups if one.name == alloc.task_group), None)
+    group = next((candidate for candidate in groups if candidate.name == alloc.task_group), None)
     return "node" if group is not None and _is_on_local_bridge(alloc, group, row.address) else ""
 
 
@@ -73,7 +73,9 @@ def may_be_local(reads: Reads, row: ServiceRegistration) -> bool:
     alloc = reads.alloc(row.alloc_id) if row.alloc_id else None
     if alloc is None:
         return True
-    assigned = any((one.host_ip, one.value) == (row.address, row.port) for one in _ports(alloc))
+    assigned = any(
+        (mapping.host_ip, mapping.value) == (row.address, row.port) for mapping in _ports(alloc)
+    )
     return not assigned and row.address != _node_address(reads, row)
 
 
@@ -84,21 +86,24 @@ def _node_address(reads: Reads, row: ServiceRegistration) -> str:
 
 def _is_on_local_bridge(alloc: Allocation, group: TaskGroup, address: str) -> bool:
     tasks = group.tasks or ()
-    services = [*(group.services or ()), *(one for task in tasks for one in task.services or ())]
-    mode = next((one.mode for one in group.networks or ()), "")
+    services = [
+        *(group.services or ()),
+        *(service for task in tasks for service in task.services or ()),
+    ]
+    mode = next((network.mode for network in group.networks or ()), "")
     status = alloc.network_status
     if mode == "bridge" and status is not None and status.address:
         return address in (status.address, status.address_ipv6)
-    if any(one.address == address for one in services):
+    if any(service.address == address for service in services):
         return False
     if mode == "bridge":
         # The client may report a service before its allocation's address.
-        return any(one.address_mode in ("alloc", "driver") for one in services)
+        return any(service.address_mode in ("alloc", "driver") for service in services)
     # An operator's CNI or Docker network may be routed between hosts, but Docker's default bridge is not.
     return mode in ("", "host") and any(
         task.driver in ("docker", "podman")
         and (task.config or {}).get("network_mode", "") in ("", "default", "bridge")
-        and any(one.address_mode == "driver" for one in task.services or ())
+        and any(service.address_mode == "driver" for service in task.services or ())
         for task in tasks
     )
 

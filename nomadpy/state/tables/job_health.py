@@ -60,5 +60,5 @@ def update(
 def delivered(tx: Transaction, through: int) -> None:
     """Remove the events up to and including a sequence number."""
     queued = tx.rows(schema.HEALTH_NOTIFICATIONS).keys()
-    for sequence in list(itertools.takewhile(lambda one: one <= through, queued)):
+    for sequence in list(itertools.takewhile(lambda number: number <= through, queued)):
         tx.delete(schema.HEALTH_NOTIFICATIONS, sequence)

@@ -13,7 +13,7 @@ MAX_POLICIES = 100
 
 
 def upsert(tx: Transaction, policy: SentinelPolicy) -> None:
-    """Make or replace a policy. Raises InvalidRequestError when there are too many."""
+    """Create or replace a policy. Raises InvalidRequestError if there are too many."""
     rows = tx.rows(JOB_POLICIES)
     existing = rows.get(policy.name)
     if existing is None and len(rows) >= MAX_POLICIES:

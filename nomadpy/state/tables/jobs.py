@@ -31,7 +31,7 @@ TRACKED_VERSIONS = 6
 """How many of a job's newest untagged versions and source files are kept, in addition to its releases."""
 
 SCALING_EVENTS_KEPT = 20
-"""Of each group."""
+"""Per group."""
 
 
 def register(
@@ -43,21 +43,21 @@ def register(
     enforce_index: int | None = None,
     keep_submission: bool = False,
 ) -> Job:
-    """Store a job as its next version, or find that its content is the current one; return what is stored.
+    """Store a job as a new version unless it is unchanged, and return the stored job.
 
-    enforce_index: the JobModifyIndex that must be current, 0 that there must be none.
-    keep_submission: without a text of its own, the new version takes the text of the one before.
-    Raises ConflictError (enforce_index), ValidationError (namespace or node pool do not exist).
+    enforce_index: the required JobModifyIndex, or 0 if the job must not exist. keep_submission: reuse the previous
+    version's source if there is no new one. Raises ConflictError (enforce_index) or ValidationError (unknown namespace
+    or node pool).
     """
     key = (job.namespace, job.id)
     existing = tx.job(*key)
     enforce(existing, enforce_index)
-    _check_places(tx, job)
+    _check_namespace_and_pool(tx, job)
     if clashes := port_claims.enforced_conflicts(tx, job) or host_name_quota_errors(tx, job):
         raise ValidationError("; ".join(clashes))
     circle = cycle_error(job, tx.job)
     if circle:
-        # Two registrations at the same time did not know of each other.
+        # Concurrent registrations could not see each other.
         raise ValidationError(circle[0])
     if existing is not None and same_spec(existing, job):
         stored = msgspec.structs.replace(existing, modify_index=tx.index)
@@ -89,7 +89,7 @@ def register(
 
 
 def same_spec(stored: Job, proposed: Job) -> bool:
-    """Whether two jobs differ only in what the server keeps of them."""
+    """Whether two jobs differ only in server-managed fields."""
     return _releases.without_bookkeeping(stored) == _releases.without_bookkeeping(proposed)
 
 
@@ -101,10 +101,7 @@ def deregister(
     purge: bool,
     evaluation: Evaluation | None = None,
 ) -> Job:
-    """Stop a job, which is a new version of it, or purge all that is known of it; return the job as it was left.
-
-    Raises NotFoundError.
-    """
+    """Stop a job, which creates a new version, or purge it. Returns the job's final state. Raises NotFoundError."""
     job = _existing(tx, namespace, job_id)
     if purge:
         remove(tx, namespace, job_id)
@@ -120,7 +117,7 @@ def deregister(
 
 
 def remove(tx: Transaction, namespace: str, job_id: str) -> None:
-    """Remove a job with its versions, texts, summary, scaling events and claims; its allocations stay. Harmless when unknown."""
+    """Remove a job, if it exists, with its versions, sources, summary, scaling events and claims. Its allocations are kept."""
     for version in tx.job_versions(namespace, job_id):
         tx.delete(schema.JOB_VERSIONS, (namespace, job_id, version.version))
         tx.delete(schema.JOB_SUBMISSIONS, (namespace, job_id, version.version))
@@ -132,7 +129,7 @@ def remove(tx: Transaction, namespace: str, job_id: str) -> None:
 
 
 def purge_all(tx: Transaction, jobs: Iterable[tuple[str, str]], *, only_dead: bool) -> None:
-    """Remove collected jobs. only_dead: one that was registered again since stays."""
+    """Remove garbage-collected jobs. only_dead: keep any that have since been registered again."""
     for namespace, job_id in jobs:
         job = tx.job(namespace, job_id)
         if not only_dead or job is None or job.status == "dead":
@@ -142,7 +139,7 @@ def purge_all(tx: Transaction, jobs: Iterable[tuple[str, str]], *, only_dead: bo
 def set_stability(
     tx: Transaction, namespace: str, job_id: str, version: int, *, stable: bool
 ) -> None:
-    """Mark a version stable or not. Raises NotFoundError for a job or version that is not kept."""
+    """Set a version's stability. Raises NotFoundError for an unknown job or version."""
     job = tx.job_version(namespace, job_id, version)
     if job is None:
         raise _no_version(namespace, job_id, version)
@@ -153,9 +150,9 @@ def set_stability(
 def set_tag(
     tx: Transaction, namespace: str, job_id: str, version: int | None, name: str, description: str
 ) -> JobVersionTag:
-    """Name a version, the newest when `version` is None; tagged versions are kept.
+    """Tag a version, or the newest if `version` is None. Tagged versions are retained.
 
-    Raises NotFoundError (job, version), InvalidRequestError (another version has the name).
+    Raises NotFoundError (job or version), or InvalidRequestError if another version has the tag.
     """
     job = _existing(tx, namespace, job_id)
     number = job.version if version is None else version
@@ -163,8 +160,8 @@ def set_tag(
     if target is None:
         raise NotFoundError(f'job "{job_id}" version {number} not found')
     for other in tx.job_versions(namespace, job_id):
-        taken = other.version_tag is not None and other.version_tag.name == name
-        if taken and other.version != number:
+        has_tag = other.version_tag is not None and other.version_tag.name == name
+        if has_tag and other.version != number:
             raise InvalidRequestError(
                 f'tag "{name}" already exists on a different version of job "{job_id}"'
             )
@@ -245,7 +242,7 @@ def _no_version(namespace: str, job_id: str, version: int) -> NotFoundError:
 
 
 def enforce(existing: Job | None, index: int | None) -> None:
-    """Raise ConflictError unless the job has this JobModifyIndex; 0: it must not exist, None: any will do."""
+    """Raise ConflictError unless the job has this JobModifyIndex. 0 means that it must not exist, and None skips the check."""
     if index is None:
         return
     prefix = f"Enforcing job modify index {index}"
@@ -261,7 +258,7 @@ def enforce(existing: Job | None, index: int | None) -> None:
         )
 
 
-def _check_places(tx: Transaction, job: Job) -> None:
+def _check_namespace_and_pool(tx: Transaction, job: Job) -> None:
     if tx.namespace(job.namespace) is None:
         raise ValidationError(f'job "{job.id}" is in nonexistent namespace "{job.namespace}"')
     if tx.node_pool(job.node_pool) is None:
@@ -276,12 +273,12 @@ def _evaluate(tx: Transaction, job: Job, evaluation: Evaluation | None) -> None:
 
 
 def _update_version(tx: Transaction, version: Job) -> None:
-    """Write bookkeeping of one version; the current version is also the job."""
+    """Update a version's metadata, and the job itself if that is its current version."""
     key = (version.namespace, version.id)
     version = msgspec.structs.replace(version, modify_index=tx.index)
     current = tx.job(*key)
     if current is not None and current.version == version.version:
-        # The job's status moves without its version's row.
+        # The job's status changes independently of its version row.
         version = msgspec.structs.replace(version, status=current.status)
         tx.put(schema.JOBS, key, version)
     tx.put(schema.JOB_VERSIONS, (*key, version.version), version)
@@ -298,7 +295,7 @@ def _forget_old_versions(tx: Transaction, namespace: str, job_id: str) -> None:
     old = untagged[TRACKED_VERSIONS:]
     stable = next((job for job in untagged if job.stable), None)
     if old and stable is not None and stable in old:
-        # What a failed deployment reverts to outlives newer versions that never became stable.
+        # Keep the rollback target, even if newer versions that never became stable would displace it.
         old.remove(stable)
         old.append(kept.pop())
     for job in old:

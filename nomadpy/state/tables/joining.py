@@ -41,7 +41,7 @@ def upsert_join_token(tx: Transaction, token: JoinToken) -> None:
 
 
 def delete_join_token(tx: Transaction, token_id: str) -> None:
-    """Remove a token; with "" those that have expired. Raises NotFoundError."""
+    """Remove a token, or all expired tokens if the ID is "". Raises NotFoundError."""
     if not token_id:
         for token in list(tx.join_tokens()):
             if token.expires_ns <= tx.now_ns:
@@ -51,7 +51,7 @@ def delete_join_token(tx: Transaction, token_id: str) -> None:
 
 
 def use_join_token(tx: Transaction, token_id: str, role: JoinRole, machine: str) -> None:
-    """Let a machine in. machine: the digest of its key. Raises PermissionDeniedError with the reason."""
+    """Record a join. machine: the digest of the host's key. Raises PermissionDeniedError with the reason."""
     token = tx.join_token(token_id)
     if token is None:
         raise PermissionDeniedError("the join token was deleted or has expired")

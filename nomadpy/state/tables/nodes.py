@@ -44,10 +44,10 @@ _STATUSES = frozenset({"initializing", "ready", "down", "disconnected"})
 
 
 def register(tx: Transaction, node: Node) -> None:
-    """Store what an agent says of its node; what servers decide about it stays as it was.
+    """Store a node as its agent reports it, preserving the server-owned fields.
 
-    The first registration binds the node's secret to its id. A node that is down takes the status it registers with;
-    any other keeps its own. An unknown node pool is made. Raises ConflictError for another secret.
+    The first registration binds the node's secret to its ID. Only a node that is down takes the status from the
+    request. An unknown node pool is created. Raises ConflictError if the secret does not match.
     """
     existing = tx.node(node.id)
     pool = node.node_pool or DEFAULT_POOL
@@ -156,9 +156,9 @@ def set_drain(
     last_status: str,
     accessor_id: str,
 ) -> None:
-    """Begin, change or end a drain. last_status: draining | complete | canceled, told by LastDrain.
+    """Start, update or stop a drain. last_status: draining | complete | canceled, as shown in LastDrain.
 
-    A draining node is ineligible; ending the drain makes it eligible only when asked. Raises NotFoundError.
+    A draining node is ineligible, and becomes eligible afterward only with `mark_eligible`. Raises NotFoundError.
     """
     node = _existing(tx, node_id)
     eligibility = node.scheduling_eligibility
@@ -203,7 +203,7 @@ def _last_drain(
         started_at=now if last is None else last.started_at,
         updated_at=now,
         status=status,
-        # The drainer, which ends a drain, is nobody; who began it stays.
+        # The drainer has no accessor ID, so keep that of the user who started the drain.
         accessor_id=accessor_id or ("" if last is None else last.accessor_id),
         meta=meta if meta is not None or last is None else last.meta,
     )
@@ -212,7 +212,7 @@ def _last_drain(
 def set_eligibility(
     tx: Transaction, node_id: str, eligibility: str, event: NodeEvent | None
 ) -> None:
-    """Let a node take new allocations, or not. Raises NotFoundError, InvalidRequestError (also while it drains)."""
+    """Set a node's eligibility. Raises NotFoundError or InvalidRequestError, including while the node is draining."""
     if eligibility not in (ELIGIBLE, INELIGIBLE):
         raise InvalidRequestError(f'invalid scheduling eligibility "{eligibility}"', status=500)
     node = _existing(tx, node_id)
@@ -235,19 +235,19 @@ def set_eligibility(
 
 def deregister(tx: Transaction, node_ids: Iterable[str]) -> None:
     """Remove nodes. Raises NotFoundError when none of them is known."""
-    gone = []
+    removed = []
     for node_id in node_ids:
-        gone.append(tx.delete(schema.NODES, node_id))
+        removed.append(tx.delete(schema.NODES, node_id))
         node_subnets.retire(tx, node_id)
         host_volumes.follow(tx, node_id)
-    if all(node is None for node in gone):
+    if all(node is None for node in removed):
         raise NotFoundError("node not found")
 
 
 def note_alloc_updates(tx: Transaction, node_ids: Iterable[str]) -> None:
-    """Remember that agents told of their allocations, for those whose heartbeats had been missed.
+    """Record that nodes reported their allocations after missing heartbeats.
 
-    For the others nobody asks, and writing it would wake every reader of nodes at each update.
+    Other nodes are skipped: nothing reads the value, and writing it would wake every node query on each update.
     """
     for node_id in dict.fromkeys(node_ids):
         node = tx.node(node_id)
@@ -260,7 +260,7 @@ def note_alloc_updates(tx: Transaction, node_ids: Iterable[str]) -> None:
 
 
 def upsert_pools(tx: Transaction, pools: Iterable[NodePool]) -> None:
-    """Make or change node pools. Raises InvalidRequestError for a built-in one."""
+    """Create or update node pools. Raises InvalidRequestError for a built-in pool."""
     for pool in pools:
         if pool.name in schema.BUILT_IN_POOLS:
             raise InvalidRequestError(f'modifying node pool "{pool.name}" is not allowed')
@@ -294,7 +294,8 @@ def delete_pools(tx: Transaction, names: Iterable[str], *, region: str) -> None:
 def set_pool_scaling(tx: Transaction, scaling: PoolScaling, node_indexes: dict[str, int]) -> None:
     """Store the progress of a pool's scaling. Raises ConflictError if it, or one of these nodes, has another modify index."""
     stale = any(
-        _existing(tx, one).modify_index != index for one, index in sorted(node_indexes.items())
+        _existing(tx, node_id).modify_index != index
+        for node_id, index in sorted(node_indexes.items())
     )
     if stale or tx.pool_scaling(scaling.pool).modify_index != scaling.modify_index:
         raise ConflictError(f'node pool "{scaling.pool}" changed while its scaling was decided')
@@ -331,9 +332,9 @@ def _go_duration(duration_ns: int) -> str:
 
 
 def computed_class(node: Node) -> str:
-    """Return `v1:` and a number that nodes share when the same groups are feasible on them.
+    """Return `v1:` and a hash that is equal for nodes on which the same groups are feasible.
 
-    Of it are datacenter, class, pool, attributes and meta without those named `unique.`, and the devices.
+    It covers the datacenter, class, pool, devices, and the attributes and metadata not prefixed with `unique.`.
     """
     devices = [
         (d.vendor, d.type, d.name, d.attributes)
@@ -360,8 +361,8 @@ def _shared(facts: dict[str, str] | None) -> dict[str, str]:
 
 
 def _cluster_event(tx: Transaction, message: str) -> NodeEvent:
-    moment = gotime.from_ns(tx.now_ns // SECOND_NS * SECOND_NS)
-    return NodeEvent(message=message, subsystem="Cluster", timestamp=moment)
+    timestamp = gotime.from_ns(tx.now_ns // SECOND_NS * SECOND_NS)
+    return NodeEvent(message=message, subsystem="Cluster", timestamp=timestamp)
 
 
 def _with_event(tx: Transaction, node: Node, event: NodeEvent | None) -> list[NodeEvent] | None:

@@ -44,7 +44,7 @@ def upsert_root_key(tx: Transaction, key: RootKey, *, full: bool = False) -> Non
     """
     existing = tx.root_key(key.key_id)
     if key.state not in ("active", "prepublished") and not key.retired_time:
-        # When it was retired is not known; from now on is late enough.
+        # Its retirement time is unknown, so conservatively use the current time.
         key = msgspec.structs.replace(key, retired_time=tx.now_ns)
     key = msgspec.structs.replace(
         key,
@@ -68,9 +68,9 @@ def upsert_root_key(tx: Transaction, key: RootKey, *, full: bool = False) -> Non
 
 
 def delete_root_key(tx: Transaction, key_id: str, *, force: bool = False) -> None:
-    """Remove a root key. Raises NotFoundError, InvalidRequestError (it is the active one, or encrypts a variable).
+    """Remove a root key. Raises NotFoundError, or InvalidRequestError if it is active or still encrypts a variable.
 
-    force: also when variables are encrypted with it; nobody can read them any more then.
+    force: remove it even if it encrypts variables, which makes them unreadable.
     """
     key = tx.root_key(key_id)
     if key is None:
@@ -95,7 +95,7 @@ def retire_rekeyed(tx: Transaction) -> None:
 def set_cluster_metadata(
     tx: Transaction, cluster_id: str, *, log_format: int = 1
 ) -> ClusterMetadata:
-    """Give the cluster its id and the log its first format, once; return what it has."""
+    """Set the cluster ID and initial log format unless they are already set, and return the stored metadata."""
     existing = tx.cluster_metadata()
     if existing is not None:
         return existing
@@ -105,7 +105,7 @@ def set_cluster_metadata(
 
 
 def raise_log_format(tx: Transaction, version: int) -> None:
-    """Let the log have another format from here on. Raises ConflictError unless it is a higher one."""
+    """Raise the log format. Raises ConflictError unless `version` is higher than the current one."""
     existing = tx.cluster_metadata()
     if existing is None or version <= existing.log_format:
         raise ConflictError(

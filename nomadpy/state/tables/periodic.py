@@ -11,7 +11,7 @@ SINCE_FORMAT = 5
 
 
 def registered(tx: Transaction, job: Job) -> None:
-    """Follow the registration of a job: of a periodic one, which begins now, or of one of its launches."""
+    """Record the registration of a periodic job, whose schedule starts now, or of one of its launches."""
     if tx.log_format() < SINCE_FORMAT:
         return
     launch_ns = launch_of(job)

@@ -30,12 +30,12 @@ from nomadpy.state.tables import (
 
 
 def upsert(tx: Transaction, plans: Iterable[Plan]) -> list[str]:
-    """Commit plans in order; return for each "" or why it was left out."""
+    """Commit plans in order. For each, return "" or the reason that it was skipped."""
     return [_launch(tx, plan) if plan.tasks else _upsert(tx, plan) for plan in plans]
 
 
 def launch_refusal(state: Reads, plan: Plan) -> str:
-    """Return why the tasks of a framework's plan cannot be launched, room on the node aside; or ""."""
+    """Return why a framework's plan cannot be launched, ignoring node capacity, or ""."""
     for alloc in plan.placements:
         if alloc.job is None or state.node_pool(alloc.job.node_pool) is None:
             return "the framework's node pool does not exist"
@@ -44,14 +44,14 @@ def launch_refusal(state: Reads, plan: Plan) -> str:
         ):
             return "; ".join(clashes)
     task_ids = [task.status.task_id for task in plan.tasks]
-    refusal = framework_tasks.refusal(state, plan.tasks[0].framework, task_ids)
-    return refusal or quotas.over(state, plan)
+    reason = framework_tasks.refusal(state, plan.tasks[0].framework, task_ids)
+    return reason or quotas.over(state, plan)
 
 
 def _launch(tx: Transaction, plan: Plan) -> str:
     """Store the tasks of a framework, each with its job and its allocation."""
-    if refusal := launch_refusal(tx, plan):
-        return refusal
+    if reason := launch_refusal(tx, plan):
+        return reason
     for task, alloc in zip(plan.tasks, plan.placements, strict=True):
         assert alloc.job is not None
         tx.put(schema.ALLOCS, alloc.id, _new(tx, alloc, jobs.register(tx, alloc.job), None))
@@ -70,14 +70,14 @@ def _upsert(tx: Transaction, plan: Plan) -> str:
     strays = [alloc.id for alloc in plan.placements if alloc.job is None and job is None]
     if strays:
         return f'allocation "{strays[0]}" belongs to no job'
-    refusal = quotas.over(tx, plan) or port_claims.placement_conflict(tx, plan.placements)
-    if refusal:
-        return refusal
+    reason = quotas.over(tx, plan) or port_claims.placement_conflict(tx, plan.placements)
+    if reason:
+        return reason
     if plan.deployment is not None:
         deployments.upsert_from_plan(tx, plan.deployment)
     for update in plan.deployment_updates:
         deployment = tx.deployment(update.deployment_id)
-        # It may have ended since the plan was made: then there is nothing left to say.
+        # It may have finished since the plan was computed, which makes the update obsolete.
         if deployment is not None and deployment.status not in DEPLOYMENT_TERMINAL:
             deployments.set_status(tx, update.deployment_id, update.status, update.description)
     for stop in plan.stops:
@@ -89,25 +89,25 @@ def _upsert(tx: Transaction, plan: Plan) -> str:
 
 
 def _place_all(tx: Transaction, placements: Iterable[Allocation], job: Job | None) -> None:
-    """Place in order. New ones that stand alone are stored together: a plan may bring thousands."""
+    """Apply placements in order. Independent new allocations are inserted in bulk, because a plan can have thousands."""
     present = tx.rows(schema.ALLOCS).get
-    alone: dict[str, Allocation] = {}
+    batch: dict[str, Allocation] = {}
     for alloc in placements:
         if (
             alloc.job is None
             and not alloc.previous_allocation
             and alloc.preempted_allocations is None
             and alloc.deployment_status is None
-            and alloc.id not in alone
+            and alloc.id not in batch
             and present(alloc.id) is None
         ):
-            alone[alloc.id] = _new(tx, alloc, job, None)
+            batch[alloc.id] = _new(tx, alloc, job, None)
             continue
-        tx.insert(schema.ALLOCS, alone)
-        alone = {}
+        tx.insert(schema.ALLOCS, batch)
+        batch = {}
         _place(tx, alloc, job)
         present = tx.rows(schema.ALLOCS).get
-    tx.insert(schema.ALLOCS, alone)
+    tx.insert(schema.ALLOCS, batch)
 
 
 def _new(
@@ -132,7 +132,7 @@ def _stop(tx: Transaction, stop: AllocStop) -> None:
     if alloc is None:
         return
     if stop.desired_status == "run" and alloc.desired_status in DESIRED_TERMINAL:
-        # Evicted since the plan was made: a mark for what shall go on does not bring it back.
+        # It was evicted after the plan was computed, and an update that keeps it running must not revive it.
         return
     status = alloc.client_status
     if stop.client_status and status not in CLIENT_TERMINAL:
@@ -161,7 +161,7 @@ def _place(tx: Transaction, alloc: Allocation, planned: Job | None) -> None:
     if existing is None:
         stored = _new(tx, alloc, _shared(tx, alloc, planned), health)
     else:
-        # Lost and unknown are the scheduler's words; all other statuses are the client's, and the end is the end.
+        # The scheduler sets only lost and unknown. The client owns all other statuses, and terminal ones are final.
         marked = (
             alloc.client_status in ("lost", "unknown")
             and existing.client_status not in CLIENT_TERMINAL
@@ -191,7 +191,7 @@ def _place(tx: Transaction, alloc: Allocation, planned: Job | None) -> None:
 
 
 def _shared(tx: Transaction, alloc: Allocation, planned: Job | None) -> Job | None:
-    """The one object that stands for the version of the job: a plan may bring its own copy of an older one."""
+    """Return the shared object for the job version, because a plan can carry its own copy of an older one."""
     if alloc.job is None:
         return planned
     wanted = alloc.job

@@ -56,13 +56,13 @@ def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) ->
     may_read: the other namespaces whose jobs the messages may name.
     """
     new = _new_claims(reads, job)
-    found = proxies.problems(reads, job, may_read) + ingress.conflicts(reads, job, may_read)
+    problems = proxies.problems(reads, job, may_read) + ingress.conflicts(reads, job, may_read)
     if new.static or new.proxied or new.ingress:
         check = _Check(reads, job, may_read)
-        found += check.static(new.static)
-        found += check.proxied(new.proxied)
-        found += check.ingress(new.ingress) if new.ingress else ()
-    return list(dict.fromkeys(found))
+        problems += check.static(new.static)
+        problems += check.proxied(new.proxied)
+        problems += check.ingress(new.ingress) if new.ingress else ()
+    return list(dict.fromkeys(problems))
 
 
 def enforced_conflicts(reads: Reads, job: Job) -> list[str]:
@@ -83,7 +83,9 @@ def placement_conflict(reads: Reads, placements: Iterable[Allocation]) -> str:
             # An in-place update keeps the ports that it has.
             if jobs.count("claims", (PROXY_PORT, port)) and reads.alloc(alloc.id) is None:
                 held = _claims(reads.job(alloc.namespace, alloc.job_id))
-                if port not in held.static and all(port != own for _, own in held.proxied):
+                if port not in held.static and all(
+                    port != held_port for _, held_port in held.proxied
+                ):
                     return f"port {port} is now a proxy port"
     return ""
 
@@ -134,14 +136,16 @@ class _Check:
         if not wanted:
             return
         holders: dict[int, str] = {}
-        for own in _reported(self._reads.nodes()):
-            if own.address == BRIDGES:
-                if not self._can_share(own.port):
-                    holders.setdefault(own.port, f"is used for {own.description}, {_SHARE_DNS}")
-            elif own.use not in ON_DEMAND or (
-                own.use in self._ingress_used and ("tcp", own.port) in wanted
+        for agent_port in _reported(self._reads.nodes()):
+            if agent_port.address == BRIDGES:
+                if not self._can_share(agent_port.port):
+                    holders.setdefault(
+                        agent_port.port, f"is used for {agent_port.description}, {_SHARE_DNS}"
+                    )
+            elif agent_port.use not in ON_DEMAND or (
+                agent_port.use in self._ingress_used and ("tcp", agent_port.port) in wanted
             ):
-                holders.setdefault(own.port, f"is used for {own.description}")
+                holders.setdefault(agent_port.port, f"is used for {agent_port.description}")
         ports = dict.fromkeys(port for _, port in wanted)
         for holder in self._reads.other_claimants(self._job, keys(STATIC_PORT, ports)):
             for port in _claims(holder).static:
@@ -194,11 +198,11 @@ class _Check:
 
     def _allocated(self) -> Iterator[tuple[Allocation, int]]:
         """The ports of other jobs' allocations, until the node reports that they have exited."""
-        own = (self._job.namespace, self._job.id)
+        job_key = (self._job.namespace, self._job.id)
         for alloc in values(self._reads.rows(schema.ALLOCS)):
             if (
                 alloc.client_status not in CLIENT_TERMINAL
-                and (alloc.namespace, alloc.job_id) != own
+                and (alloc.namespace, alloc.job_id) != job_key
             ):
                 yield from ((alloc, port) for _, port, _, _ in ports_of(alloc))
 
@@ -212,21 +216,23 @@ class _Check:
 
 def _listeners_of_others(reads: Reads, job: Job) -> frozenset[str]:
     """The ingress listeners that other jobs need."""
-    own = _claims(reads.job(job.namespace, job.id)).ingress
+    job_listeners = _claims(reads.job(job.namespace, job.id)).ingress
     rows = reads.rows(schema.JOBS)
     return frozenset(
-        use for use in ON_DEMAND if rows.count("claims", (LISTENER, use)) > int(use in own)
+        use
+        for use in ON_DEMAND
+        if rows.count("claims", (LISTENER, use)) > int(use in job_listeners)
     )
 
 
 def _reported(nodes: Iterable[Node]) -> list[AgentPort]:
     """The agent ports of these nodes. The defaults stand in for older agents, and for nodes yet to join if there are none."""
-    found = {port: None for node in nodes for port in agent_ports(node) or DEFAULT_AGENT_PORTS}
-    return list(found or DEFAULT_AGENT_PORTS)
+    ports = {port: None for node in nodes for port in agent_ports(node) or DEFAULT_AGENT_PORTS}
+    return list(ports or DEFAULT_AGENT_PORTS)
 
 
 def _ingress_ports(nodes: Iterable[Node], uses: frozenset[str]) -> list[int]:
-    return sorted({one.port for one in _reported(nodes) if one.use in uses})
+    return sorted({agent_port.port for agent_port in _reported(nodes) if agent_port.use in uses})
 
 
 def _may_run(job: Job, node: Node) -> bool:

@@ -26,7 +26,7 @@ from nomadpy.state.tables.alloc_endpoints import forbidden_cidr, is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy, may_be_local
 
 SINCE_FORMAT = 7
-"""The log format from which on jobs may have `proxy` blocks; older servers would drop them."""
+"""The first log format that allows `proxy` blocks. Older servers would drop them."""
 
 Claim = tuple[str, str]
 """What only one service can have: ("tcp port", "8080") or ("host name", "www.example.org")."""
@@ -49,7 +49,7 @@ def job_named(namespace: str, job_id: str, own: str, may_read: MayRead) -> str:
 
 
 def claims_of(proxy: ServiceProxy) -> list[Claim]:
-    """What a service takes for itself on every node."""
+    """Return the ports and host names that a service claims on every node."""
     port = [(f"{proxy.protocol or 'tcp'} port", str(proxy.port))] if proxy.port else []
     return [*port, *(("host name", name.lower()) for name in proxy.host_names or ())]
 
@@ -65,43 +65,46 @@ def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> 
         visible = owner.namespace == job.namespace or may_read(owner.namespace)
         return f'service "{service.name}" of {name}' if visible else name
 
-    taken: dict[Claim, tuple[Job, Service]] = {}
+    holders: dict[Claim, tuple[Job, Service]] = {}
     settings: dict[tuple[str, str], tuple[Job, Service]] = {}
     claims = proxy_port_keys(job) + keys(HOST, host_names(job)) + service_keys(job)
     others = reads.other_claimants(job, claims)
-    found: list[str] = []
+    messages: list[str] = []
     for owner in (*others, job):
         for service in proxied_services_of(owner):
             known = settings.setdefault((owner.namespace, service.name), (owner, service))
             if owner is job and known[1].proxy != service.proxy:
-                found.append(
+                messages.append(
                     f"{named(job, service)} has another proxy block than {named(*known)}: one service has one proxy, so write "
                     "the same in both, or give it another name"
                 )
                 continue
             for claim in claims_of(service.proxy) if service.proxy is not None else ():
-                holder = taken.setdefault(claim, (owner, service))
-                same = (holder[0].namespace, holder[1].name) == (owner.namespace, service.name)
-                if owner is job and not same:
-                    found.append(
+                holder = holders.setdefault(claim, (owner, service))
+                is_same_service = (holder[0].namespace, holder[1].name) == (
+                    owner.namespace,
+                    service.name,
+                )
+                if owner is job and not is_same_service:
+                    messages.append(
                         f"{named(job, service)} claims the proxy's {' '.join(claim)}, which is already used by {named(*holder)}; choose another one"
                     )
-    return found
+    return messages
 
 
 def table_of(reads: Reads) -> list[ProxiedService]:
     """Every proxied service with its healthy instances, by namespace and name."""
-    found: dict[tuple[str, str], ProxiedService] = {}
+    by_name: dict[tuple[str, str], ProxiedService] = {}
     for job in reads.proxied_jobs():
         for service in proxied_services_of(job):
-            if (job.namespace, service.name) not in found:
-                found[job.namespace, service.name] = _proxied(reads, job.namespace, service)
+            if (job.namespace, service.name) not in by_name:
+                by_name[job.namespace, service.name] = _proxied(reads, job.namespace, service)
     for key in upstreams_of(reads.proxied_jobs()):
-        if key not in found:
-            found[key] = ProxiedService(
+        if key not in by_name:
+            by_name[key] = ProxiedService(
                 namespace=key[0], name=key[1], instances=_instances(reads, *key, meshed=False)
             )
-    return [found[key] for key in sorted(found)]
+    return [by_name[key] for key in sorted(by_name)]
 
 
 def direct_instances(
@@ -114,10 +117,10 @@ def direct_instances(
 def upstreams_of(jobs: Iterable[Job]) -> list[tuple[str, str]]:
     """Namespace and name of the services that tasks reach by `connect`."""
     return [
-        (one.destination_namespace or job.namespace, one.destination_name)
+        (upstream.destination_namespace or job.namespace, upstream.destination_name)
         for job in jobs
         for service in proxied_services_of(job)
-        for one in service.upstreams
+        for upstream in service.upstreams
     ]
 
 
@@ -173,16 +176,16 @@ def _instances(
     block: Service | None = None,
     withheld: bool = False,
 ) -> list[ProxiedInstance]:
-    found = []
+    instances = []
     rows = [
-        own
+        reachable
         for row in reads.services_by_name(namespace, name)
         if (block is None or _serves(reads, row, block))
-        and (own := at_own_port(reads, row, meshed=meshed))
+        and (reachable := at_own_port(reads, row, meshed=meshed))
     ]
     none_healthy = all(row.status for row in rows)
     for row in rows:
-        # A status is of checks that fail or have not run yet.
+        # A nonempty status means that checks are failing or have not run yet.
         failing = row.status and not (none_healthy and FALLBACK_TAG in (row.tags or ()))
         if row.status == WITHHELD:
             failing = not (none_healthy or withheld)
@@ -202,5 +205,5 @@ def _instances(
             maybe_local=may_be_local(reads, row),
         )
         # Only the proxy on its own node connects to a meshed instance.
-        found.append(instance if meshed else for_proxy(reads, row, instance))
-    return found
+        instances.append(instance if meshed else for_proxy(reads, row, instance))
+    return instances

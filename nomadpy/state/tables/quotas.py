@@ -26,7 +26,7 @@ from nomadpy.state.reads import Reads
 
 
 def upsert(tx: Transaction, quotas: Iterable[QuotaSpec]) -> None:
-    """Insert or replace quotas. What is taken beyond a lower limit stays, and nothing comes to it."""
+    """Insert or replace quotas. Existing usage above a lowered limit is kept, but cannot grow."""
     for quota in quotas:
         before = tx.quota(quota.name)
         created = tx.index if before is None else before.create_index
@@ -55,11 +55,11 @@ def check(tx: Reads, namespace: str, more: Use, what: str, replaced: Use | None 
     if quota is None:
         return
     released = {name: -amount for name, amount in (replaced or {}).items()}
-    found = excesses(limits(quota), usage.merged((tx.use_of_quota(quota.name), released)), more)
-    if found:
+    exceeded = excesses(limits(quota), usage.merged((tx.use_of_quota(quota.name), released)), more)
+    if exceeded:
         raise InvalidRequestError(
             f'{what} does not fit into quota "{quota.name}" of namespace "{namespace}": '
-            f"{', '.join(map(str, found))}"
+            f"{', '.join(map(str, exceeded))}"
         )
 
 
@@ -70,18 +70,18 @@ def over(tx: Reads, plan: Plan) -> str:
     if quota is None:
         return ""
     members = {namespace.name for namespace in tx.namespaces_of_quota(quota.name)}
-    found = excesses(limits(quota), tx.use_of_quota(quota.name), _change(tx, plan, members))
-    return f'quota "{quota.name}": {", ".join(map(str, found))}' if found else ""
+    exceeded = excesses(limits(quota), tx.use_of_quota(quota.name), _change(tx, plan, members))
+    return f'quota "{quota.name}": {", ".join(map(str, exceeded))}' if exceeded else ""
 
 
 def _change(tx: Reads, plan: Plan, members: set[str]) -> dict[str, int]:
-    """What a plan takes more in these namespaces than it gives back."""
+    """Return a plan's net change in usage in these namespaces."""
     counted: dict[int, tuple[AllocatedResources | None, int]] = {}
     ended: set[str] = set()
 
     def move(alloc: Allocation, by: int) -> None:
         if alloc.namespace in members:
-            # Most allocations of a plan share one object that says what they take.
+            # Most of a plan's allocations share one resources object.
             resources = alloc.allocated_resources
             counted[id(resources)] = (resources, counted.get(id(resources), (None, 0))[1] + by)
 

@@ -20,7 +20,7 @@ from nomadpy.state.schema import RECOMMENDATIONS, TASK_USAGE
 
 
 def upsert(tx: Transaction, wanted: Recommendation) -> str:
-    """Store a recommendation and return its id: that of the target's present one, if there is one.
+    """Store a recommendation and return its ID, reusing the ID of the target's existing one.
 
     Raises NotFoundError (job) and InvalidRequestError (task).
     """
@@ -52,8 +52,8 @@ def upsert(tx: Transaction, wanted: Recommendation) -> str:
 
 def delete(tx: Transaction, ids: Iterable[str]) -> None:
     """Remove recommendations; unknown ids are ignored."""
-    for one in ids:
-        tx.delete(RECOMMENDATIONS, one)
+    for recommendation_id in ids:
+        tx.delete(RECOMMENDATIONS, recommendation_id)
 
 
 def record_usage(tx: Transaction, usages: Iterable[Usage]) -> None:
@@ -65,7 +65,7 @@ def record_usage(tx: Transaction, usages: Iterable[Usage]) -> None:
 
 
 def follow_job(tx: Transaction, namespace: str, job_id: str) -> None:
-    """After a job was written or purged: remove what it fulfils or makes obsolete, and update the rest."""
+    """After a job is written or purged, remove the fulfilled and obsolete recommendations, and update the rest."""
     key = (namespace, job_id)
     rows = select(tx.rows(RECOMMENDATIONS), "job", key)
     usages = select(tx.rows(TASK_USAGE), "job", key)

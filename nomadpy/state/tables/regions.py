@@ -36,7 +36,7 @@ def row_at(state: Reads, key: RowKey) -> Any:
 
 
 def is_own(state: Reads, key: RowKey) -> bool:
-    """Whether somebody wrote this row in this region. The rows that every cluster begins with have index 1."""
+    """Whether this row was written in this region. Built-in rows have index 1."""
     row = row_at(state, key)
     return row is not None and row.modify_index > 1 and state.rows(schema.COPIES).get(key) is None
 

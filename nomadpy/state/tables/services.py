@@ -23,7 +23,7 @@ from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
 
 SILENT = frozenset({"down", "disconnected"})
-"""Statuses of nodes whose services may no longer answer."""
+"""The statuses of nodes whose services may be unreachable."""
 NOT_STORED = "not stored"
 """The checksum returned to a down or disconnected node. It never matches `mark_of`, so the client reports again."""
 
@@ -34,9 +34,9 @@ _Detailed = tuple[ServiceRegistration, ServiceDetails | None]
 
 
 def report(tx: Transaction, node_id: str, reported: Reported, *, whole: bool) -> None:
-    """Take over what an agent reports. whole: allocations of the node that are not named have no registrations."""
-    gone, new = differences(tx, node_id, reported, whole=whole)
-    for row in gone:
+    """Apply a client's report. whole: the node's unlisted allocations have no registrations."""
+    removed, new = differences(tx, node_id, reported, whole=whole)
+    for row in removed:
         tx.delete(schema.SERVICES, (row.namespace, row.id))
     for row, details in new:
         put(tx, row)
@@ -71,9 +71,9 @@ def details_of(state: Reads, row: ServiceRegistration) -> ServiceDetails | None:
 def differences(
     state: Reads, node_id: str, reported: Reported, *, whole: bool
 ) -> tuple[list[ServiceRegistration], list[_Detailed]]:
-    """The rows that a report removes, and those that it writes.
+    """Return the rows that a report removes, and those that it writes.
 
-    Who a registration belongs to is taken from the allocation, whatever the report says.
+    A registration's owner always comes from the allocation, not from the report.
     """
     node = state.node(node_id)
     wanted: dict[str, _Detailed] = {}
@@ -88,23 +88,25 @@ def differences(
     known = {
         row.id: row for row in state.services_by_node(node_id) if whole or row.alloc_id in reported
     }
-    gone = [row for row in known.values() if row.id not in wanted]
+    removed = [row for row in known.values() if row.id not in wanted]
     new = [
         (row, details)
         for row, details in wanted.values()
         if not _same(known.get(row.id), row) or details != details_of(state, row)
     ]
-    return gone, new
+    return removed, new
 
 
 def mark_of(state: Reads, node_id: str) -> str:
-    """Another text after each change of a node's registrations; "" where the log cannot hold any yet."""
+    """Return a checksum of a node's registrations, or "" if the log format does not support them yet."""
     if state.log_format() < schema.SERVICES_FORMAT:
         return ""
     rows = state.services_by_node(node_id)
     # Details count too, so that clients resend them after a restore, and after the upgrade is finalized.
     details = [state.rows(schema.SERVICE_DETAILS).get((row.namespace, row.id)) for row in rows]
-    indexes = [row.modify_index for row in rows] + [one.modify_index for one in details if one]
+    indexes = [row.modify_index for row in rows] + [
+        stored.modify_index for stored in details if stored
+    ]
     newest = max(indexes, default=0)
     suffix = "+" if rows and state.log_format() >= CATALOG_FORMAT else ""
     return f"{len(rows)}.{newest}{suffix}"
@@ -117,7 +119,7 @@ def delete(tx: Transaction, namespace: str, service_id: str) -> None:
 
 
 def follow(tx: Transaction, changes: Iterable[Change]) -> list[ServiceRegistration]:
-    """Remove the registrations of what ended in this transaction, and return them."""
+    """Remove and return the registrations whose allocation stopped or whose node went down in this transaction."""
     if not len(tx.rows(schema.SERVICES)):
         return []
     ended: list[ServiceRegistration] = []

@@ -25,7 +25,7 @@ from nomadpy.state.reads import Reads
 
 SINCE_FORMAT = 10
 MAX_KEYS = 64
-"""Unexpired keys per agent. Only certificates made by hand change their key when they are renewed."""
+"""Unexpired keys per agent. Only manually issued certificates change their key when they are renewed."""
 MAX_CHAIN = 4
 """A CA file keeps verifying agents for this many rotations."""
 JOIN_GRACE_NS = 3600 * 1_000_000_000
@@ -46,7 +46,9 @@ def agent_certificates(state: Reads) -> Iterable[AgentCertificate]:
 
 def revocations(state: Reads) -> list[Revocation]:
     """All revocations, oldest first."""
-    return sorted(values(state.rows(schema.REVOCATIONS)), key=lambda one: one.create_index)
+    return sorted(
+        values(state.rows(schema.REVOCATIONS)), key=lambda revocation: revocation.create_index
+    )
 
 
 def is_revoked(state: Reads, agent_id: str) -> bool:
@@ -56,7 +58,7 @@ def is_revoked(state: Reads, agent_id: str) -> bool:
 
 def is_key_revoked(state: Reads, key: str) -> bool:
     """Whether a key digest is revoked."""
-    return any(key in one.keys for one in values(state.rows(schema.REVOCATIONS)))
+    return any(key in revocation.keys for revocation in values(state.rows(schema.REVOCATIONS)))
 
 
 def is_exposed(state: Reads) -> bool:
@@ -78,23 +80,23 @@ def trusted_cas(state: Reads) -> tuple[bytes, ...]:
 
 
 def bundle_of(state: Reads) -> TrustBundle:
-    """What agents must enforce."""
+    """Return the trust bundle that agents must enforce."""
     trust, revoked = trust_state(state), revocations(state)
     bundle = TrustBundle(
         version=trust.version,
         cas=trusted_cas(state) if trust.start_time else (),
         outgoing_ca=trust.previous_ca,
         retired_cas=trust.retired_cas,
-        revoked_keys=frozenset(key for one in revoked for key in one.keys),
-        revoked_serials=frozenset(one.serial for one in revoked if one.serial),
+        revoked_keys=frozenset(key for revocation in revoked for key in revocation.keys),
+        revoked_serials=frozenset(revocation.serial for revocation in revoked if revocation.serial),
     )
     if not _known_keys_only(state):
         return bundle
     agents = list(agent_certificates(state))
     return replace(
         bundle,
-        server_keys=frozenset(one.key for one in agents if one.role == "server"),
-        client_keys=frozenset(one.key for one in agents if one.role == "client"),
+        server_keys=frozenset(agent.key for agent in agents if agent.role == "server"),
+        client_keys=frozenset(agent.key for agent in agents if agent.role == "client"),
     )
 
 
@@ -121,13 +123,13 @@ def merged(known: AgentCertificate | None, seen: AgentCertificate) -> AgentCerti
 def record_certificates(tx: Transaction, seen: list[AgentCertificate]) -> None:
     """Store what servers have seen, except for revoked agents."""
     rows = tx.rows(schema.AGENT_CERTIFICATES)
-    revoked_keys = {key for one in revocations(tx) for key in one.keys}
+    revoked_keys = {key for revocation in revocations(tx) for key in revocation.keys}
     new_version = False
-    for one in seen:
-        if is_revoked(tx, one.id) or one.key in revoked_keys:
+    for sighting in seen:
+        if is_revoked(tx, sighting.id) or sighting.key in revoked_keys:
             continue
-        known = tx.rows(schema.AGENT_CERTIFICATES).get(one.id)
-        row = merged(known, one)
+        known = tx.rows(schema.AGENT_CERTIFICATES).get(sighting.id)
+        row = merged(known, sighting)
         keys = {k: end for k, end in row.keys.items() if k == row.key or end > tx.now_ns}
         tx.put(schema.AGENT_CERTIFICATES, row.id, replace(row, keys=keys))
         joined = rows.get(row.key)
@@ -152,10 +154,10 @@ def record_join(tx: Transaction, key: str, role: JoinRole) -> None:
 
 def forget_certificates(tx: Transaction, ids: list[str]) -> None:
     """Delete rows whose keys have all expired."""
-    for one in ids:
-        row = tx.rows(schema.AGENT_CERTIFICATES).get(one)
+    for agent_id in ids:
+        row = tx.rows(schema.AGENT_CERTIFICATES).get(agent_id)
         if row is not None and max(row.keys.values(), default=0) <= tx.now_ns:
-            tx.delete(schema.AGENT_CERTIFICATES, one)
+            tx.delete(schema.AGENT_CERTIFICATES, agent_id)
     if _known_keys_only(tx):
         _put(tx, trust_state(tx))
 
@@ -166,15 +168,19 @@ def forget_certificates(tx: Transaction, ids: list[str]) -> None:
 def revoke(tx: Transaction, revoked: list[Revocation]) -> None:
     """Store revocations. Repeating one keeps its time and adds any new keys."""
     trust = trust_state(tx)
-    for one in revoked:
-        known = tx.rows(schema.REVOCATIONS).get(one.id)
-        agent = tx.delete(schema.AGENT_CERTIFICATES, one.id)
-        row = known or replace(one, create_time=tx.now_ns, create_index=tx.index)
-        keys = tuple(sorted({*row.keys, *one.keys, *(agent.keys if agent else ())}))
-        tx.put(schema.REVOCATIONS, one.id, replace(row, keys=keys, name=row.name or one.name))
+    for revocation in revoked:
+        known = tx.rows(schema.REVOCATIONS).get(revocation.id)
+        agent = tx.delete(schema.AGENT_CERTIFICATES, revocation.id)
+        row = known or replace(revocation, create_time=tx.now_ns, create_index=tx.index)
+        keys = tuple(sorted({*row.keys, *revocation.keys, *(agent.keys if agent else ())}))
+        tx.put(
+            schema.REVOCATIONS,
+            revocation.id,
+            replace(row, keys=keys, name=row.name or revocation.name),
+        )
         for key in keys:
             tx.delete(schema.AGENT_CERTIFICATES, key)
-        if known is None and one.kind == "server":
+        if known is None and revocation.kind == "server":
             trust = replace(trust, exposed_cas=trusted_cas(tx), server_revoked_index=tx.index)
     _put(tx, trust)
 
@@ -215,7 +221,7 @@ def start_rotation(
 
 
 def finish_phase(tx: Transaction, phase: Phase, start_time: int) -> None:
-    """Move on from `phase`. Does nothing if the rotation is not there anymore, so a deposed leader skips no step."""
+    """Advance from `phase`. Does nothing if the rotation has already left it, so that a deposed leader cannot skip a step."""
     trust, signer = trust_state(tx), tx.node_authority()
     if not phase or signer is None or (trust.phase, trust.start_time) != (phase, start_time):
         return
@@ -258,7 +264,7 @@ def restored_tables(running: Snapshot, restored: Snapshot) -> dict[str, Table[An
     Revocations of both states apply. The snapshot's agents and rotation only count if both states have
     the same CA, as after `cluster init -restore`.
     """
-    ours, theirs = trust_state(running), trust_state(restored)
+    running_trust, restored_trust = trust_state(running), trust_state(restored)
     revoked = running.tables[schema.REVOCATIONS.name].writer()
     for name, row in restored.tables[schema.REVOCATIONS.name].items():
         if revoked.get(name) is None:
@@ -268,12 +274,14 @@ def restored_tables(running: Snapshot, restored: Snapshot) -> dict[str, Table[An
         for name, row in restored.tables[schema.AGENT_CERTIFICATES.name].items():
             if agents.get(name) is None and revoked.get(name) is None:
                 agents.put(name, row)
-        if not ours.start_time and not ours.server_revoked_index:
-            ours = replace(theirs, version=ours.version)
+        if not running_trust.start_time and not running_trust.server_revoked_index:
+            running_trust = replace(restored_trust, version=running_trust.version)
     trust = running.tables[schema.TRUST.name].writer()
-    if version := max(ours.version, theirs.version):
-        index = max(ours.server_revoked_index, theirs.server_revoked_index)
-        trust.put(schema.ONLY, replace(ours, version=version + 1, server_revoked_index=index))
+    if version := max(running_trust.version, restored_trust.version):
+        index = max(running_trust.server_revoked_index, restored_trust.server_revoked_index)
+        trust.put(
+            schema.ONLY, replace(running_trust, version=version + 1, server_revoked_index=index)
+        )
     return {
         schema.REVOCATIONS.name: revoked.commit(),
         schema.AGENT_CERTIFICATES.name: agents.commit(),
@@ -282,5 +290,7 @@ def restored_tables(running: Snapshot, restored: Snapshot) -> dict[str, Table[An
 
 
 def _is_recovery(running: Snapshot, restored: Snapshot) -> bool:
-    ours, theirs = running.node_authority(), restored.node_authority()
-    return (ours and ours.ca_certificate_pem) == (theirs and theirs.ca_certificate_pem)
+    running_ca, restored_ca = running.node_authority(), restored.node_authority()
+    return (running_ca and running_ca.ca_certificate_pem) == (
+        restored_ca and restored_ca.ca_certificate_pem
+    )

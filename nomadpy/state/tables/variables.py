@@ -46,7 +46,7 @@ def store(
 
 
 def delete(tx: Transaction, namespace: str, path: str, *, cas: int | None = None) -> dict[str, Any]:
-    """Remove a variable that is not locked; none is no error unless `cas` names an index."""
+    """Remove an unlocked variable. A missing one is not an error unless `cas` names an index."""
     before = tx.variable(namespace, path)
     conflict = _conflict(before, cas=cas, lock_id="")
     if conflict is not None:
@@ -65,9 +65,10 @@ def lock(
     keep: bool = False,
     held_id: str = "",
 ) -> dict[str, Any]:
-    """Give the lock of a variable to who asks, unless another has it or its delay runs.
+    """Acquire a variable's lock, unless someone else holds it or it is in its lock delay.
 
-    Its holder (held_id) keeps the lock it has, id and times. keep: items that exist stay. Raises as `store`.
+    The current holder (held_id) keeps its lock's ID and times. keep: preserve existing items. Raises the same errors as
+    `store`.
     """
     before = tx.variable(namespace, path)
     held = None if before is None else before.lock
@@ -81,10 +82,10 @@ def lock(
 
 
 def unlock(tx: Transaction, namespace: str, path: str, lock_id: str, reason: str) -> dict[str, Any]:
-    """End a lock. Only the lock with this id, and only in the state that `reason` ends.
+    """Release the lock with this ID, if it is in the state that `reason` applies to.
 
-    released: the holder's own; expired: its time is over, and the delay, if there is one, begins; delayed: the delay
-    is over. ModifyTime stays: the items are as they were.
+    released: the holder released it. expired: its TTL ran out, which starts any lock delay. delayed: the lock delay is
+    over. ModifyTime does not change, because the items do not.
     """
     before = tx.variable(namespace, path)
     held = None if before is None else before.lock
@@ -117,7 +118,7 @@ def _conflict(
 ) -> dict[str, Any] | None:
     if cas is not None and cas != (0 if before is None else before.modify_index):
         return _answer(before, conflict="cas")
-    # Without a variable there is no lock either, whatever id is shown.
+    # A missing variable has no lock, whatever ID the caller presents.
     if not lock_id if before is None else before.open_to(lock_id):
         return None
     return _answer(None, conflict="lock")
@@ -143,7 +144,7 @@ def _put(
     sealed: Sealed,
     held: HeldLock | None,
 ) -> dict[str, Any]:
-    same = before is not None and sealed is before.sealed
+    is_unchanged = before is not None and sealed is before.sealed
     after = StoredVariable(
         namespace=namespace,
         path=path,
@@ -151,7 +152,7 @@ def _put(
         create_index=tx.index if before is None else before.create_index,
         modify_index=tx.index,
         create_time=tx.now_ns if before is None else before.create_time,
-        modify_time=before.modify_time if before is not None and same else tx.now_ns,
+        modify_time=before.modify_time if before is not None and is_unchanged else tx.now_ns,
         lock=held,
     )
     tx.put(schema.VARIABLES, (namespace, path), after)
@@ -159,7 +160,7 @@ def _put(
 
 
 def _answer(variable: StoredVariable | None, *, conflict: str = "") -> dict[str, Any]:
-    """As builtin values: answers are kept for repeated requests, and go into snapshots."""
+    """Use built-in types, because results are kept for deduplication and stored in snapshots."""
     if variable is None:
         written = Written(conflict=conflict)
     else:

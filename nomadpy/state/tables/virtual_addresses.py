@@ -28,8 +28,8 @@ def virtual_address(reads: Reads, namespace: str, name: str) -> str:
 
 def assign(tx: Transaction, namespace: str, name: str) -> str:
     """Return a service's virtual address, assigning one if needed; "" if the pool or the namespace's share is used up."""
-    if found := virtual_address(tx, namespace, name):
-        return found
+    if existing := virtual_address(tx, namespace, name):
+        return existing
     name, rows = name.lower(), tx.rows(VIRTUAL_ADDRESSES)
     pool = IPv4Network(cluster_network(tx).service_cidr)
     size = pool.num_addresses - 2
