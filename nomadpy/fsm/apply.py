@@ -242,7 +242,7 @@ class StateMachine:
         return Applied(index=index)
 
 
-def _restored_tables(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
+def _restored_tables(before: Snapshot, restored: Snapshot) -> dict[str, Table[Any, Any]]:
     """Return the snapshot's tables, except for those that belong to the running agents.
 
     Their certificates come from the current CA, and a restore must not revive deleted join tokens or revoked
@@ -252,11 +252,11 @@ def _restored_tables(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, 
         spec.name: before.tables[spec.name]
         for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
     }
-    kept |= node_subnets.restored_tables(before, found)
-    kept |= _unchecked_plugins.restored_tables(before, found)
-    kept |= _leases.restored_tables(before, found)
-    kept |= restored_attachments(before, found)
-    return {**_keep_log_format(before, found), **kept, **trust.restored_tables(before, found)}
+    kept |= node_subnets.restored_tables(before, restored)
+    kept |= _unchecked_plugins.restored_tables(before, restored)
+    kept |= _leases.restored_tables(before, restored)
+    kept |= restored_attachments(before, restored)
+    return {**_keep_log_format(before, restored), **kept, **trust.restored_tables(before, restored)}
 
 
 def _keep_log_format(before: Snapshot, restored: Snapshot) -> dict[str, Table[Any, Any]]:

@@ -235,17 +235,17 @@ def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
     if "\\" not in text:
         return _plain(text) if "{" in text else text
 
-    def one(found: re.Match[str]) -> str:
-        code = found.group(1)
+    def replace_escape(match: re.Match[str]) -> str:
+        code = match.group(1)
         if code is None:
-            return found.group()[1:]
+            return match.group()[1:]
         if len(code) > 3:
             number = int(code[1:], 16)
             # Surrogate pairs are joined below.
             return chr(number) if number <= 0x10FFFF else "\ufffd"
         known = letters.get(code)
         if known is None:
-            at = start + found.start()
+            at = start + match.start()
             raise DiagnosticError(
                 at,
                 at + 2,
@@ -254,7 +254,7 @@ def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
             )
         return known
 
-    result = _ESCAPE.sub(one, text)
+    result = _ESCAPE.sub(replace_escape, text)
     if any("\ud800" <= char <= "\udfff" for char in result):
         result = result.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
     return result

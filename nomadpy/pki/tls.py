@@ -157,11 +157,13 @@ def renew_https(context: ssl.SSLContext, material: TLSMaterial) -> None:
         minimum=_name_of(context.minimum_version),
     )
 
-    def hand_on(connection: ssl.SSLObject, _server_name: str | None, _: ssl.SSLContext) -> None:
+    def switch_context(
+        connection: ssl.SSLObject, _server_name: str | None, _: ssl.SSLContext
+    ) -> None:
         connection.context = renewed
 
     # OpenSSL calls this in every handshake, even without SNI.
-    context.sni_callback = hand_on
+    context.sni_callback = switch_context
 
 
 def identity_of(certificate: Mapping[str, Any] | bytes) -> Identity:

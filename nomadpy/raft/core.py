@@ -2,15 +2,15 @@
 
 Other modules refer to these rules by number:
 
- M1 a message of a wrong kind is dropped; answers count from members only. Requests are served for any sender,
+ M1 Messages of the wrong type are dropped, and only members' responses count. Requests are served for any sender,
     because a server with an outdated configuration could otherwise never catch up.
- M2 the log is truncated at a conflict only (Raft 5.3); a late or repeated message removes nothing.
- M3 an append of a lower term is answered with the term, so that a server with a higher one is not stuck.
- M4 answers carry their term (answers to an earlier leadership are dropped) and the leader's round (ReadIndex).
- M5 pre-vote; no vote while there is a live leader, except in a transfer; one vote counted per server.
- M6 truncating the log at or below the commit index stops the server.
- M7 a snapshot is installed only forward, and never over a log that has its last entry.
- M8 one membership change at a time; a learner gets the log and does not count until it is made a voter.
+ M2 The log is truncated only at a conflict (Raft 5.3). A late or duplicate message removes nothing.
+ M3 An append with a stale term gets the current term in response, so that a server with a higher term is not stuck.
+ M4 Responses carry the leader's round (ReadIndex) and their term. Those from an earlier term are dropped.
+ M5 Elections use pre-vote. Votes are denied while there is a live leader, except in a transfer, and count once per server.
+ M6 Truncating the log at or below the commit index stops the server.
+ M7 A snapshot is installed only if it advances the state, and never over a log that has its last entry.
+ M8 Membership changes run one at a time. A learner receives the log, but does not count until it is promoted.
 """
 
 from __future__ import annotations

@@ -103,8 +103,8 @@ class RaftTransport:
         self._late: list[tuple[str, Message]] = []
         self._tasks: asyncio.TaskGroup | None = None
         self._inbox_bytes = 0
-        self._room = asyncio.Event()
-        self._room.set()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
 
     # ---- peers
 
@@ -215,7 +215,7 @@ class RaftTransport:
         """Record that the node has processed `size` bytes of delivered messages."""
         self._inbox_bytes -= size
         if self._inbox_bytes < MAX_INBOX_BYTES:
-            self._room.set()
+            self._has_capacity.set()
 
     async def _receive(self, link: Link) -> None:
         """Deliver messages until the stream closes, fails or is replaced."""
@@ -232,8 +232,8 @@ class RaftTransport:
                     self._inbox_bytes += size
                     self._deliver(link, size, message)
             if self._inbox_bytes > MAX_INBOX_BYTES:
-                self._room.clear()
-                await self._room.wait()
+                self._has_capacity.clear()
+                await self._has_capacity.wait()
 
     # ---- the accepting side
 
@@ -315,7 +315,7 @@ class RaftTransport:
                 tasks.create_task(self._keep_alive(), name="raft-keepalive")
         finally:
             self._tasks = None
-            self._room.set()
+            self._has_capacity.set()
             for dialer in self._dialers.values():
                 if dialer.link is not None:
                     dialer.link.stream.abort()

@@ -261,7 +261,7 @@ class Connection:
             ) from cause
 
     async def _exchange(self, method: str, body: bytes) -> msgspec.Raw:
-        await self._room()
+        await self._wait_for_capacity()
         self._check_open()
         call_id, data = self._frames.request(method, body)
         future: asyncio.Future[msgspec.Raw] = asyncio.get_running_loop().create_future()
@@ -280,7 +280,7 @@ class Connection:
         Raises UnreachableError immediately if the connection is closed. The peer's errors are raised by the stream.
         """
         body = _encoder.encode(request)
-        await self._room()
+        await self._wait_for_capacity()
         self._check_open()
         call_id, data = self._frames.open(method.name, body)
         stream = self._streams[call_id] = ConnectionStream(self, call_id)
@@ -410,7 +410,7 @@ class Connection:
 
     async def _reply(self, call_id: int, body: bytes) -> None:
         for piece in self._frames.reply(call_id, body):
-            await self._room()
+            await self._wait_for_capacity()
             self._post(piece)
 
     def _fail(self, call_id: int, error: NomadError) -> None:
@@ -446,7 +446,7 @@ class Connection:
             self._lost("the peer is not reading its responses")
             self._stream.abort()
 
-    async def _room(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         """Wait until the peer has read most of the queued data. Waiters resume one at a time."""
         if self._out_size + self._stream.queued <= SEND_HIGH:
             return
@@ -483,7 +483,7 @@ class ConnectionStream:
     def __init__(self, connection: Connection, call_id: int) -> None:
         self._connection = connection
         self._id = call_id
-        self._over = False
+        self._stream_closed = False
         self._error: NomadError | None = None
         self._finished = False
         self.inbox = Inbox()
@@ -500,7 +500,7 @@ class ConnectionStream:
         """Send at most 1 MiB, waiting for credit if necessary. Raises NomadError if the stream is closed."""
         connection = self._connection
         while True:
-            if self._over:
+            if self._stream_closed:
                 raise self._error or stream_is_over()
             if self._finished:
                 raise DefiniteError("cannot send on a finished stream")
@@ -508,7 +508,7 @@ class ConnectionStream:
                 self.room.clear()
                 await self.room.wait()
             elif connection._out_size + connection._stream.queued > SEND_HIGH:
-                await connection._room()
+                await connection._wait_for_capacity()
                 await asyncio.sleep(0)
             else:
                 break
@@ -516,14 +516,14 @@ class ConnectionStream:
 
     async def finish(self) -> None:
         """Close the sending side. Receiving continues."""
-        if not self._finished and not self._over:
+        if not self._finished and not self._stream_closed:
             self._finished = True
             self._connection._post(self._connection._frames.finish(self._id))
 
     def ended(self, error: NomadError | None) -> None:
         """Mark the stream as closed in both directions. Called by the connection."""
-        if not self._over:
-            self._over = True
+        if not self._stream_closed:
+            self._stream_closed = True
             self._error = error
             self.inbox.end(error)
             self.room.set()

@@ -53,17 +53,17 @@ class LocalStream:
 
     def __init__(self) -> None:
         self._inbox = Inbox()
-        self._room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._other: LocalStream = self
         self._finished = False
-        self._over = False
+        self._closed = False
         self._error: NomadError | None = None
 
     async def receive(self) -> bytes | None:
         """Return the next chunk, or None if the peer has finished. Raises the peer's NomadError if it failed."""
         chunk = await self._inbox.get()
         if self._inbox.size < WINDOW:
-            self._other._room.set()
+            self._other._has_capacity.set()
         return chunk
 
     async def send(self, chunk: bytes) -> None:
@@ -71,14 +71,14 @@ class LocalStream:
         if len(chunk) > MAX_CHUNK:
             raise TooLargeError(f"a chunk of {len(chunk)} bytes is over the limit of {MAX_CHUNK}")
         while True:
-            if self._over:
+            if self._closed:
                 raise self._error or stream_is_over()
             if self._finished:
                 raise DefiniteError("cannot send on a finished stream")
             if self._other._inbox.size < WINDOW:
                 break
-            self._room.clear()
-            await self._room.wait()
+            self._has_capacity.clear()
+            await self._has_capacity.wait()
         self._other._inbox.put(bytes(chunk))
 
     async def finish(self) -> None:
@@ -90,10 +90,10 @@ class LocalStream:
     def end(self, error: NomadError | None = None) -> None:
         """Close this end in both directions, with `error` if it failed."""
         self._finished = True
-        self._other._over = True
+        self._other._closed = True
         self._other._error = error
         self._other._inbox.end(error)
-        self._other._room.set()
+        self._other._has_capacity.set()
 
 
 def local_pair() -> tuple[LocalStream, LocalStream]:

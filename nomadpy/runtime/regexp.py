@@ -136,12 +136,12 @@ def replaced(pattern: Any, text: str, new: str) -> Iterator[str]:
     yield text[end:]
 
 
-def _group(found: Any, reference: re.Match[str]) -> str:
+def _group(match: Any, reference: re.Match[str]) -> str:
     name = reference[1] or reference[2]
     if name is None:
         return "$"
     try:
-        return found.group(int(name) if name.isdigit() else name) or ""
+        return match.group(int(name) if name.isdigit() else name) or ""
     except (IndexError, KeyError, ValueError):
         return ""
 

@@ -83,7 +83,7 @@ class SimNetwork:
                     end.flush()
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Block traffic between the groups in both directions. Hosts in no group can reach only each other."""
+        """Block traffic between the groups in both directions. Hosts in no group are unaffected."""
         sides = [list(group) for group in groups]
         for i, side in enumerate(sides):
             for other in sides[i + 1 :]:

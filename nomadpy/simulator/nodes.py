@@ -234,13 +234,13 @@ class SimulatedNodes:
         """Register nodes over one connection, and return their shortest heartbeat TTL in seconds."""
         slots = asyncio.Semaphore(CALLS_AT_ONCE)
 
-        async def one(node: Node) -> float:
+        async def register_node(node: Node) -> float:
             async with slots:
                 return _ttl_s(
                     await self._call(pool, node_methods.REGISTER, NodeRegister(node=node))
                 )
 
-        times = await asyncio.gather(*(one(node) for node in nodes))
+        times = await asyncio.gather(*(register_node(node) for node in nodes))
         return min(times, default=10.0)
 
     async def _keep_alive(self, pool: Pool, nodes: list[Node], ttl_s: float) -> None:

@@ -227,7 +227,7 @@ async def _run(
             lambda: "" if cluster.leader() else "no leader", FORM_S, "a leader after healing"
         )
         if faults.unanswered_restore:
-            # A pending request can still take effect, but only within this time.
+            # The restore can still take effect, but only within this time.
             await asyncio.sleep(LATE_S)
         await _check_durability(cluster, promises, watch)
         await _undrain(faults)

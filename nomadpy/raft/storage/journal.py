@@ -1,24 +1,24 @@
 """The log on disk: segment files of checksummed batches, and the hard state (term and vote).
 
-Changes touch memory and a pending buffer only; `sync` writes and makes durable everything pending, in one go, in a
-thread, while nobody changes the journal. What depends on it may leave the server only after `sync` returned.
+Changes go to memory and a pending buffer. `sync` makes all of them durable in one batch. It runs in a thread, while
+the journal is not being modified. Messages that depend on a change must not be sent until `sync` has returned.
 
     segment  = 16 bytes: b"NRSG" u32 version u64 first index; then batches
     batch    = b"NRB1" u32 length u32 crc32c(payload) payload         one batch per sync
     payload  = records: u8 type u64 index u64 term u32 length command
     type 0 ENTRY, 1 TRUNCATE (entries at and after index are void), 2 RESET (the log is one sentinel: index, term)
 
-A batch is written only after the one before it is durable. So a damaged end of the last segment is a batch that a
-crash cut short, and nothing in it was ever acknowledged: it is dropped. A damaged batch with a valid one after it was
-durable once: that is corruption, and the server must not start, for it would forget what it promised.
+A batch is written only after the previous one is durable. Damage at the end of the last segment is therefore a torn
+write, which was never acknowledged and is dropped. A damaged batch followed by a valid one is corruption, and the
+server must not start, because it would lose acknowledged entries.
 
-Of the last batch alone its own bytes cannot tell which of the two it is. So after every sync the file `synced` notes
-how far the log is durable, in place and without a sync of its own: it may be behind, never ahead. What is damaged or
-missing below it was durable once. Behind a power cut that took the note's last state along, less is known, and nothing
-wrong: bit rot in exactly the last batch is then taken for a torn end. Data is lost only if that happens on a majority.
+The last batch's bytes cannot distinguish the two cases, so after every sync, the file `synced` records how much of the
+log is durable. It is overwritten in place without its own sync, so it can lag but is never ahead. Anything damaged or
+missing below that mark is corruption. If a power loss drops the latest mark, bit rot in the last batch is mistaken
+for a torn write. Data is lost only if that happens on a majority of servers.
 
-A server with a damaged log does not rejoin by itself. A bug or a copied machine image can damage several servers at
-once; if each discarded its log, the state would be lost although sound parts of it are on every disk.
+A server with a corrupt log does not rejoin automatically. A bug or a cloned machine image can corrupt several servers
+together. If each discarded its log, the state would be lost even though every disk still has intact parts of it.
 
     synced   = b"NRSY" u32 crc32c(the rest) u64 segment u64 bytes of it
 """

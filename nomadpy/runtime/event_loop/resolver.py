@@ -80,6 +80,6 @@ def _resolve(host: str, port: int, passive: bool) -> Addresses | Exception:
     flags = socket.AI_PASSIVE if passive else 0
     try:
         records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
-    except Exception as error:  # noqa: BLE001 - whatever it is, those who wait must hear of it
+    except Exception as error:  # noqa: BLE001 - every error must reach the waiters
         return error
     return [(int(row[0]), (str(row[4][0]), int(row[4][1]))) for row in records]

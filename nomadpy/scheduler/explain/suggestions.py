@@ -60,10 +60,8 @@ def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -
         return "the job is stopped, so there is nothing to place"
     if not missing:
         if facts.job.type == "batch" and placed < count:
-            return (
-                f"{placed} of {count} running, none waiting for placement; {_room(fitting, total)}"
-            )
-        return f"{placed} of {count} placed; {_room(fitting, total)}"
+            return f"{placed} of {count} running, none waiting for placement; {_capacity_text(fitting, total)}"
+        return f"{placed} of {count} placed; {_capacity_text(fitting, total)}"
     if not total:
         return "the cluster has no nodes"
     if facts.halted:
@@ -75,7 +73,7 @@ def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -
         )
     if fitting:
         return (
-            f"{missing} of {count} not placed yet, but {_room(fitting, total)}; "
+            f"{missing} of {count} not placed yet, but {_capacity_text(fitting, total)}; "
             "placement will be retried at the job's next evaluation"
         )
     reason = (
@@ -134,7 +132,7 @@ def near(word: str, known: Iterable[str]) -> str:
     return f' Did you mean "{close[0]}"?' if close else ""
 
 
-def _room(fitting: int, total: int) -> str:
+def _capacity_text(fitting: int, total: int) -> str:
     if total == 1:
         return f"the only node has {'capacity for at least one more' if fitting else 'no capacity for another'}"
     return f"{fitting} of {total} nodes can fit at least one more"

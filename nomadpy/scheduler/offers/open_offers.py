@@ -147,7 +147,7 @@ class OfferBook:
 
     def find(self, owner: FrameworkKey, offer_ids: list[str]) -> Offer:
         """Merge offers for one node under the first ID. Raises ConflictError, InvalidRequestError."""
-        owned = self._own(owner, offer_ids)
+        owned = self._owned_offers(owner, offer_ids)
         for offer_id in offer_ids:
             if offer_id not in owned:
                 raise ConflictError(
@@ -176,7 +176,7 @@ class OfferBook:
         self, owner: FrameworkKey, offer_ids: list[str], refuse_s: float, now_s: float
     ) -> None:
         """Close declined offers and filter their nodes. Offers that are not open are ignored."""
-        for open_offer in self.close(self._own(owner, offer_ids)):
+        for open_offer in self.close(self._owned_offers(owner, offer_ids)):
             demand = self.demands[owner]
             demand.stalled = False
             # Without a task size the offer may have been too small, so a larger one passes the filter.
@@ -199,7 +199,7 @@ class OfferBook:
 
     def withdraw(self, owner: FrameworkKey) -> list[OpenOffer]:
         """Withdraw the offers of one framework."""
-        return self.close(self._own(owner, self.open))
+        return self.close(self._owned_offers(owner, self.open))
 
     def expire(self, now_s: float) -> list[OpenOffer]:
         """Mark frameworks with overdue offers, rescind expired offers, and drop expired filters."""
@@ -242,7 +242,7 @@ class OfferBook:
                 del self.by_node[open_offer.offer.node_id]
         return closed
 
-    def _own(self, owner: FrameworkKey, offer_ids: Iterable[str]) -> dict[str, OpenOffer]:
+    def _owned_offers(self, owner: FrameworkKey, offer_ids: Iterable[str]) -> dict[str, OpenOffer]:
         offers = (self.open.get(offer_id) for offer_id in offer_ids)
         return {
             open_offer.offer.id: open_offer

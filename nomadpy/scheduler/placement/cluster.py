@@ -49,11 +49,11 @@ class NodeState:
     """
 
     __slots__ = (
-        "_away",
-        "_came",
+        "_added",
         "_leaving",
         "_ports",
         "_table",
+        "_yielded",
         "cores",
         "count",
         "cpu",
@@ -76,11 +76,11 @@ class NodeState:
         self.cores, self.devices = row.cores, row.devices
         self.groups: dict[str, int] = {}
         self._table = table
-        self._came: dict[str, Allocation] = {}
+        self._added: dict[str, Allocation] = {}
         # Allocations stopped by this pass, with the devices that they still hold, and the one currently yielding to
         # its successor.
         self._leaving: dict[str, DeviceUse] = {}
-        self._away: set[str] = set()
+        self._yielded: set[str] = set()
         self._ports: NodePorts | None = None
 
     def ports(self) -> NodePorts:
@@ -100,7 +100,7 @@ class NodeState:
         self._count(amount, 1)
         if amount.cores or amount.devices:
             self._hold(amount.cores, amount.devices, 1)
-        self._came[alloc.id] = alloc
+        self._added[alloc.id] = alloc
 
     def leave(self, alloc: Allocation, amount: Amount) -> None:
         """Record that the pass stops an allocation."""
@@ -116,10 +116,10 @@ class NodeState:
 
     def give_way(self, alloc: Allocation, amount: Amount) -> bool:
         """Release the resources that a stopped allocation holds until it exits. Returns False if the pass has not stopped it."""
-        if alloc.id not in self._leaving or alloc.id in self._away:
+        if alloc.id not in self._leaving or alloc.id in self._yielded:
             return False
         self._hold(amount.cores, self._leaving[alloc.id], -1)
-        self._away.add(alloc.id)
+        self._yielded.add(alloc.id)
         self._ports = None
         return True
 
@@ -127,12 +127,12 @@ class NodeState:
         self, alloc: Allocation, amount: Amount, successor: dict[DeviceKey, int] | None = None
     ) -> None:
         """Undo `give_way`. `successor` holds the replacement's devices; anything it takes over is counted once."""
-        if alloc.id not in self._away:
+        if alloc.id not in self._yielded:
             return
         if successor:
             self._leaving[alloc.id] = beyond(self._leaving[alloc.id], successor)
         self._hold(amount.cores, self._leaving[alloc.id], 1)
-        self._away.discard(alloc.id)
+        self._yielded.discard(alloc.id)
         if self._ports is not None:
             self._ports.add(alloc)
 
@@ -146,15 +146,15 @@ class NodeState:
 
     def holders(self) -> list[Allocation]:
         """Return the allocations that hold ports and volumes on the node: those that are running or have not exited yet."""
-        return [alloc for alloc in self._present() if alloc.id not in self._away]
+        return [alloc for alloc in self._present() if alloc.id not in self._yielded]
 
     def _present(self) -> list[Allocation]:
         known = [
             alloc
             for alloc in self._table.allocs(self.node.id)
-            if not client_terminal(alloc) and alloc.id not in self._came
+            if not client_terminal(alloc) and alloc.id not in self._added
         ]
-        return [*known, *self._came.values()]
+        return [*known, *self._added.values()]
 
     def _count(self, amount: Amount, by: int) -> None:
         self.cpu += by * amount.cpu

@@ -112,9 +112,9 @@ class GroupPlacer:
         self._packing_only = not (self._affinity or self._spreads or self.ask.prefers_devices)
         self._excluded = Refusals()
         self._penalised: frozenset[int] = frozenset()
-        # The cached ranking applies to nodes that are not in `_moved`, and `_own` to those that are.
+        # The cached ranking applies to nodes that are not in `_moved`, and `_rescored` to those that are.
         self._moved: set[int] = set()
-        self._own = Order()
+        self._rescored = Order()
         # Each node's metrics and score components, cached until it is rescored.
         self._reported_scores: dict[int, NodeScoreMeta] = {}
         self._scored: dict[int, dict[str, float]] = {}
@@ -345,7 +345,7 @@ class GroupPlacer:
     def _select_best(self) -> Choice | None:
         while True:
             if self._spreads:
-                self._own = self._ranked.best(_TOP_SCORES, self._spread.score)
+                self._rescored = self._ranked.best(_TOP_SCORES, self._spread.score)
             top = self._top()
             if not top:
                 return None
@@ -375,7 +375,7 @@ class GroupPlacer:
         while passed < end and base[passed][1] in moved:
             passed += 1
         self._passed = passed
-        top = self._own.keys[:_TOP_SCORES]
+        top = self._rescored.keys[:_TOP_SCORES]
         if passed == end or (len(top) == _TOP_SCORES and top[-1] < base[passed]):
             return top
         wanted = _TOP_SCORES
@@ -449,11 +449,11 @@ class GroupPlacer:
             counted = 1 + sum(1 for name, value in parts.items() if value and name != BINPACK)
             self._ranked.put(index, sum(parts.values()), counted, self._spread.values(state.node))
         else:
-            self._own.put(index, self._score(state))
+            self._rescored.put(index, self._score(state))
 
     def _retire(self, index: int) -> None:
         self._moved.add(index)
-        self._own.discard(index)
+        self._rescored.discard(index)
         self._ranked.discard(index)
 
     def _score(self, state: NodeState) -> float:

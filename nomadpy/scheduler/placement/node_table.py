@@ -113,7 +113,7 @@ class NodeView:
         self.place = {row.node.id: place for place, row in enumerate(rows)}
         self.log: list[int] = []
         self._held = _summed(row.beside for row in rows)
-        self._there = _summed(
+        self._device_node_capacity = _summed(
             Beside(row.have.cpu, row.have.memory_mb, WHOLE * count)
             for row in rows
             if (count := sum(len(group.keys) for group in row.have.devices))
@@ -135,7 +135,7 @@ class NodeView:
 
     def per_device(self) -> PerDevice:
         """Return the typical CPU and memory per device on these nodes."""
-        return usual(self._held, self._there)
+        return usual(self._held, self._device_node_capacity)
 
     def changed(self, node_id: str, amount: Amount, by: int, *, live: bool) -> None:
         """Record that an amount was added to a node (by=1) or removed (by=-1). live: the allocation is not stopping."""

@@ -269,7 +269,7 @@ class Preemptor:
         indexes = self._placer.without_room()
         if state is not None:
             indexes = [place for place in indexes if place == state.index]
-        offers = self._look(indexes)
+        offers = self._ranked_offers(indexes)
         for place, offer in offers:
             choice = self._evict(self._cluster.state(place), offer, offers)
             if choice is not None:
@@ -278,9 +278,9 @@ class Preemptor:
 
     def possible(self) -> bool:
         """Whether preemption would free enough capacity on any node."""
-        return bool(self._look(self._placer.without_room()))
+        return bool(self._ranked_offers(self._placer.without_room()))
 
-    def _look(self, indexes: list[int]) -> list[tuple[int, _Offer]]:
+    def _ranked_offers(self, indexes: list[int]) -> list[tuple[int, _Offer]]:
         """Return these nodes' offers, best first."""
         offers: list[tuple[int, _Offer]] = []
         tried = 0

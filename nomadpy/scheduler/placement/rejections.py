@@ -8,13 +8,13 @@ from nomadpy.models.nodes.node import Node
 class Refusals:
     """Rejections by node index. An instance built on another inherits its entries without modifying it."""
 
-    __slots__ = ("_base", "_own", "by_class", "by_reason", "changes", "count")
+    __slots__ = ("_base", "_overrides", "by_class", "by_reason", "changes", "count")
 
     def __init__(self, base: Refusals | None = None) -> None:
         """base: must not change while this one is in use."""
         self._base = base
         # An empty reason masks the base's entry for that node.
-        self._own: dict[int, str] = {}
+        self._overrides: dict[int, str] = {}
         self.by_reason: dict[str, int] = {} if base is None else dict(base.by_reason)
         self.by_class: dict[str, int] = {} if base is None else dict(base.by_class)
         self.count: int = 0 if base is None else base.count
@@ -24,7 +24,7 @@ class Refusals:
         """Return why the node was rejected, or ""."""
         if not self.count:
             return ""
-        reason = self._own.get(place)
+        reason = self._overrides.get(place)
         if reason is None and self._base is not None:
             return self._base.reason(place)
         return reason or ""
@@ -32,14 +32,16 @@ class Refusals:
     def places(self) -> list[int]:
         """Return the sorted indexes of the rejected nodes."""
         inherited = (
-            [] if self._base is None else [p for p in self._base.places() if p not in self._own]
+            []
+            if self._base is None
+            else [p for p in self._base.places() if p not in self._overrides]
         )
-        return sorted([*inherited, *(place for place, reason in self._own.items() if reason)])
+        return sorted([*inherited, *(place for place, reason in self._overrides.items() if reason)])
 
     def add(self, place: int, node: Node, reason: str) -> None:
         """Record a rejection, replacing any earlier one for the node."""
         self.discard(place, node)
-        self._own[place] = reason
+        self._overrides[place] = reason
         self._count(node, reason, 1)
 
     def discard(self, place: int, node: Node) -> None:
@@ -48,9 +50,9 @@ class Refusals:
         if not reason:
             return
         if self._base is None:
-            del self._own[place]
+            del self._overrides[place]
         else:
-            self._own[place] = ""
+            self._overrides[place] = ""
         self._count(node, reason, -1)
 
     def _count(self, node: Node, reason: str, by: int) -> None:

@@ -337,7 +337,7 @@ class PlanVolumes:
                     node,
                     source,
                     request,
-                    lambda: [other for other in others if other.id not in before],  # noqa: B023 - called at once
+                    lambda: [other for other in others if other.id not in before],  # noqa: B023 - called immediately
                 )
                 if problem:
                     return f"{MISSING}: {problem}"

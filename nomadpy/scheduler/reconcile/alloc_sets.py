@@ -121,7 +121,7 @@ def lost_while_stopping(allocs: Iterable[Allocation], snapshot: Snapshot) -> lis
 
 
 def is_gone(node: Node | None) -> bool:
-    """Whether a node is lost."""
+    """Whether a node is deleted, down or disconnected."""
     return node is None or node.status in ("down", "disconnected")
 
 

@@ -1,4 +1,4 @@
-"""Whether a running allocation can take a new version of its job where it is, or must be replaced.
+"""Decide whether a running allocation can be updated in place to a new job version, or must be replaced.
 
 | Level | Changed in place | Everything else replaces |
 |---|---|---|

@@ -120,7 +120,7 @@ class GraphUser:
             self._tokens[f"token-{len(self._tokens)}"] = self._entropy.choice(_KEYS)
         for planned in self._order:
             if self._snapshot().job(DEFAULT_NAMESPACE, planned.job_id) is None:
-                await self._until(lambda one=planned: self._register(one), planned.job_id)
+                await self._until(lambda planned=planned: self._register(planned), planned.job_id)
         await self._until(self._register_queue, QUEUE)
         for token in self._tokens:
             await self._until(lambda token=token: self._dispatch(token), token)
@@ -155,25 +155,27 @@ class GraphUser:
         left = snapshot.queued_children(DEFAULT_NAMESPACE, QUEUE)
         return f"{len(left)} ended dispatches keep their places" if left else ""
 
-    async def _register(self, one: Planned) -> bool:
+    async def _register(self, planned: Planned) -> bool:
         group: dict[str, Any] = {
             "Name": "group",
-            "Count": 1 + one.number % 3,
+            "Count": 1 + planned.number % 3,
             "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
             # A task that a fault kills comes back, but one that fails on its own fails permanently.
-            "ReschedulePolicy": {"Attempts": 0, "Unlimited": False} if one.fails else _FOR_EVER,
-            "Tasks": [_task({} if one.service else {"run_for": 2, "exit_code": int(one.fails)})],
+            "ReschedulePolicy": {"Attempts": 0, "Unlimited": False} if planned.fails else _FOR_EVER,
+            "Tasks": [
+                _task({} if planned.service else {"run_for": 2, "exit_code": int(planned.fails)})
+            ],
         }
         job: dict[str, Any] = {
-            "ID": one.job_id,
-            "Type": "service" if one.service else "batch",
+            "ID": planned.job_id,
+            "Type": "service" if planned.service else "batch",
             "DependsOn": [
                 {"Job": f"graph-{other:02}", "Condition": condition, "OnFailure": on_failure}
-                for other, condition, on_failure in one.needs
+                for other, condition, on_failure in planned.needs
             ],
             "TaskGroups": [group],
         }
-        if one.service:
+        if planned.service:
             job["Update"] = {"MinHealthyTime": _SECOND // 2, "HealthCheck": "task_states"}
         return await self._call(jobs.REGISTER, JobWrite(job=job, options=self._options()))
 
@@ -218,12 +220,12 @@ def _task(config: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _unsettled(snapshot: Snapshot, one: Planned, expected: str) -> str:
-    job = snapshot.job(DEFAULT_NAMESPACE, one.job_id)
+def _unsettled(snapshot: Snapshot, planned: Planned, expected: str) -> str:
+    job = snapshot.job(DEFAULT_NAMESPACE, planned.job_id)
     if job is None:
         return "is not there"
-    allocs = snapshot.allocs_by_job(DEFAULT_NAMESPACE, one.job_id)
-    if expected == "done" and one.service:
+    allocs = snapshot.allocs_by_job(DEFAULT_NAMESPACE, planned.job_id)
+    if expected == "done" and planned.service:
         running = sum(a.client_status == "running" and a.desired_status == "run" for a in allocs)
         wanted = (job.task_groups or [])[0].count
         return "" if running == wanted else f"has {running} running allocations, wants {wanted}"
@@ -270,8 +272,8 @@ class GraphWatch:
                     return f"{alloc.job_id} was placed {early}"
         return _too_many(snapshot) if allocs else ""
 
-    def _early(self, snapshot: Snapshot, one: Planned) -> str:
-        for number, condition, on_failure in one.needs:
+    def _early(self, snapshot: Snapshot, planned: Planned) -> str:
+        for number, condition, on_failure in planned.needs:
             name = f"graph-{number:02}"
             other = snapshot.job(DEFAULT_NAMESPACE, name)
             if other is None:

@@ -1,10 +1,10 @@
-"""The set of tables at one index: transactions move it on, snapshots keep what it was.
+"""The state store: transactions advance it, and snapshots preserve earlier versions.
 
     with store.transaction(index, now_ns) as tx:
         nodes.register(tx, node)
 
-Leaving the block commits: what follows from the changes (derive.py) is written in the same transaction, the store
-moves to `index`, subscribers get one ChangeSet, watches fire. An exception discards everything and passes on.
+Exiting the block commits: derived rows (derive.py) are written in the same transaction, the store advances to
+`index`, subscribers get one ChangeSet, and watches fire. An exception rolls everything back and propagates.
 """
 
 from __future__ import annotations

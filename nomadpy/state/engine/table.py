@@ -302,8 +302,8 @@ class TableWriter(Generic[K, V]):
 
     __slots__ = (
         "_amounts",
-        "_came_and_went",
         "_indexes",
+        "_key_changes",
         "_members",
         "_moved",
         "_open",
@@ -336,7 +336,7 @@ class TableWriter(Generic[K, V]):
         self._members: dict[str, dict[Any, _Members]] = {name: {} for name in indexes}
         # The sets being mutated. A plan adds thousands of keys to one set, which is cheaper in place.
         self._open: dict[str, dict[Any, MapMutation[Any, None]]] = {name: {} for name in indexes}
-        self._came_and_went: dict[K, bool] = {}
+        self._key_changes: dict[K, bool] = {}
         # The same for the sort keys of secondary orders.
         self._moved: dict[str, dict[Any, bool]] = {name: {} for name in self.spec.orders}
         self._sorted: tuple[int, Table[K, V]] | None = None
@@ -392,8 +392,8 @@ class TableWriter(Generic[K, V]):
         if self.spec.sums is not None:
             for group, amounts, count in _by_kind(self.spec.sums, rows.values()):
                 _add(self._total(group), amounts, count)
-        if self._came_and_went.keys().isdisjoint(rows):
-            self._came_and_went.update(dict.fromkeys(rows, True))
+        if self._key_changes.keys().isdisjoint(rows):
+            self._key_changes.update(dict.fromkeys(rows, True))
         else:
             for key in rows:
                 self._mark(key, present=True)
@@ -419,7 +419,7 @@ class TableWriter(Generic[K, V]):
 
     def keys(self) -> SortedKeys[K]:
         """All keys in order."""
-        stamp = len(self._came_and_went)
+        stamp = len(self._key_changes)
         if self._sorted is None or self._sorted[0] != stamp:
             # Rare in a transaction, so a fresh version is good enough.
             self._sorted = (stamp, self.commit())
@@ -462,7 +462,7 @@ class TableWriter(Generic[K, V]):
                     del mutation[index_key]
             indexes[name] = mutation.finish()
         orders = dict(self._orders)
-        for name, changes in ((_BY_KEY, self._came_and_went), *self._moved.items()):
+        for name, changes in ((_BY_KEY, self._key_changes), *self._moved.items()):
             if changes:
                 orders[name] = orders[name].changed(changes)
         sums = self._sums
@@ -549,7 +549,7 @@ class TableWriter(Generic[K, V]):
         return members
 
     def _mark(self, key: K, *, present: bool) -> None:
-        if not _toggle(self._came_and_went, key, present=present):
+        if not _toggle(self._key_changes, key, present=present):
             self._sorted = None
 
 

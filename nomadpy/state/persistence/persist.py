@@ -1,17 +1,17 @@
-"""Write a whole state as a stream of chunks, and read it: the format of raft snapshots.
+"""The Raft snapshot format: encode and decode the whole state as a stream of chunks.
 
 The stream is a sequence of frames, each a length (4 bytes, big endian) and a msgpack array `[section, version, payload]`.
-A chunk is one or more whole frames; a reader may cut the stream anywhere. Sections:
+A chunk is one or more whole frames; a reader can split the stream anywhere. Sections:
 
     header   first: format, state index, index of every table
     jobs     more of the distinct Job objects; what follows refers to them by position
     table    name and rows, in pieces, for each table; allocations and jobs hold positions instead of jobs
     pack     instead of `table`, between servers only: name, positions of jobs, compressed rows (packed_rows.py)
-    extra    name and bytes, for what the state machine keeps beside the state
+    extra    name and bytes, for the state machine's additional data
     end      last: the number of frames before it
 
-A section's version moves when its payload changes shape; a reader refuses what it does not know rather than guess.
-Not here: files, checksums of them, and sending (raft).
+A section's version increases when its payload changes, and readers reject unknown versions.
+The raft package handles files, their checksums, and transfers.
 """
 
 from __future__ import annotations
