@@ -31,7 +31,7 @@ from nomadpy.runtime.errors import (
 class RaftNode(RoundLoop):
     """Replicates commands to a state machine. All methods belong to one event loop; `run` does the work."""
 
-    # ---- what this server knows
+    # ---- status
 
     @property
     def initialized(self) -> bool:
@@ -41,7 +41,7 @@ class RaftNode(RoundLoop):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this server leads and its state holds everything ever committed."""
+        """Whether this server is the leader and has applied all previously committed entries."""
         return self.core.is_ready_leader()
 
     @property
@@ -59,7 +59,7 @@ class RaftNode(RoundLoop):
 
     @property
     def applied_index(self) -> int:
-        """The last log index that the state machine has seen."""
+        """The last log index applied to the state machine."""
         return self.core.applied_index()
 
     @property
@@ -74,7 +74,7 @@ class RaftNode(RoundLoop):
 
     @property
     def last_contact_s(self) -> float:
-        """Seconds since a leader was heard, or since the start when none ever was; 0 on the leader."""
+        """Seconds since the last contact with a leader, or since startup if there was none. 0 on the leader."""
         if self.core.is_leader():
             return 0.0
         contact = self.core.leader_contact
@@ -82,14 +82,14 @@ class RaftNode(RoundLoop):
 
     @property
     def follower_silences_s(self) -> list[float]:
-        """Seconds since each follower answered; empty unless this server leads."""
+        """Return the seconds since each follower last responded. Empty unless this server is the leader."""
         return self.core.silences_s() if self.core.is_leader() else []
 
     def peers(self) -> list[tuple[PeerSpec, bool]]:
-        """The configuration in force: (server, whether it votes), in the order of ids."""
+        """Return the current configuration as (server, is voter) pairs, sorted by ID."""
         current = self.core.history.current
-        both = [(p, True) for p in current.peers] + [(p, False) for p in current.learners]
-        return sorted(both, key=lambda item: item[0].id)
+        servers = [(p, True) for p in current.peers] + [(p, False) for p in current.learners]
+        return sorted(servers, key=lambda item: item[0].id)
 
     @property
     def removed(self) -> tuple[str, ...]:
@@ -98,22 +98,24 @@ class RaftNode(RoundLoop):
 
     @property
     def configuration_index(self) -> int:
-        """Index of the newest change of the configuration; 0 when a snapshot or the first one is all there is."""
+        """The index of the latest configuration change, or 0 for the initial configuration or one from a snapshot."""
         return self.core.history.last_change_index
 
     def progress(self, server_id: str) -> tuple[int, float] | None:
-        """On the leader: how far a follower holds the log, and seconds since it answered; None of others or before
-        it ever answered."""
+        """Return a follower's match index and the seconds since it last responded.
+
+        Returns None unless this server is the leader and that follower has responded.
+        """
         progress = self.core.progress.get(server_id)
         if not self.core.is_leader() or progress is None or progress.answered_at is None:
             return None
         return progress.match, self._clock.monotonic() - progress.answered_at
 
     def stats(self) -> dict[str, str]:
-        """What `agent-info` and `/v1/agent/self` show, with the names that tools know."""
+        """Return the stats for `agent-info` and `/v1/agent/self`, under the names that existing tools expect."""
         latest = self.snapshots.latest
         state = "Leader" if self.core.is_leader() else "Follower"
-        never = self.core.leader_contact is None and not self.core.is_leader()
+        never_contacted = self.core.leader_contact is None and not self.core.is_leader()
         return {
             "state": state,
             "term": str(self.term),
@@ -126,17 +128,17 @@ class RaftNode(RoundLoop):
             "last_snapshot_term": str(latest.term if latest else 0),
             "num_peers": str(len(self.core.members())),
             "latest_configuration": ",".join(p.id for p in self.core.history.current.peers),
-            "last_contact": "never" if never else f"{self.last_contact_s * 1000:.0f}ms",
+            "last_contact": "never" if never_contacted else f"{self.last_contact_s * 1000:.0f}ms",
             "rounds": str(self._rounds),
             "syncs": str(self.journal.syncs),
         }
 
-    # ---- what the server asks
+    # ---- operations
 
     async def bootstrap(self, peers: list[PeerSpec]) -> None:
-        """Write the first configuration, durably. Every server must be given the same peers.
+        """Write the initial configuration durably. Every server must be given the same peers.
 
-        Raises ConflictError when there is one already, InvalidRequestError when this server is not among the peers.
+        Raises ConflictError if one already exists, or InvalidRequestError if this server is not among the peers.
         """
         if self.initialized:
             raise ConflictError("raft: this server already has a configuration")
@@ -169,10 +171,10 @@ class RaftNode(RoundLoop):
         await done
 
     async def propose(self, data: bytes, *, timeout_s: float = 10) -> tuple[int, object]:
-        """Replicate a command; return its index and what the state machine answered.
+        """Replicate a command, and return its index and the state machine's result.
 
-        Raises NotLeaderError (definite; details leader_id and leader_address), ProposalTimeoutError (it may still
-        commit), TooLargeError, DefiniteError when too many proposals wait.
+        Raises NotLeaderError (definite, with the details leader_id and leader_address), ProposalTimeoutError (it may
+        still commit), TooLargeError, or DefiniteError if too many proposals are pending.
         """
         if len(data) > self.config.max_command_bytes:
             raise TooLargeError(
@@ -185,7 +187,7 @@ class RaftNode(RoundLoop):
         )
 
     async def read_index(self, *, timeout_s: float = 5) -> int:
-        """On the leader: an index, already applied here, that no write acknowledged before this call is above.
+        """Return a locally applied index that covers every write acknowledged before this call.
 
         Raises NotLeaderError, DeadlineError.
         """
@@ -202,7 +204,7 @@ class RaftNode(RoundLoop):
             raise DeadlineError("raft: no majority confirmed the leadership in time") from cause
 
     async def wait_applied(self, index: int, *, timeout_s: float) -> None:
-        """Wait until the state machine has seen `index`. Raises DeadlineError."""
+        """Wait until `index` is applied. Raises DeadlineError."""
         if self.applied_index >= index:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -216,14 +218,14 @@ class RaftNode(RoundLoop):
             ) from cause
 
     def require_format(self, version: int) -> None:
-        """From now on only with servers that read this format of the log."""
+        """Reject servers that cannot read this log format from now on."""
         self.transport.require_format(version)
 
     async def add_server(self, peer: PeerSpec, *, timeout_s: float = 10) -> None:
-        """Make a server a voting member (or give a member another address); it must answer on its port.
+        """Add a voter, or change a member's address. The server must be reachable.
 
-        Raises NotLeaderError, UnreachableError, ConflictError while another change is not committed,
-        ProposalTimeoutError.
+        Raises NotLeaderError, UnreachableError, ProposalTimeoutError, or ConflictError if another change is
+        uncommitted.
         """
         self._require_leader()
         if self.core.history.current.peer(peer.id) == peer:
@@ -232,9 +234,9 @@ class RaftNode(RoundLoop):
         await self._change(conf.Add(peer), timeout_s)
 
     async def add_learner(self, peer: PeerSpec, *, timeout_s: float = 10) -> None:
-        """Give a server the log without a vote; `add_server` makes it a voter once it has caught up.
+        """Add a non-voting server. `add_server` promotes it once it has caught up.
 
-        Raises like `add_server`, InvalidRequestError for a voter.
+        Raises the same errors as `add_server`, or InvalidRequestError if the server is a voter.
         """
         self._require_leader()
         if self.core.history.current.learner(peer.id) == peer:
@@ -277,10 +279,11 @@ class RaftNode(RoundLoop):
     async def remove_server(
         self, server_id: str, *, final: bool = True, timeout_s: float = 10
     ) -> None:
-        """Take a server out of the configuration; final: its id is remembered as removed. The leader hands leadership
-        over instead of removing itself, and raises NotLeaderError so that the new one is asked.
+        """Remove a server from the configuration. final: remember its ID, so that it cannot rejoin.
 
-        Raises NotLeaderError, ConflictError, InvalidRequestError for the last server, ProposalTimeoutError.
+        Instead of removing itself, the leader transfers leadership and raises NotLeaderError, so that the caller
+        retries on the new leader. Also raises ConflictError, ProposalTimeoutError, or InvalidRequestError for the last
+        server.
         """
         self._require_leader()
         if self.core.history.current.server(server_id) is None:
@@ -380,7 +383,7 @@ class RaftNode(RoundLoop):
             self._in_flight -= 1
 
     async def serve(self, stream: ByteStream) -> None:
-        """Serve a stream of another server, whose first byte (R) the listener has read. Returns when it ends."""
+        """Serve another server's stream until it closes. The listener has already read the first byte (R)."""
         await self.transport.serve(stream)
 
 

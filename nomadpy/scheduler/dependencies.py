@@ -25,7 +25,7 @@ from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.snapshot import Snapshot
 
 LONGEST_REASON = 400
-"""Characters. A failure passes from job to job, and each adds its name."""
+"""In characters. A failure propagates from job to job, and each adds its name."""
 
 
 class DependencyStatus(NamedTuple):
@@ -49,7 +49,7 @@ class Dependencies:
         self._known: dict[tuple[object, ...], DependencyStatus] = {}
 
     def standing(self, job: Job, dependency: Dependency) -> DependencyStatus:
-        """How far a dependency of `job` is."""
+        """Return the status of one of `job`'s dependencies."""
         namespace, job_id = target_of(job, dependency)
         target = self._snapshot.job(namespace, job_id)
         part = f' group "{dependency.group}"' if dependency.group else ""
@@ -64,12 +64,14 @@ class Dependencies:
             )
         if target.periodic is not None:
             launches = self._snapshot.jobs_by_parent(namespace, job_id)
-            newest = max(launches, key=lambda one: (one.create_index, one.id), default=None)
+            newest = max(
+                launches, key=lambda launch: (launch.create_index, launch.id), default=None
+            )
             if newest is None:
                 return DependencyStatus("waits", f"{name} to be launched")
             target = newest
-        own = (target.namespace, target.id) == (job.namespace, job.id)
-        runs = [target] if own else self._runs(target, job.modify_index)
+        is_same_job = (target.namespace, target.id) == (job.namespace, job.id)
+        runs = [target] if is_same_job else self._runs(target, job.modify_index)
         condition = condition_of(dependency, target)
         key = (
             target.namespace,
@@ -77,32 +79,32 @@ class Dependencies:
             dependency.group,
             dependency.service,
             condition,
-            *(one.version for one in runs),
+            *(run.version for run in runs),
         )
-        found = self._known.get(key)
-        if found is None:
+        status = self._known.get(key)
+        if status is None:
             groups = [
                 group for group in target.task_groups or () if dependency.group in ("", group.name)
             ]
-            found = self._known[key] = self._look(
-                name, target, runs, groups, dependency.service, condition, own=own
+            status = self._known[key] = self._look(
+                name, target, runs, groups, dependency.service, condition, own=is_same_job
             )
-        return found
+        return status
 
     def ended(self, job: Job) -> str:
-        """How a job that is dead ended: complete or failed. Of a stopped one, its last run counts."""
+        """Return a dead job's outcome: complete or failed. For a stopped job, its last run counts."""
         runs = self._runs(job, job.modify_index)[:1]
         done = any(self._is_complete(job, run, list(run.task_groups or ())) for run in runs)
         return "complete" if done else "failed"
 
     def _runs(self, target: Job, since: int) -> list[Job]:
-        """The versions that count: the newest at index `since`, and those after it; the newest first."""
+        """Return the latest version as of index `since` and all later ones, newest first."""
         versions = [
-            one
-            for one in self._snapshot.job_versions(target.namespace, target.id)
-            if not one.stop and one.create_index == target.create_index
+            version
+            for version in self._snapshot.job_versions(target.namespace, target.id)
+            if not version.stop and version.create_index == target.create_index
         ]
-        later = [one for one in versions if one.job_modify_index > since]
+        later = [version for version in versions if version.job_modify_index > since]
         return versions[: len(later) + 1]
 
     def _look(
@@ -122,15 +124,15 @@ class Dependencies:
         if condition == COMPLETE:
             if any(self._is_complete(target, run, groups) for run in runs):
                 return HOLDS
-            what = "to complete"
+            awaited = "to complete"
         elif condition == HEALTHY:
             if not target.stop and self._is_healthy(target, groups, service, own=own):
                 return HOLDS
-            what = f'to have a healthy service "{service}"' if service else "to be healthy"
+            awaited = f'to have a healthy service "{service}"' if service else "to be healthy"
         else:
-            if not target.stop and self._runs_now(target, groups, own=own):
+            if not target.stop and self._is_running(target, groups, own=own):
                 return HOLDS
-            what = "to run"
+            awaited = "to run"
         if target.stop:
             return DependencyStatus("waits", f"{name}, which is stopped, to be started again")
         if target.type not in BATCH_TYPES and not any(group.count for group in groups):
@@ -138,7 +140,7 @@ class Dependencies:
         failure = self._failure(target, groups)
         if failure:
             return DependencyStatus("failed", f"{name} failed: {failure}"[:LONGEST_REASON])
-        return DependencyStatus("waits", f"{name} {what}")
+        return DependencyStatus("waits", f"{name} {awaited}")
 
     # -- conditions ---------------------------------------------------------------------------------
 
@@ -164,17 +166,17 @@ class Dependencies:
         )
 
     def _is_healthy(self, target: Job, groups: list[TaskGroup], service: str, *, own: bool) -> bool:
-        """Each service has an instance whose checks pass; without services, the allocations run and are healthy."""
+        """Whether each service has a passing instance or, without services, the allocations are running and healthy."""
         static = [
-            one.name
+            declared.name
             for group in groups
             for services in (group.services, *(task.services for task in group.tasks or ()))
-            for one in services or ()
-            if "${" not in one.name
+            for declared in services or ()
+            if "${" not in declared.name
         ]
         wanted = [service] if service else static
         if not wanted:
-            return self._runs_now(target, groups, own=own, healthy=True)
+            return self._is_running(target, groups, own=own, healthy=True)
         names = {group.name for group in groups}
         passing: set[str] = set()
         for row in self._snapshot.services_by_job(target.namespace, target.id):
@@ -185,20 +187,20 @@ class Dependencies:
                 passing.add(row.service_name)
         return passing.issuperset(wanted)
 
-    def _runs_now(
+    def _is_running(
         self, target: Job, groups: list[TaskGroup], *, own: bool, healthy: bool = False
     ) -> bool:
-        """As many allocations run as there should be. Of a batch job, those count that have finished."""
+        """Whether the desired number of allocations is running. For a batch job, finished ones count."""
         batch = target.type in BATCH_TYPES
         summary = self._snapshot.job_summary(target.namespace, target.id)
         counts = (summary.summary if summary is not None else None) or {}
-        everywhere = target.type in ("system", "sysbatch")
+        is_system = target.type in ("system", "sysbatch")
         for group in groups:
             known = counts.get(group.name)
-            least = 1 if everywhere else max(1, group.count)
-            if known is None or known.running + (known.complete if batch else 0) < least:
+            required = 1 if is_system else max(1, group.count)
+            if known is None or known.running + (known.complete if batch else 0) < required:
                 return False
-            if everywhere and (known.starting or known.queued):
+            if is_system and (known.starting or known.queued):
                 return False
         there: dict[str, set[str]] = {}
         for alloc in self._snapshot.allocs_by_job(target.namespace, target.id):
@@ -212,33 +214,37 @@ class Dependencies:
             if running or (batch and has_finished(alloc)):
                 there.setdefault(alloc.task_group, set()).add(f"{alloc.node_id}{alloc.name}")
         return all(
-            len(there.get(group.name, ())) >= (1 if everywhere else max(1, group.count))
+            len(there.get(group.name, ())) >= (1 if is_system else max(1, group.count))
             for group in groups
         )
 
     # -- failures -----------------------------------------------------------------------------------
 
     def _failure(self, target: Job, groups: list[TaskGroup]) -> str:
-        """Why what is waited for will not come; "" while it may."""
+        """Return why the dependency can never be satisfied, or "" if it still can."""
         if under_way(self._snapshot, target, groups) and target.type in BATCH_TYPES:
             return ""
         counts = _counts(self._snapshot, target, groups)
-        for alloc in self._allocs(target, groups) if any(one.failed for one in counts) else ():
+        for alloc in (
+            self._allocs(target, groups) if any(summary.failed for summary in counts) else ()
+        ):
             if _given_up(alloc, target):
                 return f'allocation {alloc.id[:8]} of group "{alloc.task_group}" has no reschedule attempts left'
         evaluations = sorted(
             self._snapshot.evals_by_job(target.namespace, target.id),
-            key=lambda one: (one.modify_index, one.id),
+            key=lambda evaluation: (evaluation.modify_index, evaluation.id),
         )
-        if any(one.status not in EVAL_TERMINAL for one in evaluations):
+        if any(evaluation.status not in EVAL_TERMINAL for evaluation in evaluations):
             return ""
         newest = evaluations[-1] if evaluations else None
-        refused = newest.status_description if newest and newest.status == "failed" else ""
+        rejected = newest.status_description if newest and newest.status == "failed" else ""
         if target.status == "dead":
-            return refused or "it stopped without completing"
-        if refused and not any(one.running or one.starting or one.complete for one in counts):
+            return rejected or "it stopped without completing"
+        if rejected and not any(
+            summary.running or summary.starting or summary.complete for summary in counts
+        ):
             # Its other groups are still running.
-            return refused
+            return rejected
         deployment = self._snapshot.latest_deployment(target.namespace, target.id)
         if (
             deployment is not None
@@ -250,10 +256,10 @@ class Dependencies:
         return ""
 
     def _allocs(self, run: Job, groups: list[TaskGroup]) -> Iterator[Allocation]:
-        """The allocations of one version, the oldest first."""
+        """Yield one version's allocations, oldest first."""
         names = {group.name for group in groups}
         allocs = self._snapshot.allocs_by_job(run.namespace, run.id)
-        for alloc in sorted(allocs, key=lambda one: (one.create_index, one.id)):
+        for alloc in sorted(allocs, key=lambda alloc: (alloc.create_index, alloc.id)):
             if alloc.task_group in names and same_version(alloc.job, run):
                 yield alloc
 
@@ -265,12 +271,15 @@ def _counts(snapshot: Snapshot, job: Job, groups: Iterable[TaskGroup]) -> list[T
 
 
 def under_way(snapshot: Snapshot, job: Job, groups: Iterable[TaskGroup]) -> bool:
-    """Whether allocations have yet to end, as the summary counts them: cheap, however many there are."""
-    return any(one.running or one.starting or one.unknown for one in _counts(snapshot, job, groups))
+    """Whether any allocations are still active. Uses the job summary, so the cost does not grow with their number."""
+    return any(
+        summary.running or summary.starting or summary.unknown
+        for summary in _counts(snapshot, job, groups)
+    )
 
 
 def condition_of(dependency: Dependency, target: Job | None) -> str:
-    """The condition that holds: without one, what the other job's type suggests."""
+    """Return the dependency's condition, or the default for the target job's type."""
     if dependency.condition:
         return dependency.condition
     if dependency.service or target is None:
@@ -279,13 +288,16 @@ def condition_of(dependency: Dependency, target: Job | None) -> str:
 
 
 def _given_up(alloc: Allocation, job: Job) -> bool:
-    """Whether an allocation failed and nothing follows it."""
+    """Whether an allocation failed and will not be replaced."""
     if alloc.client_status != "failed" or server_terminal(alloc) or alloc.next_allocation:
         return False
     transition = alloc.desired_transition
     if transition is not None and (transition.force_reschedule or transition.reschedule):
         return False
-    group = next((one for one in job.task_groups or () if one.name == alloc.task_group), None)
+    group = next(
+        (candidate for candidate in job.task_groups or () if candidate.name == alloc.task_group),
+        None,
+    )
     return group is not None and not next_reschedule(alloc, policy_of(job, group)).eligible
 
 

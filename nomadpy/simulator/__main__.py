@@ -130,14 +130,14 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
 
 
 def main() -> int:
-    """Run the seeds; the exit code says whether all held."""
+    """Run the seeds. The exit code reports whether all passed."""
     parser = _parser()
     options = parser.parse_args()
     _check(parser, options)
     real = options.agents == "real" or options.csi or options.fencing
     logs.configure(options.log or "error")
     if real and options.log is None:
-        # Tasks that hang and drivers that fail are part of these worlds.
+        # Hanging tasks and failing drivers are expected in these simulations.
         logging.getLogger("nomadpy.agent").setLevel(logging.CRITICAL)
     for handler in logging.getLogger().handlers:
         handler.addFilter(_at_virtual_time)
@@ -150,7 +150,7 @@ def main() -> int:
 
 def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool) -> int:
     clock = SystemClock()
-    began = clock.monotonic()
+    started = clock.monotonic()
     scenario = msgspec.convert({**vars(options), "real_agents": real}, _Scenario)
     settled_s: list[float] = []
     bad = entries = acknowledged = evicted = restores = 0
@@ -169,13 +169,13 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
                 print(f"seed {verdict.seed}: {verdict.violation}")
                 print(f"  faults: {' '.join(verdict.faults)}")
                 print(
-                    f"  replay: python -m nomadpy.simulator --seeds {verdict.seed}{_world(options)} --log debug"
+                    f"  replay: python -m nomadpy.simulator --seeds {verdict.seed}{_replay_flags(options)} --log debug"
                 )
-    took = clock.monotonic() - began
+    elapsed_s = clock.monotonic() - started
     print(
         f"{bad} bad of {len(seeds)} seeds; {acknowledged} writes acknowledged, {entries} entries applied, "
         f"{evicted} allocations evicted, {restores} restores, "
-        f"{virtual_s:.0f} virtual seconds in {took:.1f} s"
+        f"{virtual_s:.0f} virtual seconds in {elapsed_s:.1f} s"
     )
     if len(settled_s) > 1:
         cuts = statistics.quantiles(settled_s, n=100, method="inclusive")
@@ -186,12 +186,12 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
     return 1 if bad else 0
 
 
-def _world(options: argparse.Namespace) -> str:
-    """The options that make a seed the world that it was."""
-    found = "" if options.servers == 3 else f" --servers {options.servers}"
-    found += "" if options.clients is None else f" --clients {options.clients}"
-    found += "" if options.seconds is None else f" --seconds {options.seconds:g}"
-    found += " --agents real" if options.agents == "real" else ""
+def _replay_flags(options: argparse.Namespace) -> str:
+    """Return the flags needed to reproduce a seed's run."""
+    flags = "" if options.servers == 3 else f" --servers {options.servers}"
+    flags += "" if options.clients is None else f" --clients {options.clients}"
+    flags += "" if options.seconds is None else f" --seconds {options.seconds:g}"
+    flags += " --agents real" if options.agents == "real" else ""
     for name in (
         "claims",
         "crowded",
@@ -204,12 +204,12 @@ def _world(options: argparse.Namespace) -> str:
         "subnets",
         "updates",
     ):
-        found += f" --{name}" if getattr(options, name) else ""
-    return found
+        flags += f" --{name}" if getattr(options, name) else ""
+    return flags
 
 
 def _at_virtual_time(record: logging.LogRecord) -> bool:
-    """Give a line the time at which it was written in its world."""
+    """Stamp a log record with the virtual time."""
     with contextlib.suppress(RuntimeError):
         record.created = START_NS / 1e9 + asyncio.get_running_loop().time()
         record.msecs = record.created % 1 * 1000
@@ -217,7 +217,7 @@ def _at_virtual_time(record: logging.LogRecord) -> bool:
 
 
 def _seeds(text: str) -> range:
-    """The seeds of "7" or "1-20". Raises ValueError when there are none."""
+    """Parse "7" or "1-20". Raises ValueError if the range is empty."""
     first, dash, last = text.partition("-")
     if not first.isdecimal() or (dash and not last.isdecimal()):
         raise ValueError(f"--seeds must be one seed or FIRST-LAST, not {text!r}")

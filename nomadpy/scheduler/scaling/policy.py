@@ -19,7 +19,7 @@ from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.scheduler.scaling.strategies import SETTINGS, Strategy, read_strategy
 
 NOMAD_APM = "nomad-apm"
-"""The source of a check that names none: what the group's allocations use."""
+"""The default source, which measures the group's resource usage."""
 MAX_CHECKS = 20
 MAX_QUERY = 4096
 MIN_INTERVAL_NS = 1_000_000_000
@@ -90,7 +90,7 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
 def read_policy(
     block: Mapping[str, Any] | None, defaults: Defaults, *, sources: Iterable[str] = ()
 ) -> Read:
-    """Return the policy with its errors. sources: those that there are; () accepts any name."""
+    """Return the policy with its errors. sources: the available sources, or () to accept any name."""
     problems: list[str] = []
     block = block or {}
     ignored = unknown_settings(block, _POLICY, "")
@@ -103,12 +103,12 @@ def read_policy(
     cooldown_up_ns = read_duration(block, "cooldown_on_scale_up", cooldown_ns, problems)
     on_error = _on_error(block, "on_check_error", problems)
     checks: list[Check] = []
-    found = list(labelled(block.get("check")))
-    if len(found) > MAX_CHECKS:
-        problems.append(f"has {len(found)} checks, but the limit is {MAX_CHECKS}")
-        found = []
+    check_blocks = list(labelled(block.get("check")))
+    if len(check_blocks) > MAX_CHECKS:
+        problems.append(f"has {len(check_blocks)} checks, but the limit is {MAX_CHECKS}")
+        check_blocks = []
     known = tuple(sources)
-    for name, body in found:
+    for name, body in check_blocks:
         check, wrong = _check(name, body, on_error, known)
         problems += [f'check "{name}": {problem}' for problem in wrong]
         ignored += unknown_settings(body, _CHECK, f'check "{name}"')
@@ -130,7 +130,7 @@ def read_policy(
 
 
 def labelled(value: Any) -> Iterable[tuple[str, dict[str, Any]]]:
-    """The labels and bodies of blocks such as `check "NAME" {}`, as HCL files or hand-written JSON have them."""
+    """Yield the labels and bodies of blocks such as `check "NAME" {}`, from HCL or handwritten JSON."""
     for part in value if isinstance(value, list) else [value]:
         for label, inner in part.items() if isinstance(part, dict) else ():
             body = inner[0] if isinstance(inner, list) and len(inner) == 1 else inner
@@ -167,7 +167,7 @@ def _check(
         else read_duration(body, "query_window", WINDOW_NS, problems)
     )
     offset_ns = read_duration(body, "query_window_offset", 0, problems)
-    own = _on_error(body, "on_error", problems)
+    check_on_error = _on_error(body, "on_error", problems)
     if strategy is None:
         return None, problems
     return (
@@ -177,7 +177,7 @@ def _check(
             strategy=strategy,
             source=source,
             group=_text(body, "group", problems),
-            on_error=own or on_error,
+            on_error=check_on_error or on_error,
             window_ns=window_ns,
             offset_ns=offset_ns,
         ),
@@ -186,7 +186,7 @@ def _check(
 
 
 def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str) -> list[str]:
-    """A sentence for each setting of a block that is not known."""
+    """Return a message for each unknown setting in a block."""
     place = f"{where}: " if where else ""
     return [
         f'{place}unknown setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
@@ -214,18 +214,18 @@ def _on_error(body: Mapping[str, Any], name: str, problems: list[str]) -> str:
 def read_duration(
     body: Mapping[str, Any], name: str, default: int, problems: list[str], *, low: int = 0
 ) -> int:
-    """A setting in nanoseconds; `default` when it is missing, or when an error is added."""
+    """Return a duration in nanoseconds, or `default` if it is missing or invalid. Errors are added to `problems`."""
     value = body.get(name)
     if value is None:
         return default
     try:
-        found = parse_duration(value) if isinstance(value, str) else None
+        duration = parse_duration(value) if isinstance(value, str) else None
     except ValueError:
-        found = None
-    if found is None:
+        duration = None
+    if duration is None:
         problems.append(f'{name} must be a duration such as "30s", not {str(value)[:80]!r}')
         return default
-    if not low <= found <= MAX_DURATION_NS:
+    if not low <= duration <= MAX_DURATION_NS:
         problems.append(f"{name} must be between {low // 1000000000}s and one year, not {value}")
         return default
-    return found
+    return duration
