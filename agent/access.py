@@ -34,7 +34,7 @@ MAX_KNOWN = 10_000
 ASK_TIMEOUT_S = 5.0
 
 
-class _Known(msgspec.Struct, frozen=True):
+class _CachedToken(msgspec.Struct, frozen=True):
     principal: Principal
     asked_s: float
 
@@ -53,7 +53,7 @@ class TokenCheck:
         self._ttl_s = ttl_s
         self._acl_enabled: bool | None = None
         self._rights = SharedRights()
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _CachedToken] = {}
 
     async def load(self) -> None:
         """Load the ACL status stored by the previous agent process."""
@@ -88,7 +88,7 @@ class TokenCheck:
         known = self._known.get(token)
         now_s = self._clock.monotonic()
         if known is not None and not newest and now_s - known.asked_s < FRESH_S:
-            return _identified(self._unless_expired(known), newest=False)
+            return _build_result(self._unless_expired(known), newest=False)
         if known is not None and now_s - known.asked_s >= self._ttl_s:
             known = None
         try:
@@ -101,8 +101,10 @@ class TokenCheck:
                     "Permission denied: no server is reachable to verify this token; retry when the "
                     "client reconnects"
                 ) from error
-            return _identified(self._unless_expired(known), newest=True)
-        return Identified(self._learned(token, reply, now_s), newest=True, expired=reply.expired)
+            return _build_result(self._unless_expired(known), newest=True)
+        return Identified(
+            self._cache_reply(token, reply, now_s), newest=True, expired=reply.expired
+        )
 
     async def _resolve(self, token: str, *, retry: bool) -> AccessReply:
         """Ask a server. With `retry`, ask the next one if the first does not respond."""
@@ -114,7 +116,7 @@ class TokenCheck:
                 raise
         return await self._caller.call(access.IDENTIFY, request, timeout_s=ASK_TIMEOUT_S)
 
-    def _learned(self, token: str, reply: AccessReply, now_s: float) -> Principal | None:
+    def _cache_reply(self, token: str, reply: AccessReply, now_s: float) -> Principal | None:
         self._known.pop(token, None)
         if not reply.found:
             return None
@@ -130,14 +132,14 @@ class TokenCheck:
             )
         if len(self._known) >= MAX_KNOWN:
             self._known.clear()
-        self._known[token] = _Known(principal, now_s)
+        self._known[token] = _CachedToken(principal, now_s)
         return principal
 
-    def _unless_expired(self, known: _Known) -> Principal | None:
+    def _unless_expired(self, known: _CachedToken) -> Principal | None:
         expires_ns = known.principal.expires_ns
         return None if 0 < expires_ns <= self._clock.now_ns() else known.principal
 
 
-def _identified(principal: Principal | None, *, newest: bool) -> Identified:
+def _build_result(principal: Principal | None, *, newest: bool) -> Identified:
     """Build the result for a token that a server has resolved."""
     return Identified(principal, newest, expired=principal is None)

@@ -402,19 +402,21 @@ class Agent:
             self._entropy,
             state_dir=Path(self.config.data_dir),
             node_id=lambda: self._identity.id,
-            is_running=lambda one: self.holds(one) and not self.sync.runners[one].is_terminal,
+            is_running=lambda alloc_id: (
+                self.holds(alloc_id) and not self.sync.runners[alloc_id].is_terminal
+            ),
             publish=lambda attributes: self.say("external consul", attributes),
         )
 
-    # -- for those who wire it --------------------------------------------------------------------
+    # -- public interface --------------------------------------------------------------------------
 
     @property
     def node_id(self) -> str:
-        """The node's id; "" before `run` has loaded it."""
+        """The node's ID, or "" until `run` has loaded it."""
         return self._identity.id
 
     def credentials(self) -> tuple[str, str]:
-        """The node's id and secret; ("", "") before `run` has loaded them."""
+        """The node's ID and secret, or ("", "") until `run` has loaded them."""
         return self._identity.id, self._identity.secret
 
     def holds(self, alloc_id: str) -> bool:
@@ -422,7 +424,7 @@ class Agent:
         return alloc_id in self.sync.runners
 
     def register_endpoints(self, registry: Registry) -> None:
-        """Serve this node's methods."""
+        """Register this node's RPC handlers."""
         self._endpoints.register(registry)
         self.volumes.serve(registry)
         self.images.serve(registry)
@@ -447,7 +449,7 @@ class Agent:
             "last_heartbeat": format_duration(round(registration.contact_age_s() * 1e9)),
         }
 
-    # -- life -------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Restore earlier allocations, join the cluster, and serve until canceled."""
@@ -511,14 +513,16 @@ class Agent:
         await self._state.close()
         log.info("agent stopped", node_id=self.node_id)
 
-    # -- what the node is -------------------------------------------------------------------------
+    # -- node description --------------------------------------------------------------------------
 
-    def _describe(self, found: Node) -> Node:
+    def _describe(self, fingerprint: Node) -> Node:
         config = self.config
         # The fingerprint has checked which of the configured volumes exist.
-        static = config.host_volumes if found.host_volumes is None else found.host_volumes
+        static = (
+            config.host_volumes if fingerprint.host_volumes is None else fingerprint.host_volumes
+        )
         described = msgspec.structs.replace(
-            found,
+            fingerprint,
             id=self._identity.id,
             name=config.name,
             datacenter=config.datacenter,
@@ -529,11 +533,11 @@ class Agent:
             meta=dict(self.metadata.merged),
             reserved_resources=config.reserved,
             attributes={
-                **(found.attributes or {}),
+                **(fingerprint.attributes or {}),
                 **self.volumes.attributes(),
                 **self.csi.plugins.attributes(),
                 **peer_attribute(
-                    config.options, (found.attributes or {}).get(ADDRESS_ATTRIBUTE, "")
+                    config.options, (fingerprint.attributes or {}).get(ADDRESS_ATTRIBUTE, "")
                 ),
                 **{
                     name: value
@@ -548,8 +552,8 @@ class Agent:
             csi_controller_plugins=self.csi.plugins.reported("controller"),
             csi_node_plugins=self.csi.plugins.reported("node"),
             node_max_allocs=config.node_max_allocs,
-            links=found.links or {},
-            node_resources=self.devices.on_node(found.node_resources),
+            links=fingerprint.links or {},
+            node_resources=self.devices.on_node(fingerprint.node_resources),
         )
         runners = self.sync.runners.values()
         return with_compute_for(described, [r.alloc for r in runners if not r.is_terminal])
@@ -585,7 +589,7 @@ class Agent:
 
     def _home(self) -> str:
         runners = self.sync.runners.values()
-        return self.home.id if any(not one.is_terminal for one in runners) else ""
+        return self.home.id if any(not runner.is_terminal for runner in runners) else ""
 
     def _users_of_volume(self, name: str) -> list[str]:
         runners = self.sync.runners.items()

@@ -92,12 +92,12 @@ class Outbox:
         self.put(update)
 
     def forget(self, alloc_id: str) -> None:
-        """Servers have forgotten the allocation."""
+        """Stop tracking an allocation that the servers have purged."""
         self._waiting.pop(alloc_id, None)
         self._acknowledged.pop(alloc_id, None)
 
     def has_arrived(self, alloc_id: str) -> bool:
-        """Whether servers have the newest state."""
+        """Whether the servers have the latest status."""
         return alloc_id not in self._waiting and alloc_id in self._acknowledged
 
     async def run(self) -> None:
@@ -187,17 +187,17 @@ class AllocSync:
             group.create_task(self._pull(), name="alloc-pull")
 
     def runner(self, alloc_id: str) -> AllocRunner:
-        """The runner of an allocation. Raises NotFoundError when this node does not have it."""
+        """Return an allocation's runner. Raises NotFoundError if it is not on this node."""
         runner = self.runners.get(alloc_id)
         if runner is None:
             since_ns = self._collected.get(alloc_id)
-            gone = ""
+            removal_note = ""
             if since_ns is not None:
-                gone = (
+                removal_note = (
                     f": it was garbage collected from this node at {gotime.from_ns(since_ns)}; "
                     "use `nomadpy job logs` to read its retained logs"
                 )
-            raise NotFoundError(f'Unknown allocation "{alloc_id}"{gone}')
+            raise NotFoundError(f'Unknown allocation "{alloc_id}"{removal_note}')
         return runner
 
     async def remove(self, alloc_id: str) -> bool:
@@ -237,7 +237,7 @@ class AllocSync:
                     return
             self._orphaned_records.discard(alloc_id)
 
-    # -- at the start -----------------------------------------------------------------------------
+    # -- startup -----------------------------------------------------------------------------------
 
     async def _restore(self) -> None:
         records = await self._context.state.allocs()
@@ -263,24 +263,24 @@ class AllocSync:
         index = 0
         while True:
             try:
-                reply = await self._ask(index)
+                reply = await self._query_allocs(index)
                 if reply.index < index:
                     # A loss of quorum truncated the log, so fetch everything again.
                     log.warning("allocation index went backward", was=index, is_now=reply.index)
                     index = 0
                     self._invalidate_removed()
-                    self._report_again()
+                    self._resend_all()
                     await asyncio.sleep(backoff.next_s())
                     continue
                 went_back = reply.restored > self._restored
                 if went_back:
                     self._invalidate_removed()
-                complete = await self._take(reply)
+                complete = await self._apply_reply(reply)
                 if went_back:
                     log.warning(
                         "server state was restored; resending allocation status", at=reply.restored
                     )
-                    self._report_again()
+                    self._resend_all()
                     self._restored = reply.restored
             except NomadError as cause:
                 log.warning("failed to fetch allocations", error=cause.message)
@@ -297,13 +297,13 @@ class AllocSync:
         """Make the next pull fetch removed allocations, which rolled-back servers may still list as running."""
         self._known = {i: n for i, n in self._known.items() if i in self.runners}
 
-    def _report_again(self) -> None:
+    def _resend_all(self) -> None:
         """Resend the node and every allocation, even if the servers acknowledged them."""
         self._reregister()
         for runner in self.runners.values():
             self.outbox.resend(runner.client_update())
 
-    async def _ask(self, index: int) -> ClientAllocsReply:
+    async def _query_allocs(self, index: int) -> ClientAllocsReply:
         proof = self._proof()
         reply: ClientAllocsReply = await self._caller.call(
             nodes.CLIENT_ALLOCS,
@@ -317,20 +317,20 @@ class AllocSync:
         )
         return reply
 
-    async def _take(self, reply: ClientAllocsReply) -> bool:
+    async def _apply_reply(self, reply: ClientAllocsReply) -> bool:
         """Apply the servers' desired state. Returns False if some allocations must be fetched again."""
         wanted = [i for i, index in sorted(reply.allocs.items()) if self._known.get(i) != index]
-        found = await self._fetch(wanted, reply.index)
+        fetched = await self._fetch(wanted, reply.index)
         for alloc_id in sorted({*self.runners, *self._known} - set(reply.allocs)):
             self._forget(alloc_id)
         # Apply stops before starts, so that a replacement sees that its predecessor is stopping.
-        for alloc in sorted(found, key=lambda a: a.id not in self.runners):
+        for alloc in sorted(fetched, key=lambda a: a.id not in self.runners):
             await self._apply(alloc)
             self._known[alloc.id] = alloc.alloc_modify_index
         return all(self._known.get(i) == reply.allocs[i] for i in wanted)
 
     async def _fetch(self, ids: list[str], index: int) -> list[Allocation]:
-        found: list[Allocation] = []
+        fetched: list[Allocation] = []
         proof = self._proof()
         for first in range(0, len(ids), FETCH_MOST):
             reply: AllocsGetReply = await self._caller.call(
@@ -343,8 +343,8 @@ class AllocSync:
                 ),
                 timeout_s=_CALL_TIMEOUT_S,
             )
-            found.extend(reply.allocs)
-        return found
+            fetched.extend(reply.allocs)
+        return fetched
 
     async def _apply(self, alloc: Allocation) -> None:
         runner = self.runners.get(alloc.id)
@@ -355,8 +355,8 @@ class AllocSync:
             except (LookupError, OSError) as cause:
                 log.error("failed to update allocation", alloc_id=alloc.id, error=str(cause))
             if was_unknown:
-                # The servers gave up on this node while it was away, so resend the status even if it is unchanged.
-                # They keep marking the allocation unknown until a heartbeat makes the node ready.
+                # The servers marked this node disconnected, so resend the status even if it is unchanged. They keep
+                # marking the allocation unknown until a heartbeat makes the node ready.
                 self._heartbeat()
                 self.outbox.resend(runner.client_update())
         elif alloc.client_status in CLIENT_TERMINAL:
@@ -398,9 +398,9 @@ class AllocSync:
         self._known.pop(alloc_id, None)
         self.outbox.forget(alloc_id)
         if alloc_id in self.runners:
-            self._group.create_task(self._remove_forgotten(alloc_id), name=f"remove {alloc_id}")
+            self._group.create_task(self._remove_purged(alloc_id), name=f"remove {alloc_id}")
 
-    async def _remove_forgotten(self, alloc_id: str) -> None:
+    async def _remove_purged(self, alloc_id: str) -> None:
         backoff = Backoff(self._context.entropy, first_s=1.0, most_s=REMOVE_MOST_S)
         while True:
             if await self.remove(alloc_id):

@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 
 
 class Deadline(NamedTuple):
-    """When tasks get their kill signal, and when SIGKILL, by the host's monotonic clock."""
+    """The times of the tasks' kill signal and of SIGKILL, on the host's monotonic clock."""
 
     signal_s: float
     kill_s: float

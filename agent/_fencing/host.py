@@ -80,10 +80,10 @@ class HostWatchdogs:
 
 
 def _start(fd: int, root: str) -> None:
-    folders = cgroups.supervisor_folders(cgroups.detect(), cgroups.DEFAULT_PARENT)
+    cgroup_dirs = cgroups.supervisor_folders(cgroups.detect(), cgroups.DEFAULT_PARENT)
     try:
         subprocess.run(
-            [sys.executable, "-I", "-S", _SCRIPT, str(fd), root, *folders],
+            [sys.executable, "-I", "-S", _SCRIPT, str(fd), root, *cgroup_dirs],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,

@@ -43,9 +43,11 @@ def container_writers(alloc_dir: str, volumes: Sequence[str]) -> Iterator[Writer
 
     volumes: host paths, or names of Docker volumes. This works while the container runtime is down.
     """
-    own = MountTable()
-    base = own.locate(alloc_dir)
-    located = {path: own.locate(os.path.realpath(path)) for path in volumes if os.path.isabs(path)}
+    agent_mounts = MountTable()
+    base = agent_mounts.locate(alloc_dir)
+    located = {
+        path: agent_mounts.locate(os.path.realpath(path)) for path in volumes if os.path.isabs(path)
+    }
     for pid, table in _mount_namespaces():
         if (owner := _task_of(table, base)) is None:
             continue

@@ -81,21 +81,21 @@ def _chunks(root: Path, tops: list[str]) -> Iterator[bytes]:
         base = root / top
         if base.is_symlink() or base.parent.is_symlink() or not base.is_dir():
             continue
-        for folder, directories, files, handle in os.fwalk(base, follow_symlinks=False):
-            inside = os.fsencode(os.path.relpath(folder, root))
-            yield _entry("d", inside, os.fstat(handle))
+        for directory, directories, files, handle in os.fwalk(base, follow_symlinks=False):
+            relative = os.fsencode(os.path.relpath(directory, root))
+            yield _entry("d", relative, os.fstat(handle))
             for name in sorted((*directories, *files)):
                 status = os.lstat(name, dir_fd=handle)
-                path = inside + b"/" + os.fsencode(name)
+                path = relative + b"/" + os.fsencode(name)
                 if stat.S_ISLNK(status.st_mode):
                     target = os.fsencode(os.readlink(name, dir_fd=handle))
                     yield _entry("l", path, status, target=target)
                 elif stat.S_ISREG(status.st_mode):
-                    yield from _file(name, path, handle)
+                    yield from _file_chunks(name, path, handle)
 
 
-def _file(name: str, path: bytes, folder: int) -> Iterator[bytes]:
-    file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+def _file_chunks(name: str, path: bytes, dir_fd: int) -> Iterator[bytes]:
+    file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=dir_fd)
     try:
         status = os.fstat(file)
         yield _entry("f", path, status, size=status.st_size)
@@ -130,14 +130,14 @@ class Unpacker:
     """Extracts chunks in order. Methods block on disk I/O. Call `discard` after an error."""
 
     def __init__(self, root: Path, tasks: Iterable[str], *, most_bytes: int) -> None:
-        """root: the new allocation's directory, made if need be. most_bytes: of all files together. Raises ArchiveError."""
+        """root: the new allocation's directory, created if needed. most_bytes: the total size limit. Raises ArchiveError."""
         self._root = root
-        self._aside = root / ASIDE
+        self._staging_dir = root / ASIDE
         self._tops = [tuple(os.fsencode(top).split(b"/")) for top in tops_of(tasks)]
-        self._most_bytes = most_bytes
+        self._max_bytes = most_bytes
         self._total = hashlib.sha256()
         self._directories: list[Entry] = []
-        self._file: tuple[Entry, int] | None = None
+        self._file_chunks: tuple[Entry, int] | None = None
         self._left = 0
         self._entries = 0
         self.bytes = 0
@@ -145,15 +145,15 @@ class Unpacker:
         try:
             self.discard()
             root.mkdir(mode=0o711, parents=True, exist_ok=True)
-            self._aside.mkdir(mode=0o700)
+            self._staging_dir.mkdir(mode=0o700)
         except OSError as cause:
             raise ArchiveError(f"cannot create the staging directory: {cause}") from cause
 
     def take(self, chunks: Iterable[bytes]) -> None:
-        """Take the next chunks. Raises ArchiveError; then nothing of it may be used."""
+        """Extract the next chunks. Raises ArchiveError, after which the extracted data must not be used."""
         try:
             for chunk in chunks:
-                self._take(chunk)
+                self._extract_chunk(chunk)
         except (OSError, OverflowError, ValueError) as cause:
             raise ArchiveError(f"cannot extract the ephemeral disk: {cause}") from cause
 
@@ -165,7 +165,7 @@ class Unpacker:
             for entry in reversed(self._directories):
                 self._finish_directory(entry)
             for top in self._tops:
-                source = self._aside.joinpath(*map(os.fsdecode, top))
+                source = self._staging_dir.joinpath(*map(os.fsdecode, top))
                 target = self._root.joinpath(*map(os.fsdecode, top))
                 if not source.is_dir():
                     continue
@@ -178,23 +178,23 @@ class Unpacker:
             raise ArchiveError(f"cannot move the ephemeral disk into place: {cause}") from cause
 
     def discard(self) -> None:
-        """Remove what was unpacked and not committed."""
-        if self._file is not None:
-            os.close(self._file[1])
-            self._file = None
-        if self._aside.is_dir():
-            remove_tree(self._aside)
+        """Remove extracted files that were not committed."""
+        if self._file_chunks is not None:
+            os.close(self._file_chunks[1])
+            self._file_chunks = None
+        if self._staging_dir.is_dir():
+            remove_tree(self._staging_dir)
 
-    def _take(self, chunk: bytes) -> None:
+    def _extract_chunk(self, chunk: bytes) -> None:
         if self.complete or not chunk or len(chunk) > CHUNK_BYTES:
             raise ArchiveError("the archive has a malformed chunk")
         kind, rest = chunk[:1], chunk[1:]
         if kind == _DATA:
-            self._take_data(rest)
+            self._write_data(rest)
         elif self._left:
             raise ArchiveError("a file is shorter than its declared size")
         elif kind == _ENTRY:
-            self._take_entry(_decoder.decode(rest))
+            self._extract_entry(_decoder.decode(rest))
         elif kind == _END:
             if rest != self._total.digest():
                 raise ArchiveError("archive checksum mismatch")
@@ -203,50 +203,50 @@ class Unpacker:
             raise ArchiveError("the archive has a malformed chunk")
         self._total.update(chunk)
 
-    def _take_entry(self, entry: Entry) -> None:
+    def _extract_entry(self, entry: Entry) -> None:
         self._entries += 1
         if self._entries > MAX_ENTRIES:
             raise ArchiveError(f"the disk has more than {MAX_ENTRIES} files and directories")
         parts = self._parts(entry)
-        folder = self._open_parent(parts)
+        dir_fd = self._open_parent(parts)
         try:
             if entry.kind == "d":
-                os.mkdir(parts[-1], 0o700, dir_fd=folder)
+                os.mkdir(parts[-1], 0o700, dir_fd=dir_fd)
                 self._directories.append(entry)
             elif entry.kind == "l":
-                os.symlink(entry.target, parts[-1], dir_fd=folder)
-                _own(parts[-1], entry, folder)
+                os.symlink(entry.target, parts[-1], dir_fd=dir_fd)
+                _set_owner(parts[-1], entry, dir_fd)
             elif entry.kind == "f":
-                self._begin_file(parts[-1], entry, folder)
+                self._begin_file(parts[-1], entry, dir_fd)
             else:
                 raise ArchiveError(f"unknown file type {entry.kind!r}")
         finally:
-            os.close(folder)
+            os.close(dir_fd)
 
-    def _begin_file(self, name: bytes, entry: Entry, folder: int) -> None:
-        if entry.size < 0 or self.bytes + entry.size > self._most_bytes:
-            raise ArchiveError(f"the disk has more than {self._most_bytes} bytes")
+    def _begin_file(self, name: bytes, entry: Entry, dir_fd: int) -> None:
+        if entry.size < 0 or self.bytes + entry.size > self._max_bytes:
+            raise ArchiveError(f"the disk has more than {self._max_bytes} bytes")
         self.bytes += entry.size
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-        self._file = (entry, os.open(name, flags, 0o600, dir_fd=folder))
+        self._file_chunks = (entry, os.open(name, flags, 0o600, dir_fd=dir_fd))
         self._left = entry.size
         if not self._left:
             self._finish_file()
 
-    def _take_data(self, data: bytes) -> None:
-        if self._file is None or len(data) > self._left:
+    def _write_data(self, data: bytes) -> None:
+        if self._file_chunks is None or len(data) > self._left:
             raise ArchiveError("a file is longer than its declared size")
         self._left -= len(data)
         view = memoryview(data)
         while view:
-            view = view[os.write(self._file[1], view) :]
+            view = view[os.write(self._file_chunks[1], view) :]
         if not self._left:
             self._finish_file()
 
     def _finish_file(self) -> None:
-        assert self._file is not None
-        entry, file = self._file
-        self._file = None
+        assert self._file_chunks is not None
+        entry, file = self._file_chunks
+        self._file_chunks = None
         try:
             if os.geteuid() == 0:
                 os.fchown(file, entry.uid, entry.gid)
@@ -260,47 +260,47 @@ class Unpacker:
         parent = self._open_parent(parts)
         try:
             flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
-            folder = os.open(parts[-1], flags, dir_fd=parent)
+            dir_fd = os.open(parts[-1], flags, dir_fd=parent)
         finally:
             os.close(parent)
         try:
             if os.geteuid() == 0:
-                os.fchown(folder, entry.uid, entry.gid)
-            os.fchmod(folder, entry.mode & 0o3777)
-            os.utime(folder, ns=(entry.mtime_ns, entry.mtime_ns))
+                os.fchown(dir_fd, entry.uid, entry.gid)
+            os.fchmod(dir_fd, entry.mode & 0o3777)
+            os.utime(dir_fd, ns=(entry.mtime_ns, entry.mtime_ns))
         finally:
-            os.close(folder)
+            os.close(dir_fd)
 
     def _parts(self, entry: Entry) -> tuple[bytes, ...]:
         """Split a path that is, or is under, one of the migrated directories."""
         parts = tuple(entry.path.split(b"/"))
-        sound = all(part not in (b"", b".", b"..") and b"\0" not in part for part in parts)
-        inside = parts[:2] in self._tops and (len(parts) > 2 or entry.kind == "d")
-        if not sound or not inside or len(entry.path) > _MAX_NAME or b"\0" in entry.target:
+        is_valid = all(part not in (b"", b".", b"..") and b"\0" not in part for part in parts)
+        is_contained = parts[:2] in self._tops and (len(parts) > 2 or entry.kind == "d")
+        if not is_valid or not is_contained or len(entry.path) > _MAX_NAME or b"\0" in entry.target:
             raise ArchiveError(
                 f"{os.fsdecode(entry.path)!r} is not a valid path in the ephemeral disk"
             )
         return parts
 
     def _open_parent(self, parts: tuple[bytes, ...]) -> int:
-        """A descriptor of the directory that a path lies in; the directories of the tops are made here."""
+        """Open the parent directory of a path, creating the top-level directories if needed."""
         flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
-        folder = os.open(self._aside, flags)
+        dir_fd = os.open(self._staging_dir, flags)
         try:
             for depth, part in enumerate(parts[:-1]):
                 if depth == 0:
                     with contextlib.suppress(FileExistsError):
-                        os.mkdir(part, 0o711, dir_fd=folder)
-                below = os.open(part, flags, dir_fd=folder)
-                os.close(folder)
-                folder = below
+                        os.mkdir(part, 0o711, dir_fd=dir_fd)
+                below = os.open(part, flags, dir_fd=dir_fd)
+                os.close(dir_fd)
+                dir_fd = below
         except OSError:
-            os.close(folder)
+            os.close(dir_fd)
             raise
-        return folder
+        return dir_fd
 
 
-def _own(name: bytes, entry: Entry, folder: int) -> None:
+def _set_owner(name: bytes, entry: Entry, dir_fd: int) -> None:
     if os.geteuid() == 0:
-        os.chown(name, entry.uid, entry.gid, dir_fd=folder, follow_symlinks=False)
-    os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=folder, follow_symlinks=False)
+        os.chown(name, entry.uid, entry.gid, dir_fd=dir_fd, follow_symlinks=False)
+    os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=dir_fd, follow_symlinks=False)

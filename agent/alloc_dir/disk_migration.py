@@ -65,15 +65,15 @@ class DiskMigration:
         """See BringsDisk."""
         previous_id = alloc.previous_allocation
         try:
-            if await self._has_ended(previous_id, say):
+            if await self._wait_for_previous(previous_id, say):
                 size = await self._fetch(alloc.id, previous_id, disk, tasks)
                 say(f"Migrated {size} bytes of ephemeral disk from allocation {previous_id}")
         except NomadError as cause:
             log.warning("failed to migrate ephemeral disk", alloc_id=alloc.id, error=cause.message)
             say(f"Failed to migrate ephemeral disk from allocation {previous_id}: {cause.message}")
 
-    async def _has_ended(self, previous_id: str, say: Callable[[str], None]) -> bool:
-        """Wait for its end; False when there is nothing to fetch from another node."""
+    async def _wait_for_previous(self, previous_id: str, notify: Callable[[str], None]) -> bool:
+        """Wait for the previous allocation to stop. Returns False if there is nothing to fetch from another node."""
         reported = False
         try:
             async with asyncio.timeout(END_WAIT_S):
@@ -88,7 +88,7 @@ class DiskMigration:
                     if previous.desired_status == "run":
                         return False
                     if not reported:
-                        say(f"Waiting for previous allocation {previous_id} to stop")
+                        notify(f"Waiting for previous allocation {previous_id} to stop")
                         reported = True
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as cause:
@@ -109,8 +109,8 @@ class DiskMigration:
 
     async def _read(self, alloc_id: str, token: str) -> Allocation:
         request = Read(id=alloc_id, options=QueryOptions(allow_stale=True, token=token))
-        answer = await self._caller.call(allocs.GET, request, timeout_s=_CALL_TIMEOUT_S)
-        return msgspec.json.decode(answer.body, type=Allocation)
+        reply = await self._caller.call(allocs.GET, request, timeout_s=_CALL_TIMEOUT_S)
+        return msgspec.json.decode(reply.body, type=Allocation)
 
     async def _fetch(
         self, alloc_id: str, previous_id: str, disk: EphemeralDisk, tasks: list[str]
@@ -130,7 +130,7 @@ class DiskMigration:
 
 
 async def send_disk(stream: Stream, root: str, tasks: list[str]) -> None:
-    """Give the disk of an ended allocation. Raises ArchiveError."""
+    """Stream the disk of a terminal allocation. Raises ArchiveError."""
     chunks = pack(Path(root), tasks)
     while batch := await asyncio.to_thread(_next, chunks):
         for chunk in batch:
@@ -159,7 +159,7 @@ async def _receive(stream: Stream, unpacker: Unpacker) -> None:
 
 
 def _next(chunks: Iterator[bytes]) -> list[bytes]:
-    """The next chunks, about a megabyte of them."""
+    """Return about one megabyte of chunks."""
     batch: list[bytes] = []
     size = 0
     for chunk in chunks:

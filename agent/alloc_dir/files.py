@@ -51,19 +51,19 @@ class AllocFiles:
     """The files of one allocation. Every call may block on the disk, so it runs in a thread."""
 
     def __init__(self, root: str) -> None:
-        """root: the allocation's directory; need not exist (any more)."""
+        """root: the allocation directory, which may not exist."""
         self._root = os.path.realpath(root)
 
     async def entries(self, path: str) -> list[AllocFileInfo]:
-        """The entries of a directory, by name. Raises NotFoundError, FileAccessError."""
+        """List a directory, sorted by name. Raises NotFoundError, FileAccessError."""
         return await asyncio.to_thread(self._entries, path)
 
     async def stat(self, path: str) -> AllocFileInfo:
-        """One entry, with the type of its content. Raises NotFoundError, FileAccessError."""
+        """Return a file's metadata and content type. Raises NotFoundError, FileAccessError."""
         return await asyncio.to_thread(self._stat, path)
 
     async def read(self, path: str, *, offset: int = 0, limit: int = 0) -> AsyncIterator[bytes]:
-        """The bytes of a file from `offset`, `limit` at most (0: all). Raises as `entries`."""
+        """Yield up to `limit` bytes (0 for no limit), starting at `offset`. Raises NotFoundError, FileAccessError."""
         file = await asyncio.to_thread(self._open_file, path)
         try:
             position, left = offset, limit or -1
@@ -111,36 +111,36 @@ class AllocFiles:
         finally:
             os.close(file)
 
-    # -- in a thread ------------------------------------------------------------------------------
+    # -- blocking helpers --------------------------------------------------------------------------
 
     def _entries(self, path: str) -> list[AllocFileInfo]:
-        handle, inside = self._find(path, "open")
+        handle, relative = self._find(path, "open")
         try:
             if not stat.S_ISDIR(os.fstat(handle).st_mode):
                 raise FileAccessError(f"readdirent {self._absolute(path)}: not a directory")
-            folder = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_DIRECTORY)
+            dir_fd = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_DIRECTORY)
         finally:
             os.close(handle)
         try:
-            found = []
-            for name in sorted(os.listdir(folder)):
-                if inside == "." and name in AGENT_FOLDERS:
+            entries = []
+            for name in sorted(os.listdir(dir_fd)):
+                if relative == "." and name in AGENT_FOLDERS:
                     continue
                 try:
-                    status = os.stat(name, dir_fd=folder, follow_symlinks=False)
+                    status = os.stat(name, dir_fd=dir_fd, follow_symlinks=False)
                 except FileNotFoundError:
                     continue
-                found.append(_info(name, status))
-            return found
+                entries.append(_info(name, status))
+            return entries
         finally:
-            os.close(folder)
+            os.close(dir_fd)
 
     def _stat(self, path: str) -> AllocFileInfo:
-        handle, inside = self._find(path, "stat")
+        handle, relative = self._find(path, "stat")
         try:
             status = os.fstat(handle)
             content_type = ""
-            if stat.S_ISREG(status.st_mode) and not _is_secret(inside):
+            if stat.S_ISREG(status.st_mode) and not _is_secret(relative):
                 file = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY)
                 try:
                     content_type = content_type_of(os.read(file, _SNIFF_BYTES))
@@ -151,10 +151,10 @@ class AllocFiles:
         return _info(posixpath.basename(_relative(path)) or "/", status, content_type)
 
     def _open_file(self, path: str) -> int:
-        """A descriptor of a regular file that may be read; the caller closes it."""
-        handle, inside = self._find(path, "stat")
+        """Open a readable regular file. The caller closes the descriptor."""
+        handle, relative = self._find(path, "stat")
         try:
-            if _is_secret(inside):
+            if _is_secret(relative):
                 raise FileAccessError(f"Reading secret file prohibited: {path}")
             mode = os.fstat(handle).st_mode
             if stat.S_ISDIR(mode):
@@ -175,15 +175,15 @@ class AllocFiles:
             if cause.errno in (errno.ENOENT, errno.ENOTDIR):
                 raise NotFoundError(text) from cause
             raise FileAccessError(text) from cause
-        true = os.readlink(f"/proc/self/fd/{handle}")
-        inside = posixpath.relpath(true, self._root)
-        if inside == ".." or inside.startswith("../"):
+        real_path = os.readlink(f"/proc/self/fd/{handle}")
+        real_relative = posixpath.relpath(real_path, self._root)
+        if real_relative == ".." or real_relative.startswith("../"):
             os.close(handle)
             raise FileAccessError("Path escapes the alloc directory")
-        if inside.split("/")[0] in AGENT_FOLDERS:
+        if real_relative.split("/")[0] in AGENT_FOLDERS:
             os.close(handle)
             raise NotFoundError(f"{verb} {absolute}: no such file or directory")
-        return handle, inside
+        return handle, real_relative
 
     def _absolute(self, path: str) -> str:
         relative = _relative(path)
@@ -192,7 +192,7 @@ class AllocFiles:
         return self._root if relative == "." else f"{self._root}/{relative}"
 
     def _event(self, path: str, file: int, position: int) -> str:
-        """What happened to a file that is followed: deleted, truncated or "" nothing."""
+        """Return the event for a followed file that was deleted or truncated, or ""."""
         status = os.fstat(file)
         if status.st_size < position:
             return FILE_TRUNCATED
@@ -209,8 +209,8 @@ def _relative(path: str) -> str:
     return posixpath.normpath(path.lstrip("/") or ".")
 
 
-def _is_secret(inside: str) -> bool:
-    parts = inside.split("/")
+def _is_secret(relative: str) -> bool:
+    parts = relative.split("/")
     return len(parts) > 1 and parts[1] in ("secrets", "private")
 
 
@@ -227,7 +227,7 @@ def _info(name: str, status: os.stat_result, content_type: str = "") -> AllocFil
 
 
 def go_mode(mode: int) -> str:
-    """A mode as Go prints it: `drwxr-xr-x`, `Srw-rw-rw-`, `dtrwxrwxrwx`."""
+    """Format a file mode as Go does: `drwxr-xr-x`, `Srw-rw-rw-`, `dtrwxrwxrwx`."""
     kinds = {
         stat.S_IFDIR: "d",
         stat.S_IFLNK: "L",
@@ -251,7 +251,7 @@ def go_mode(mode: int) -> str:
 
 
 def content_type_of(head: bytes) -> str:
-    """What a file's first 512 bytes look like, in the words of Go's sniffer (the common cases)."""
+    """Detect the content type from a file's first 512 bytes, matching Go in the common cases."""
     for mark, kind in _TYPES:
         if head[: len(mark)].upper() == mark.upper():
             return kind

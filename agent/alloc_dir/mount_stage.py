@@ -156,11 +156,11 @@ def _create(path: str, *, is_directory: bool) -> None:
 
 
 def _cover(path: str) -> None:
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError), opened_exactly(path) as found:
-        if stat.S_ISDIR(os.fstat(found).st_mode):
-            libc.mount("tmpfs", mounts.path_of(found), "tmpfs", libc.MS_RDONLY, "mode=0755")
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), opened_exactly(path) as fd:
+        if stat.S_ISDIR(os.fstat(fd).st_mode):
+            libc.mount("tmpfs", mounts.path_of(fd), "tmpfs", libc.MS_RDONLY, "mode=0755")
         else:
-            libc.mount(os.devnull, mounts.path_of(found), flags=libc.MS_BIND)
+            libc.mount(os.devnull, mounts.path_of(fd), flags=libc.MS_BIND)
 
 
 def _release(path: str) -> None:

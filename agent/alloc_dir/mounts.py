@@ -76,9 +76,9 @@ def mount_public_overlay(layer: str, source: str, target: str) -> None:
     try:
         descriptors.extend(os.open(path, os.O_PATH) for path in (layer, source, target))
         os.chmod(target, 0o700)
-        # A thread of its own, because its credentials are never restored.
+        # Use a dedicated thread, because its credentials are never restored.
         with ThreadPoolExecutor(1) as thread:
-            thread.submit(_mount_as_stranger, *map(path_of, descriptors)).result()
+            thread.submit(_mount_unprivileged, *map(path_of, descriptors)).result()
     finally:
         for descriptor in descriptors:
             os.close(descriptor)
@@ -89,7 +89,7 @@ def path_of(descriptor: int) -> str:
     return f"/proc/self/fd/{descriptor}"
 
 
-def _mount_as_stranger(layer: str, source: str, target: str) -> None:
+def _mount_unprivileged(layer: str, source: str, target: str) -> None:
     libc.set_thread_fs_identity(_STRANGER, _STRANGER)
     # Check the effect: only root can read the target.
     try:

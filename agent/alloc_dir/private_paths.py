@@ -36,7 +36,9 @@ class PrivatePaths(msgspec.Struct, frozen=True, kw_only=True):
 
     def resolved(self) -> ResolvedPaths:
         """Return where these paths lead now, including their other paths through bind mounts."""
-        matches = [path for one in (*_HOST_PATTERNS, *self.patterns) for path in glob.glob(one)]
+        matches = [
+            path for pattern in (*_HOST_PATTERNS, *self.patterns) for path in glob.glob(pattern)
+        ]
         table = MountTable()
 
         def resolve(*paths: str) -> frozenset[str]:
@@ -63,12 +65,12 @@ class ResolvedPaths(msgspec.Struct, frozen=True, kw_only=True):
 
     def below(self, directory: str) -> list[str]:
         """Return what to hide in a directory, relative to it. No result is inside another."""
-        found: list[str] = []
+        to_hide: list[str] = []
         for path in sorted(self.secrets | self.homes):
-            inside = path != directory and is_within(path, directory)
-            if inside and not any(is_within(path, outer) for outer in found):
-                found.append(path)
-        return [os.path.relpath(path, directory) for path in found]
+            is_below = path != directory and is_within(path, directory)
+            if is_below and not any(is_within(path, outer) for outer in to_hide):
+                to_hide.append(path)
+        return [os.path.relpath(path, directory) for path in to_hide]
 
 
 def is_within(path: str, directory: str) -> bool:

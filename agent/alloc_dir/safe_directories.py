@@ -27,7 +27,7 @@ def pinned_file(path: str, root: str) -> Iterator[str]:
     """
     below = os.path.join(os.path.realpath(root), "")
     outside = OutsideError(errno.EACCES, f"the path is outside {root}", path)
-    # Before opening, so that the error does not tell which files the host has.
+    # Check before opening, so that the error does not reveal which files exist on the host.
     if not os.path.realpath(path).startswith(below):
         raise outside
     descriptor = os.open(path, os.O_PATH)
@@ -43,29 +43,29 @@ def pinned_file(path: str, root: str) -> Iterator[str]:
 
 
 def open_below(top: Path, names: Sequence[str], owner: tuple[int, int] | None = None) -> int:
-    """Open a directory below `top` without following links; the caller closes it. Raises OSError.
+    """Open a directory below `top` without following symlinks; the caller closes it. Raises OSError.
 
-    Missing directories are made with mode 0755, whatever the agent's umask: the task may run as any user.
+    Missing directories are created with mode 0755 regardless of the umask, because the task may run as any user.
     """
-    folder = os.open(top, _FOLDER)
+    dir_fd = os.open(top, _FOLDER)
     try:
         for name in names:
-            is_new = _make(name, folder)
-            parent, folder = folder, os.open(name, _FOLDER, dir_fd=folder)
+            is_new = _make(name, dir_fd)
+            parent, dir_fd = dir_fd, os.open(name, _FOLDER, dir_fd=dir_fd)
             os.close(parent)
             if is_new:
-                os.fchmod(folder, 0o755)
+                os.fchmod(dir_fd, 0o755)
                 if owner is not None:
-                    os.fchown(folder, *owner)
+                    os.fchown(dir_fd, *owner)
     except BaseException:
-        os.close(folder)
+        os.close(dir_fd)
         raise
-    return folder
+    return dir_fd
 
 
-def _make(name: str, folder: int) -> bool:
+def _make(name: str, dir_fd: int) -> bool:
     try:
-        os.mkdir(name, 0o700, dir_fd=folder)
+        os.mkdir(name, 0o700, dir_fd=dir_fd)
     except FileExistsError:
         return False
     return True
@@ -85,7 +85,7 @@ def remove_tree(root: Path) -> None:
 
 
 def _retry_unprotected(_function: object, path: str, error: object) -> None:
-    """A task may have taken the write bit from its directories; give it back and try once more."""
+    """Restore the write permission that a task may have removed from its directories, and retry."""
     if not isinstance(error, tuple):
         raise TypeError(error)
     cause = error[1]

@@ -54,21 +54,23 @@ class TaskDirectories(Protocol):
         ...
 
     async def build(self, alloc_id: str, task: str, user: str) -> TaskPaths:
-        """Make what is missing of the task's directories. user: owner of `local` and `secrets`, "" the agent's.
+        """Create any missing task directories. Raises DirectoryError.
 
-        Raises DirectoryError."""
+        user: the owner of `local` and `secrets`, or "" for the agent's user.
+        """
         ...
 
     async def write(
         self, alloc_id: str, task: str, name: str, data: bytes, *, mode: int, user: str
     ) -> None:
-        """Put a file at `name`, relative to the task's directory, atomically; parents are made.
+        """Atomically write a file relative to the task directory, creating its parents.
 
-        Raises DirectoryError, and InvalidRequestError for a name that leaves the directory."""
+        Raises DirectoryError, or InvalidRequestError if the name escapes the directory.
+        """
         ...
 
     async def read(self, alloc_id: str, task: str, name: str) -> bytes | None:
-        """What `write` put there; None when there is nothing."""
+        """Return the contents of a file created by `write`, or None if it does not exist."""
         ...
 
     async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
@@ -78,23 +80,23 @@ class TaskDirectories(Protocol):
         ...
 
     async def remove(self, alloc_id: str) -> None:
-        """Remove all of an allocation; no error when there is nothing. Raises DirectoryError."""
+        """Remove an allocation's directory, if it exists. Raises DirectoryError."""
         ...
 
     async def known(self) -> list[str]:
-        """Ids of the allocations that have a directory."""
+        """Return the IDs of the allocations that have a directory."""
         ...
 
     async def disk_used_percent(self) -> float:
-        """How full the disk is that carries the directories, 0 to 100."""
+        """Return the usage of the underlying disk, from 0 to 100."""
         ...
 
     async def disk_used_bytes(self) -> int:
-        """The same in bytes."""
+        """Return the usage of the underlying disk in bytes."""
         ...
 
     async def used_bytes(self, alloc_id: str) -> int:
-        """What the files of an allocation take on that disk."""
+        """Return an allocation's disk usage."""
         ...
 
 
@@ -181,16 +183,16 @@ class HostDirectories:
 
     def root(self, alloc_id: str) -> str:
         """See TaskDirectories."""
-        return os.path.join(self._base, _single(alloc_id))
+        return os.path.join(self._base, _check_component(alloc_id))
 
     def paths(self, alloc_id: str, task: str) -> TaskPaths:
         """See TaskDirectories."""
-        return _paths(self.root(alloc_id), _single(task))
+        return _paths(self.root(alloc_id), _check_component(task))
 
     async def build(self, alloc_id: str, task: str, user: str) -> TaskPaths:
         """See TaskDirectories."""
         paths = self.paths(alloc_id, task)
-        await self._do(self._build, paths, user, what=f"building directories of {task}")
+        await self._run_in_thread(self._build, paths, user, what=f"building directories of {task}")
         return paths
 
     async def write(
@@ -200,7 +202,9 @@ class HostDirectories:
         top = Path(self.paths(alloc_id, task).task)
         relative = _inside(name)
         owner = owner_of(user)
-        await self._do(_write_below, top, relative, data, mode, owner, what=f"writing {name}")
+        await self._run_in_thread(
+            _write_below, top, relative, data, mode, owner, what=f"writing {name}"
+        )
 
     async def read(self, alloc_id: str, task: str, name: str) -> bytes | None:
         """See TaskDirectories."""
@@ -210,18 +214,23 @@ class HostDirectories:
     async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
         """See TaskDirectories."""
         old, new = Path(self.root(previous_id)), Path(self.root(alloc_id))
-        await self._do(_adopt, old, new, tasks, what="reusing the ephemeral disk")
+        await self._run_in_thread(_adopt, old, new, tasks, what="reusing the ephemeral disk")
         return await asyncio.to_thread(old.is_dir)
 
     async def remove(self, alloc_id: str) -> None:
         """See TaskDirectories."""
         # Do this before removing the directory: while it exists, the next agent process will retry.
         left = await asyncio.to_thread(
-            cgroups.remove_empty, self._hierarchies, cgroups.DEFAULT_PARENT, _single(alloc_id)
+            cgroups.remove_empty,
+            self._hierarchies,
+            cgroups.DEFAULT_PARENT,
+            _check_component(alloc_id),
         )
         if left:
             log.info("empty cgroups removed", alloc_id=alloc_id, groups=left)
-        await self._do(self._remove, Path(self.root(alloc_id)), what="removing the directory")
+        await self._run_in_thread(
+            self._remove, Path(self.root(alloc_id)), what="removing the directory"
+        )
 
     async def known(self) -> list[str]:
         """See TaskDirectories."""
@@ -243,7 +252,7 @@ class HostDirectories:
 
     def _build(self, paths: TaskPaths, user: str) -> None:
         owner = owner_of(user)
-        # The allocation's own directory hides its tasks from other users; what is inside is open as in Nomad.
+        # The allocation directory hides its tasks from other users. The modes inside it are permissive, as in Nomad.
         _make(Path(paths.alloc).parent, 0o711)
         _make(Path(paths.alloc), 0o777)
         for part in SHARED_PARTS:
@@ -274,7 +283,7 @@ class HostDirectories:
         remove_tree(root)
 
     @staticmethod
-    async def _do(work: object, *arguments: object, what: str) -> None:
+    async def _run_in_thread(work: object, *arguments: object, what: str) -> None:
         try:
             await asyncio.to_thread(work, *arguments)  # type: ignore[arg-type]
         except (OSError, KeyError) as cause:
@@ -298,7 +307,7 @@ def _paths(root: str, task: str) -> TaskPaths:
     )
 
 
-def _single(name: str) -> str:
+def _check_component(name: str) -> str:
     if not name or name in (".", "..") or "/" in name or "\0" in name:
         raise InvalidRequestError(f"{name!r} is not a file name")
     return name
@@ -312,7 +321,7 @@ def _inside(name: str) -> str:
 
 
 def owner_of(user: str) -> tuple[int, int] | None:
-    """uid and gid of a user by name or `uid[:gid]`; None keeps the agent's. Raises KeyError for an unknown one."""
+    """Resolve a user name or `uid[:gid]` to a UID and GID; None keeps the agent's. Raises KeyError for an unknown user."""
     if not user or os.geteuid() != 0:
         return None
     name, _, group = user.partition(":")
@@ -343,12 +352,12 @@ def _write_below(
 ) -> None:
     """Write a temporary file and rename it, walking by file descriptor so that no symlink is followed."""
     *parents, name = relative.split("/")
-    folder = open_below(top, parents, owner)
+    dir_fd = open_below(top, parents, owner)
     try:
-        beside = f".{name}.new"
+        temp_name = f".{name}.new"
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(beside, dir_fd=folder)
-        file = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=folder)
+            os.unlink(temp_name, dir_fd=dir_fd)
+        file = os.open(temp_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=dir_fd)
         try:
             os.fchmod(file, mode)
             if owner is not None:
@@ -359,28 +368,28 @@ def _write_below(
             os.fsync(file)
         finally:
             os.close(file)
-        os.replace(beside, name, src_dir_fd=folder, dst_dir_fd=folder)
+        os.replace(temp_name, name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
     finally:
-        os.close(folder)
+        os.close(dir_fd)
 
 
 def _read_below(top: Path, relative: str) -> bytes | None:
     *parents, name = relative.split("/")
     try:
-        folder = os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        dir_fd = os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     except FileNotFoundError:
         return None
     try:
         for part in parents:
-            below = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-            os.close(folder)
-            folder = below
-        file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+            below = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=dir_fd)
+            os.close(dir_fd)
+            dir_fd = below
+        file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=dir_fd)
     except OSError:
         # Missing, or replaced by a link or something else that we did not write.
         return None
     finally:
-        os.close(folder)
+        os.close(dir_fd)
     with os.fdopen(file, "rb") as handle:
         if not stat.S_ISREG(os.fstat(handle.fileno()).st_mode):
             return None
@@ -411,16 +420,16 @@ def _used_below(root: str) -> int:
         device = os.lstat(root).st_dev
     except FileNotFoundError:
         return 0
-    total, linked, folders = 0, set(), [root]
-    while folders:
+    total, linked, pending = 0, set(), [root]
+    while pending:
         try:
-            with os.scandir(folders.pop()) as entries:
+            with os.scandir(pending.pop()) as entries:
                 for entry in entries:
                     facts = entry.stat(follow_symlinks=False)
                     if facts.st_dev != device or facts.st_ino in linked or entry.path == indexes:
                         continue
                     if stat.S_ISDIR(facts.st_mode):
-                        folders.append(entry.path)
+                        pending.append(entry.path)
                     elif facts.st_nlink > 1:
                         linked.add(facts.st_ino)
                     total += facts.st_blocks * 512

@@ -23,12 +23,12 @@ class ArtifactCache:
     """An on-disk LRU cache of downloads. Methods block and never raise."""
 
     def __init__(self, folder: Path, most_bytes: int) -> None:
-        self._folder = folder
-        self._most_bytes = most_bytes
+        self._directory = folder
+        self._max_bytes = most_bytes
 
     def take(self, key: str, target: Path) -> bool:
         """Copy a cached file to `target`. Returns False on a cache miss."""
-        kept = self._folder / key
+        kept = self._directory / key
         try:
             shutil.copyfile(kept, target)
             os.utime(kept)
@@ -39,24 +39,24 @@ class ArtifactCache:
 
     def keep(self, key: str, source: Path) -> None:
         """Cache a copy of the file if it fits."""
-        beside = self._folder / f".{key}.new"
+        temp_path = self._directory / f".{key}.new"
         try:
-            if source.stat().st_size > self._most_bytes:
+            if source.stat().st_size > self._max_bytes:
                 return
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            shutil.copyfile(source, beside)
-            beside.replace(self._folder / key)
-            self._make_room()
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            shutil.copyfile(source, temp_path)
+            temp_path.replace(self._directory / key)
+            self._evict()
         except OSError:
             # If the copy does not fit, the next allocation downloads it again.
             with contextlib.suppress(OSError):
-                beside.unlink(missing_ok=True)
+                temp_path.unlink(missing_ok=True)
 
-    def _make_room(self) -> None:
-        files = [(file, file.stat()) for file in self._folder.iterdir()]
+    def _evict(self) -> None:
+        files = [(file, file.stat()) for file in self._directory.iterdir()]
         total = sum(facts.st_size for _, facts in files)
-        for file, facts in sorted(files, key=lambda one: one[1].st_mtime_ns):
-            if total <= self._most_bytes:
+        for file, status in sorted(files, key=lambda entry: entry[1].st_mtime_ns):
+            if total <= self._max_bytes:
                 return
             file.unlink(missing_ok=True)
-            total -= facts.st_size
+            total -= status.st_size

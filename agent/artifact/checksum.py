@@ -27,10 +27,10 @@ class Checksum(msgspec.Struct, frozen=True):
 
     def check(self, counted: hashlib._Hash) -> None:
         """Raise ArtifactError if the digest does not match."""
-        found = counted.hexdigest()
-        if not hmac.compare_digest(found, self.digest):
+        actual = counted.hexdigest()
+        if not hmac.compare_digest(actual, self.digest):
             raise ArtifactError(
-                f"{self.kind} checksum mismatch: got {found}, expected {self.digest}. Check whether "
+                f"{self.kind} checksum mismatch: got {actual}, expected {self.digest}. Check whether "
                 "the source file changed or the job has the wrong checksum"
             )
 
@@ -53,7 +53,7 @@ def parse(text: str) -> Checksum | None:
 
 
 def list_text(data: bytes) -> str:
-    """The text of a list of checksums. The names of other files in it may have any encoding."""
+    """Decode a checksum file. The other file names in it may use any encoding."""
     try:
         return read_text(data)
     except ValueError:
@@ -66,7 +66,7 @@ def from_list(text: str, file_name: str, url_path: str = "") -> Checksum:
     An entry such as `linux/app` matches the end of `url_path`. The longest match wins.
     """
     digests: list[str] = []
-    named: dict[str, str] = {}
+    by_name: dict[str, str] = {}
     for line in text.splitlines():
         # BSD: SHA256 (name) = digest. GNU: digest, a space, a space or an asterisk, name.
         bsd = re.fullmatch(r"\w+ \((.*)\) = (\w+)", line.strip())
@@ -75,10 +75,10 @@ def from_list(text: str, file_name: str, url_path: str = "") -> Checksum:
         if digest and not name:
             digests.append(digest)
         elif digest and (name == file_name or url_path.endswith(f"/{name}")):
-            named.setdefault(name, digest)
-    if named:
-        digests = [named[max(named, key=len)]]
-    found = parse(digests[0]) if len(digests) == 1 else None
-    if found is None:
+            by_name.setdefault(name, digest)
+    if by_name:
+        digests = [by_name[max(by_name, key=len)]]
+    checksum = parse(digests[0]) if len(digests) == 1 else None
+    if checksum is None:
         raise ArtifactError(f"the checksum file has no entry for {file_name!r}")
-    return found
+    return checksum

@@ -41,68 +41,68 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
     """
     try:
         if owner is not None:
-            _give(source, owner)
+            _chown_tree(source, owner)
         if source.is_dir():
-            folder = open_below(top, names, owner)
+            dir_fd = open_below(top, names, owner)
             try:
-                _merge(source, folder)
+                _merge(source, dir_fd)
             finally:
-                os.close(folder)
+                os.close(dir_fd)
         elif not names:
             raise ArtifactError(
                 "the destination is the task directory itself: a single file needs a file name"
             )
         else:
-            folder = open_below(top, names[:-1], owner)
+            dir_fd = open_below(top, names[:-1], owner)
             try:
-                _move(source, names[-1], folder)
+                _move(source, names[-1], dir_fd)
             finally:
-                os.close(folder)
+                os.close(dir_fd)
     except OSError as cause:
         raise ArtifactError(f"cannot move it to its destination: {cause}") from cause
 
 
-def _merge(source: Path, folder: int) -> None:
+def _merge(source: Path, dir_fd: int) -> None:
     for entry in sorted(source.iterdir()):
-        if entry.is_dir() and not entry.is_symlink() and _is_folder(entry.name, folder):
-            below = os.open(entry.name, _FOLDER, dir_fd=folder)
+        if entry.is_dir() and not entry.is_symlink() and _is_directory(entry.name, dir_fd):
+            below = os.open(entry.name, _FOLDER, dir_fd=dir_fd)
             try:
                 _merge(entry, below)
             finally:
                 os.close(below)
         else:
-            _move(entry, entry.name, folder)
+            _move(entry, entry.name, dir_fd)
 
 
-def _is_folder(name: str, folder: int) -> bool:
+def _is_directory(name: str, dir_fd: int) -> bool:
     try:
-        return stat.S_ISDIR(os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode)
+        return stat.S_ISDIR(os.stat(name, dir_fd=dir_fd, follow_symlinks=False).st_mode)
     except FileNotFoundError:
         return False
 
 
-def _move(source: Path, name: str, folder: int) -> None:
-    """Rename, or copy to another file system such as that of the secrets."""
-    if _is_folder(name, folder) and not source.is_dir():
+def _move(source: Path, name: str, dir_fd: int) -> None:
+    """Rename, or copy if the target is on another file system, such as the secrets tmpfs."""
+    if _is_directory(name, dir_fd) and not source.is_dir():
         raise ArtifactError(f"{name!r} already exists and is a directory")
     try:
-        os.rename(source, name, dst_dir_fd=folder)
+        os.rename(source, name, dst_dir_fd=dir_fd)
     except OSError as cause:
         if not isinstance(cause, NotADirectoryError) and cause.errno != 18:
             raise
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(name, dir_fd=folder)
-        _copy(source, name, folder)
+            os.unlink(name, dir_fd=dir_fd)
+        _copy(source, name, dir_fd)
 
 
-def _copy(source: Path, name: str, folder: int) -> None:
+def _copy(source: Path, name: str, dir_fd: int) -> None:
     if source.is_symlink():
-        os.symlink(os.readlink(source), name, dir_fd=folder)
+        os.symlink(os.readlink(source), name, dir_fd=dir_fd)
         return
     facts = source.stat()
     if source.is_dir():
-        os.mkdir(name, stat.S_IMODE(facts.st_mode), dir_fd=folder)
-        below = os.open(name, _FOLDER, dir_fd=folder)
+        os.mkdir(name, stat.S_IMODE(facts.st_mode), dir_fd=dir_fd)
+        below = os.open(name, _FOLDER, dir_fd=dir_fd)
         try:
             for entry in source.iterdir():
                 _copy(entry, entry.name, below)
@@ -114,15 +114,15 @@ def _copy(source: Path, name: str, folder: int) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
     with (
         source.open("rb") as read,
-        os.fdopen(os.open(name, flags, 0o600, dir_fd=folder), "wb") as written,
+        os.fdopen(os.open(name, flags, 0o600, dir_fd=dir_fd), "wb") as written,
     ):
         shutil.copyfileobj(read, written)
         os.fchown(written.fileno(), facts.st_uid, facts.st_gid)
         os.fchmod(written.fileno(), stat.S_IMODE(facts.st_mode))
 
 
-def _give(top: Path, owner: tuple[int, int]) -> None:
+def _chown_tree(top: Path, owner: tuple[int, int]) -> None:
     os.chown(top, *owner, follow_symlinks=False)
-    for folder, folders, files in os.walk(top):
-        for name in (*folders, *files):
-            os.chown(os.path.join(folder, name), *owner, follow_symlinks=False)
+    for directory, subdirs, files in os.walk(top):
+        for name in (*subdirs, *files):
+            os.chown(os.path.join(directory, name), *owner, follow_symlinks=False)

@@ -44,7 +44,7 @@ class Fetcher:
     """Downloads artifacts for all tasks on a node."""
 
     def __init__(self, settings: ArtifactSettings, clock: Clock, cache_dir: Path | None) -> None:
-        """cache_dir: None without a cache."""
+        """cache_dir: None disables the cache."""
         self._settings = settings
         self._clock = clock
         self._cache: ArtifactCache | None = None
@@ -65,65 +65,65 @@ class Fetcher:
     ) -> None:
         """Fetch an interpolated artifact. work: a staging directory that is removed afterward. Raises ArtifactError."""
         try:
-            found = source.parse(artifact.getter_source or "", artifact.getter_options or {})
+            origin = source.parse(artifact.getter_source or "", artifact.getter_options or {})
             top, names = destination.destination(artifact.relative_dest or "local/", paths)
             try:
-                fetched = await self._fetched(found, artifact, work)
+                fetched = await self._stage(origin, artifact, work)
                 if fetched.is_file() and artifact.getter_mode != "file":
                     names = [*names, fetched.name]
                 await asyncio.to_thread(destination.put, fetched, top, names, owner)
             except ArtifactError as error:
                 raise ArtifactError(
-                    f"{found.shown}: {error.message}", recoverable=error.recoverable
+                    f"{origin.shown}: {error.message}", recoverable=error.recoverable
                 ) from error
             except OSError as cause:
-                raise ArtifactError(f"{found.shown}: {cause}", recoverable=True) from cause
+                raise ArtifactError(f"{origin.shown}: {cause}", recoverable=True) from cause
         finally:
             await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
 
-    async def _fetched(self, found: Source, artifact: TaskArtifact, work: Path) -> Path:
-        """The file or folder that goes to the destination."""
+    async def _stage(self, origin: Source, artifact: TaskArtifact, work: Path) -> Path:
+        """Fetch into the staging directory, and return the file or directory to move to the destination."""
         mode, tree = artifact.getter_mode or "any", work / "tree"
         network = self._settings.network
-        if network is not None and not network.is_connected and found.kind != "file":
+        if network is not None and not network.is_connected and origin.kind != "file":
             raise ArtifactError(
                 'the group has no network to download from: use network { mode = "bridge" }, and '
                 "restrict it with network_policy"
             )
-        if found.kind == "git":
-            _reject_checksum(found, "a git repository. Set `ref` to a commit hash instead")
+        if origin.kind == "git":
+            _reject_checksum(origin, "a git repository. Set `ref` to a commit hash instead")
             insecure = bool(artifact.getter_insecure)
-            await git.fetch(found, tree, self._settings, insecure=insecure)
-            return _part_of(tree, found.part, single=mode == "file")
-        if found.kind != "s3":
-            return await self._file_or_archive(found, artifact, work)
+            await git.fetch(origin, tree, self._settings, insecure=insecure)
+            return _select_subpath(tree, origin.part, single=mode == "file")
+        if origin.kind != "s3":
+            return await self._file_or_archive(origin, artifact, work)
         hosts = self._settings.s3_credential_hosts
-        found = await asyncio.to_thread(s3.with_agent_credentials, found, hosts)
-        is_archive = unpack.kind_of(found.file_name, found.options.get("archive", ""))
-        if mode == "file" or is_archive or (mode == "any" and found.file_name):
+        origin = await asyncio.to_thread(s3.with_agent_credentials, origin, hosts)
+        is_archive = unpack.kind_of(origin.file_name, origin.options.get("archive", ""))
+        if mode == "file" or is_archive or (mode == "any" and origin.file_name):
             try:
-                return await self._file_or_archive(found, artifact, work)
+                return await self._file_or_archive(origin, artifact, work)
             except ArtifactError as error:
                 if error.answer_status != 404 or mode == "file" or is_archive:
                     raise
         download = functools.partial(self._from_s3, artifact)
-        if not await s3_prefix.fetch(found, tree, self._settings, download):
+        if not await s3_prefix.fetch(origin, tree, self._settings, download):
             raise ArtifactError("the bucket has no object with this key or prefix")
-        _reject_checksum(found, "an S3 prefix. Remove it, or download a single archive")
-        return _part_of(tree, found.part, single=False)
+        _reject_checksum(origin, "an S3 prefix. Remove it, or download a single archive")
+        return _select_subpath(tree, origin.part, single=False)
 
-    async def _file_or_archive(self, found: Source, artifact: TaskArtifact, work: Path) -> Path:
-        mode, options = artifact.getter_mode or "any", found.options
-        # In mode "file" the destination is the name.
-        name = found.file_name or ("download" if mode == "file" else "")
+    async def _file_or_archive(self, origin: Source, artifact: TaskArtifact, work: Path) -> Path:
+        mode, options = artifact.getter_mode or "any", origin.options
+        # In "file" mode, the destination is the file name.
+        name = origin.file_name or ("download" if mode == "file" else "")
         if not name:
             raise ArtifactError('the URL has no file name: set the "filename" option')
         (work / "file").mkdir()
         file = work / "file" / name
-        await self._download(found, artifact, file)
+        await self._download(origin, artifact, file)
         kind = unpack.kind_of(name, options.get("archive", ""))
         if not kind:
-            if mode == "dir" or found.part:
+            if mode == "dir" or origin.part:
                 raise ArtifactError(
                     f"cannot select a subdirectory of {name!r}: it is not an archive"
                 )
@@ -133,16 +133,16 @@ class Fetcher:
         tree = work / "tree"
         tree.mkdir(mode=0o755)
         await asyncio.to_thread(unpack.unpack, file, kind, name, tree, self._settings)
-        return _part_of(tree, found.part, single=mode == "file")
+        return _select_subpath(tree, origin.part, single=mode == "file")
 
-    async def _download(self, found: Source, artifact: TaskArtifact, file: Path) -> None:
-        wanted = await self._checksum(found, artifact, file)
+    async def _download(self, origin: Source, artifact: TaskArtifact, file: Path) -> None:
+        wanted = await self._checksum(origin, artifact, file)
         if self._cache is None or wanted is None:
-            await self._load(found, artifact, file, wanted)
+            await self._load(origin, artifact, file, wanted)
             return
-        key = key_of(found, artifact.getter_headers, wanted)
+        key = key_of(origin, artifact.getter_headers, wanted)
         if self._settings.network is not None:
-            # Another job may have downloaded it from a place that this one cannot reach.
+            # Another job may have downloaded it from a host that this one cannot reach.
             key = key_of(key, self._settings.network.job)
         # A job's allocations start together: one downloads, and the others copy from the cache.
         lock = self._under_way.setdefault(key, asyncio.Lock())
@@ -150,38 +150,38 @@ class Fetcher:
             async with lock:
                 if await asyncio.to_thread(self._from_cache, key, file, wanted):
                     return
-                await self._load(found, artifact, file, wanted)
+                await self._load(origin, artifact, file, wanted)
                 await asyncio.to_thread(self._cache.keep, key, file)
         finally:
             if not lock.locked():
                 self._under_way.pop(key, None)
 
-    def _from_cache(self, key: str, file: Path, wanted: Checksum) -> bool:
+    def _from_cache(self, key: str, file: Path, expected: Checksum) -> bool:
         assert self._cache is not None
         if not self._cache.take(key, file):
             return False
-        counted = wanted.new()
+        counted = expected.new()
         with file.open("rb") as kept:
             while data := kept.read(1 << 20):
                 counted.update(data)
-        if counted.hexdigest() == wanted.digest:
+        if counted.hexdigest() == expected.digest:
             return True
         file.unlink()
         return False
 
     async def _load(
-        self, found: Source, artifact: TaskArtifact, file: Path, wanted: Checksum | None
+        self, origin: Source, artifact: TaskArtifact, file: Path, expected: Checksum | None
     ) -> None:
-        counted = [wanted.new()] if wanted else []
-        if found.kind == "file":
-            await asyncio.to_thread(self._copy, found, file, counted)
-        elif found.kind == "s3":
-            await self._from_s3(artifact, found, {}, file, self._settings.most_bytes, counted)
+        counted = [expected.new()] if expected else []
+        if origin.kind == "file":
+            await asyncio.to_thread(self._copy, origin, file, counted)
+        elif origin.kind == "s3":
+            await self._from_s3(artifact, origin, {}, file, self._settings.most_bytes, counted)
         else:
             # Some servers report a gzip file's own compression as its content encoding.
-            is_gzip = file.name.endswith("gz") or found.options.get("archive", "").endswith("gz")
+            is_gzip = file.name.endswith("gz") or origin.options.get("archive", "").endswith("gz")
             await http_download.download(
-                found.url,
+                origin.url,
                 file,
                 self._settings,
                 headers=artifact.getter_headers or {},
@@ -189,19 +189,19 @@ class Fetcher:
                 counted=counted,
                 decode=not is_gzip,
             )
-        if wanted:
-            wanted.check(counted[0])
+        if expected:
+            expected.check(counted[0])
 
     async def _from_s3(
         self,
         artifact: TaskArtifact,
-        found: Source,
+        origin: Source,
         parameters: Mapping[str, str],
         file: Path,
         max_bytes: int,
         counted: Sequence[hashlib._Hash] = (),
     ) -> None:
-        url, signature = s3.request(found, self._clock.now_ns(), parameters)
+        url, signature = s3.request(origin, self._clock.now_ns(), parameters)
         try:
             await http_download.download(
                 url,
@@ -219,9 +219,11 @@ class Fetcher:
                 "the agent AWS credentials and list this host in the client option artifacts.s3_credential_hosts"
             ) from error
 
-    async def _checksum(self, found: Source, artifact: TaskArtifact, file: Path) -> Checksum | None:
+    async def _checksum(
+        self, origin: Source, artifact: TaskArtifact, file: Path
+    ) -> Checksum | None:
         """Return the expected checksum. `file:URL` refers to a checksum file."""
-        text = found.options.get("checksum", "")
+        text = origin.options.get("checksum", "")
         if not text.startswith("file:"):
             return checksum.parse(text)
         listed = source.parse(text.removeprefix("file:"), {})
@@ -234,13 +236,15 @@ class Fetcher:
         insecure = bool(artifact.getter_insecure)
         await http_download.download(listed.url, sums, small, headers={}, insecure=insecure)
         listing = checksum.list_text(sums.read_bytes())
-        return checksum.from_list(listing, file.name, unquote(urlsplit(found.url).path))
+        return checksum.from_list(listing, file.name, unquote(urlsplit(origin.url).path))
 
-    def _copy(self, found: Source, file: Path, counted: list[hashlib._Hash]) -> None:
+    def _copy(self, origin: Source, file: Path, counted: list[hashlib._Hash]) -> None:
         """Copy from the host's disk, if the operator allows the path."""
-        wanted = Path(unquote(urlsplit(found.url).path)).resolve()
-        allowed = [Path(folder).resolve() for folder in self._settings.local_paths]
-        within = next((folder for folder in allowed if wanted.is_relative_to(folder)), None)
+        wanted = Path(unquote(urlsplit(origin.url).path)).resolve()
+        allowed = [Path(directory).resolve() for directory in self._settings.local_paths]
+        within = next(
+            (directory for directory in allowed if wanted.is_relative_to(directory)), None
+        )
         if within is None:
             raise ArtifactError(
                 "this node does not allow artifacts from that path: ask the operator to set client { "
@@ -252,18 +256,18 @@ class Fetcher:
             with open(pinned, "rb") as read, file.open("xb") as written:
                 while data := read.read(1 << 20):
                     written.write(data)
-                    for one in counted:
-                        one.update(data)
+                    for hasher in counted:
+                        hasher.update(data)
 
 
-def _reject_checksum(found: Source, what: str) -> None:
-    if found.options.get("checksum"):
-        raise ArtifactError(f"a checksum cannot be verified for {what}")
+def _reject_checksum(origin: Source, description: str) -> None:
+    if origin.options.get("checksum"):
+        raise ArtifactError(f"a checksum cannot be verified for {description}")
 
 
-def _part_of(tree: Path, part: str, *, single: bool) -> Path:
+def _select_subpath(tree: Path, part: str, *, single: bool) -> Path:
     """Select a subpath of an extracted tree. single: require exactly one file. Raises ArtifactError."""
-    taken = tree
+    selected = tree
     if part:
         if ".." in part.split("/"):
             raise ArtifactError(f"{part!r} is outside the downloaded artifact")
@@ -273,14 +277,16 @@ def _part_of(tree: Path, part: str, *, single: bool) -> Path:
             raise ArtifactError(f"{part!r} after // is not a path or pattern") from cause
         if len(matches) != 1:
             raise ArtifactError(f"{part!r} is ambiguous: it matches {len(matches)} paths")
-        taken = matches[0]
-        if not taken.resolve().is_relative_to(tree.resolve()):
+        selected = matches[0]
+        if not selected.resolve().is_relative_to(tree.resolve()):
             raise ArtifactError(f"{part!r} is a symlink that points outside the artifact")
-    if single and taken.is_dir():
-        files = [one for one in taken.rglob("*") if one.is_file() and ".git" not in one.parts]
+    if single and selected.is_dir():
+        files = [
+            path for path in selected.rglob("*") if path.is_file() and ".git" not in path.parts
+        ]
         if len(files) != 1:
             raise ArtifactError(
                 f'mode "file" requires exactly one file, but the source has {len(files)}: select one after //'
             )
-        taken = files[0]
-    return taken
+        selected = files[0]
+    return selected

@@ -33,7 +33,7 @@ _ISOLATED_VARIABLES = frozenset(
 async def fetch(
     source: Source, into: Path, settings: ArtifactSettings, *, insecure: bool = False
 ) -> None:
-    """Fill `into`, a new directory, with the files of the commit; `.git` included. Raises ArtifactError."""
+    """Check out the commit, including `.git`, in the new directory `into`. Raises ArtifactError."""
     host = urlsplit(source.url).hostname or ""
     check_host(host, settings)
     addresses = await _checked_addresses(host, settings)
@@ -76,15 +76,15 @@ async def fetch(
 
 async def _load(git: _Git, ref: str, depth: str) -> str:
     """Fetch the commit and return a name for it. Without `depth`, all branches and tags are fetched, as in a clone."""
-    named = ref or "HEAD"
+    revision = ref or "HEAD"
     if depth:
         # Not every server serves shallow history, or a commit by its hash.
         with contextlib.suppress(ArtifactError):
-            await git.run("fetch", "--quiet", "--no-tags", "--depth", depth, "origin", named)
+            await git.run("fetch", "--quiet", "--no-tags", "--depth", depth, "origin", revision)
             return "FETCH_HEAD"
     await git.run("fetch", "--quiet", "--tags", "origin", _ALL_BRANCHES)
     try:
-        await git.run("fetch", "--quiet", "--no-tags", "origin", named)
+        await git.run("fetch", "--quiet", "--no-tags", "origin", revision)
     except ArtifactError:
         if not re.fullmatch("[0-9a-f]{4,64}", ref):
             raise
@@ -104,7 +104,7 @@ _KEY_FILE = "ssh-key"
 
 
 def _key(source: Source, into: Path) -> Path | None:
-    """The private key of the option `sshkey`, as a file that git's ssh reads."""
+    """Write the `sshkey` option to a private key file for ssh."""
     text = source.options.get("sshkey", "")
     if not text:
         return None
@@ -120,12 +120,12 @@ def _key(source: Source, into: Path) -> Path | None:
 
 async def _checked_addresses(host: str, settings: ArtifactSettings) -> list[str]:
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None)
+        resolved = await asyncio.get_running_loop().getaddrinfo(host, None)
     except OSError as cause:
         raise ArtifactError(f"cannot resolve {host}: {cause.strerror}", recoverable=True) from cause
     except UnicodeError as cause:
         raise ArtifactError(f"{host!r} is not a valid hostname") from cause
-    addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
+    addresses = list(dict.fromkeys(str(address[0]) for *_, address in resolved))
     for address in addresses:
         settings.check_address(address)
     return addresses
@@ -151,7 +151,7 @@ class _Git:
         namespace: the network namespace to run in, or "". proxy: one that git must use, however it reads the environment.
         """
         self._enter = ["nsenter", f"--net={namespace}"] if namespace else []
-        self._folder = folder
+        self._directory = folder
         self._program = shutil.which("git") or ""
         if not self._program:
             raise ArtifactError(
@@ -185,13 +185,13 @@ class _Git:
         }
 
     async def run(self, *arguments: str) -> None:
-        """Run one command to its end. Raises ArtifactError with git's reason."""
-        self._folder.mkdir(mode=0o700, exist_ok=True)
+        """Run a git command. Raises ArtifactError with git's error message."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
         process = await asyncio.create_subprocess_exec(
             *self._enter,
             self._program,
             *arguments,
-            cwd=self._folder,
+            cwd=self._directory,
             env=self._environment,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
@@ -234,9 +234,9 @@ def _port(url: str) -> int:
 def _settings(url: str, only: list[str]) -> dict[str, str]:
     """Pass the remote in environment variables, because other users on the host can read a process's arguments."""
     parts = urlsplit(url)
-    user, found, host = parts.netloc.rpartition("@")
+    user, separator, host = parts.netloc.rpartition("@")
     settings = {"remote.origin.url": url}
-    if found and parts.scheme in ("http", "https"):
+    if separator and parts.scheme in ("http", "https"):
         name, _, password = user.partition(":")
         pair = f"{unquote(name)}:{unquote(password)}".encode()
         settings = {
@@ -246,7 +246,7 @@ def _settings(url: str, only: list[str]) -> dict[str, str]:
     if only:
         settings["http.followRedirects"] = "false"
         if parts.hostname not in only:
-            listed = ",".join(f"[{one}]" if ":" in one else one for one in only)
+            listed = ",".join(f"[{address}]" if ":" in address else address for address in only)
             settings["http.curloptResolve"] = f"{parts.hostname}:{_port(url)}:{listed}"
     variables = {"GIT_CONFIG_COUNT": str(len(settings))}
     for number, (key, value) in enumerate(settings.items()):
@@ -259,7 +259,9 @@ def _without_password(text: str) -> str:
     """Remove URL credentials from git's output."""
     words = []
     for word in text.split(" "):
-        before, found, after = word.partition("://")
+        before, separator, after = word.partition("://")
         host, slash, path = after.partition("/")
-        words.append(f"{before}{found}{host.rpartition('@')[2]}{slash}{path}" if found else word)
+        words.append(
+            f"{before}{separator}{host.rpartition('@')[2]}{slash}{path}" if separator else word
+        )
     return " ".join(words)

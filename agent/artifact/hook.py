@@ -33,7 +33,7 @@ class ArtifactHook(TaskHook):
         artifacts = subject.task.artifacts
         if not artifacts:
             return Prepared()
-        folder = Path(subject.paths.task).parent / ARTIFACTS_DIR
+        staging_dir = Path(subject.paths.task).parent / ARTIFACTS_DIR
         environment = await subject.environment()
         owner = await asyncio.to_thread(owner_of, subject.task.user)
         network = _network_of(subject)
@@ -41,14 +41,16 @@ class ArtifactHook(TaskHook):
         reported = False
         for number, raw in enumerate(artifacts):
             artifact = interpolated(raw, environment)
-            done = folder / f"{subject.task.name}.{key_of(artifact)}"
+            done = staging_dir / f"{subject.task.name}.{key_of(artifact)}"
             if await asyncio.to_thread(done.exists):
                 continue
             if not reported:
                 subject.say("Client is downloading artifacts", kind="Downloading Artifacts")
                 reported = True
             try:
-                work = await asyncio.to_thread(_fresh, folder / f"{subject.task.name}-{number}")
+                work = await asyncio.to_thread(
+                    _create_staging_dir, staging_dir / f"{subject.task.name}-{number}"
+                )
                 await fetcher.fetch(
                     artifact, work, subject.paths, owner if artifact.chown else None
                 )
@@ -64,7 +66,7 @@ class ArtifactHook(TaskHook):
 
 
 def interpolated(artifact: TaskArtifact, environment: TaskEnvironment) -> TaskArtifact:
-    """With the values of `${...}`; paths are those of the host."""
+    """Interpolate the artifact's `${...}` variables, using host paths."""
     resolve = environment.resolve_on_host
     return msgspec.convert(resolve(msgspec.to_builtins(artifact)), TaskArtifact)
 
@@ -83,7 +85,7 @@ def _network_of(subject: HookedTask) -> TaskNetwork | None:
     )
 
 
-def _fresh(work: Path) -> Path:
+def _create_staging_dir(work: Path) -> Path:
     """Create an empty private directory, replacing any left by a killed agent."""
     with contextlib.suppress(FileExistsError):
         os.mkdir(work.parent, 0o700)

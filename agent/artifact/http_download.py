@@ -39,7 +39,7 @@ _NAMESPACE = contextvars.ContextVar("namespace", default="")
 """The current request's network namespace. The HTTP client gives its socket factory nothing but the address."""
 _POLICY_HINT = ". Downloads use the group's network, so network policy must allow the connection: check this job's `egress { allow }` and the server's `allow_from`"
 _MOVED = (301, 302, 303, 307, 308)
-_PASSING = (408, 425, 429)
+_RETRYABLE_STATUSES = (408, 425, 429)
 """HTTP errors that may succeed on retry."""
 _OF_ONE_ORIGIN = ("authorization", "cookie", "host", "proxy-authorization", "x-amz-security-token")
 
@@ -54,10 +54,10 @@ class _Resolver(AbstractResolver):
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
-        found = await self._resolver.resolve(host, port, family)
-        for one in found:
-            self._settings.check_address(one["host"])
-        return found
+        results = await self._resolver.resolve(host, port, family)
+        for result in results:
+            self._settings.check_address(result["host"])
+        return results
 
     async def close(self) -> None:
         await self._resolver.close()
@@ -86,11 +86,11 @@ async def download(
     counted: Sequence[hashlib._Hash] = (),
     decode: bool = False,
 ) -> None:
-    """Download the URL to a new file. counted: receive every byte. insecure: skip certificate verification.
+    """Download the URL to a new file. counted: hashes to update. insecure: skip certificate verification.
 
     decode: undo `Content-Encoding: gzip`, which object stores send whether or not it was requested.
 
-    Raises ArtifactError, whose text has no parameters of the URL.
+    Raises ArtifactError, whose message omits the URL's query string.
     """
     connector = aiohttp.TCPConnector(
         resolver=_Resolver(settings), limit=1, force_close=True, socket_factory=_socket
@@ -126,7 +126,7 @@ async def download(
         hint = _POLICY_HINT if is_refused and _NAMESPACE.get() else ""
         raise ArtifactError(_reason(cause) + hint, recoverable=True) from cause
     except ValueError as cause:
-        # Its text may repeat a secret.
+        # The error message may contain a secret.
         raise ArtifactError(
             "invalid request: check the host and port, that no header contains a line break, and "
             "that credentials are not set in both the URL and a header"
@@ -142,7 +142,7 @@ async def _response(
     insecure: bool,
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """Follow redirects to a successful response."""
-    options: dict[str, Any] = {"ssl": _any_certificate() if insecure else system_context()}
+    options: dict[str, Any] = {"ssl": _insecure_tls_context() if insecure else system_context()}
     for _ in range(MAX_REDIRECTS + 1):
         check_host(where.host or "", settings)
         namespace, proxy = route_to(where.scheme, where.host or "", settings)
@@ -159,7 +159,7 @@ async def _response(
                 where = moved
                 continue
             if response.status != 200:
-                passing = response.status >= 500 or response.status in _PASSING
+                passing = response.status >= 500 or response.status in _RETRYABLE_STATUSES
                 raise ArtifactError(
                     f"the server returned {response.status} {response.reason}",
                     recoverable=passing,
@@ -178,11 +178,11 @@ async def _write(
     *,
     decode: bool,
 ) -> None:
-    most = settings.most_bytes
+    max_bytes = settings.most_bytes
     too_large = ArtifactError(
-        f"the download exceeds {most:,} bytes, the limit set by artifact.http_max_size"
+        f"the download exceeds {max_bytes:,} bytes, the limit set by artifact.http_max_size"
     )
-    if (response.content_length or 0) > most:
+    if (response.content_length or 0) > max_bytes:
         raise too_large
     total = 0
 
@@ -193,11 +193,11 @@ async def _write(
         nonlocal total
         for piece in _decoded(decoder, data) if decoder else (data,):
             total += len(piece)
-            if total > most:
+            if total > max_bytes:
                 raise too_large
             file.write(piece)
-            for one in counted:
-                one.update(piece)
+            for hasher in counted:
+                hasher.update(piece)
 
     with target.open("xb") as file:
         async for data in response.content.iter_chunked(_CHUNK):
@@ -223,7 +223,7 @@ def _decoded(decoder: zlib._Decompress, data: bytes) -> Iterator[bytes]:
         raise ArtifactError("the gzip response has trailing data")
 
 
-def _any_certificate() -> ssl.SSLContext:
+def _insecure_tls_context() -> ssl.SSLContext:
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -246,14 +246,14 @@ def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
 
 
 def _proxy_for(scheme: str, host: str) -> str | None:
-    """The proxy that the agent's environment names for this URL."""
+    """Return the proxy for this URL from the agent's environment."""
     if urllib.request.proxy_bypass(host):
         return None
     return urllib.request.getproxies().get(scheme)
 
 
 def _reason(cause: aiohttp.ClientError) -> str:
-    """The error without the URL, which some kinds repeat with its parameters."""
+    """Describe the error without the URL, which some exceptions include with its query string."""
     if isinstance(cause, aiohttp.ClientConnectorError):
         return f"cannot connect to {cause.host}: {cause.os_error.strerror or cause.os_error}"
     if isinstance(cause, aiohttp.InvalidURL):

@@ -34,8 +34,8 @@ def with_agent_credentials(source: Source, hosts: Iterable[str]) -> Source:
     import botocore.session
 
     try:
-        found = botocore.session.Session().get_credentials()
-        keys = None if found is None else found.get_frozen_credentials()
+        resolved = botocore.session.Session().get_credentials()
+        keys = None if resolved is None else resolved.get_frozen_credentials()
     except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError) as cause:
         # Its text may quote a credentials file or the output of a credential process.
         raise ArtifactError(
@@ -72,22 +72,27 @@ def request(
         return url, {}
     if not key or not secret:
         raise ArtifactError("aws_access_key_id and aws_access_key_secret must be set together")
-    found = _REGION.search(parts.hostname or "")
-    region = options.get("region") or (found[1] if found else "us-east-1")
-    moment = datetime.fromtimestamp(now_ns / 1e9, UTC).strftime("%Y%m%dT%H%M%SZ")
+    match = _REGION.search(parts.hostname or "")
+    region = options.get("region") or (match[1] if match else "us-east-1")
+    timestamp = datetime.fromtimestamp(now_ns / 1e9, UTC).strftime("%Y%m%dT%H%M%SZ")
     headers = {
         "host": parts.netloc.rpartition("@")[2],
         "x-amz-content-sha256": _NO_BODY,
-        "x-amz-date": moment,
+        "x-amz-date": timestamp,
     }
     if token := options.get("aws_access_token", ""):
         headers["x-amz-security-token"] = token
     names = ";".join(sorted(headers))
     listed = "".join(f"{name}:{headers[name]}\n" for name in sorted(headers))
-    asked = "\n".join(("GET", path, query, listed, names, _NO_BODY))
-    scope = f"{moment[:8]}/{region}/s3/aws4_request"
+    canonical_request = "\n".join(("GET", path, query, listed, names, _NO_BODY))
+    scope = f"{timestamp[:8]}/{region}/s3/aws4_request"
     text = "\n".join(
-        ("AWS4-HMAC-SHA256", moment, scope, hashlib.sha256(asked.encode()).hexdigest())
+        (
+            "AWS4-HMAC-SHA256",
+            timestamp,
+            scope,
+            hashlib.sha256(canonical_request.encode()).hexdigest(),
+        )
     )
     signing = f"AWS4{secret}".encode()
     for part in scope.split("/"):

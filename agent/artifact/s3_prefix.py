@@ -41,8 +41,8 @@ async def fetch(source: Source, tree: Path, settings: ArtifactSettings, download
         for name in names:
             _make_directory(target)
             target /= name
-        one = msgspec.structs.replace(source, url=f"{bucket_url}/{quote(key)}")
-        await download(one, {}, target, bytes_left)
+        object_source = msgspec.structs.replace(source, url=f"{bucket_url}/{quote(key)}")
+        await download(object_source, {}, target, bytes_left)
         target.chmod(0o644)
         files, bytes_left = files + 1, bytes_left - target.stat().st_size
     return files

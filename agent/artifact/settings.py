@@ -65,12 +65,12 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
         """Raise ValueError for an invalid network or a relative path."""
         for network in self.denied:
             ipaddress.ip_network(network, strict=False)
-        for folder in self.local_paths:
-            if not folder.startswith("/"):
-                raise ValueError(f"artifacts.local_paths: {folder!r} is not an absolute path")
+        for directory in self.local_paths:
+            if not directory.startswith("/"):
+                raise ValueError(f"artifacts.local_paths: {directory!r} is not an absolute path")
 
     def check_address(self, ip: str) -> None:
-        """Raise ArtifactError when nothing may be fetched from this address."""
+        """Raise ArtifactError if the address is denied."""
         address = ipaddress.ip_address(ip.partition("%")[0])
         if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
             address = address.ipv4_mapped
@@ -78,7 +78,9 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
         loopback = ipaddress.ip_address("127.0.0.1" if address.version == 4 else "::1")
         reached = (address, loopback) if address.is_unspecified else (address,)
         for network in self.denied:
-            if any(one in ipaddress.ip_network(network, strict=False) for one in reached):
+            if any(
+                candidate in ipaddress.ip_network(network, strict=False) for candidate in reached
+            ):
                 raise ArtifactError(
                     f"downloads from {ip} are blocked on this node: artifacts.deny includes {network}"
                 )

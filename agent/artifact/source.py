@@ -53,7 +53,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def file_name(self) -> str:
-        """What the fetched file is called."""
+        """The name of the downloaded file."""
         name = self.options.get("filename") or unquote(urlsplit(self.url).path).rpartition("/")[2]
         if "/" in name or name in (".", "..") or "\0" in name:
             raise ArtifactError(f"filename {name!r} is not a valid file name")
@@ -61,11 +61,11 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse(text: str, options: Mapping[str, str]) -> Source:
-    """Read a source. Raises ArtifactError, whose text has no parameters: they may be secrets."""
-    forced, found, rest = text.strip().partition("::")
-    if not found or not forced.isalnum():
+    """Parse a source. Raises ArtifactError, whose message omits parameters because they may be secrets."""
+    forced, separator, rest = text.strip().partition("::")
+    if not separator or not forced.isalnum():
         forced, rest = "", text.strip()
-    meant, rest = _spelt_out(rest)
+    meant, rest = _expand_shorthand(rest)
     try:
         parts = urlsplit(rest)
     except ValueError as cause:
@@ -81,22 +81,26 @@ def parse(text: str, options: Mapping[str, str]) -> Source:
     if kind != "file" and not parts.hostname:
         raise ArtifactError(f"the artifact source has no host: {rest[:40]!r}")
     path, _, part = parts.path.partition("//")
-    given = dict(parse_qsl(parts.query, keep_blank_values=True))
-    given = {**options, **given}
-    own = {key: value for key, value in given.items() if key in _OWN[kind]}
-    url = urlunsplit((parts.scheme, parts.netloc, path, _query(parts.query, options, own), ""))
-    return Source(kind=kind, url=url, part=unquote(part).strip("/"), options=own)
+    params = dict(parse_qsl(parts.query, keep_blank_values=True))
+    params = {**options, **params}
+    getter_options = {key: value for key, value in params.items() if key in _OWN[kind]}
+    url = urlunsplit(
+        (parts.scheme, parts.netloc, path, _query(parts.query, options, getter_options), "")
+    )
+    return Source(kind=kind, url=url, part=unquote(part).strip("/"), options=getter_options)
 
 
-def _query(written: str, options: Mapping[str, str], own: Mapping[str, str]) -> str:
-    """The parameters for the server. Those of the URL stay as written: they may repeat, or be signed."""
-    pairs = [(unquote(pair.partition("=")[0]), pair) for pair in written.split("&") if pair]
-    taken = {*own, *(key for key, _ in pairs)}
-    added = [urlencode([one], quote_via=quote) for one in options.items() if one[0] not in taken]
-    return "&".join([*added, *(pair for key, pair in pairs if key not in own)])
+def _query(raw_query: str, options: Mapping[str, str], getter_options: Mapping[str, str]) -> str:
+    """Build the query string. The URL's own parameters are kept verbatim, because they may repeat or be signed."""
+    pairs = [(unquote(pair.partition("=")[0]), pair) for pair in raw_query.split("&") if pair]
+    used_keys = {*getter_options, *(key for key, _ in pairs)}
+    added = [
+        urlencode([pair], quote_via=quote) for pair in options.items() if pair[0] not in used_keys
+    ]
+    return "&".join([*added, *(pair for key, pair in pairs if key not in getter_options)])
 
 
-def _spelt_out(text: str) -> tuple[str, str]:
+def _expand_shorthand(text: str) -> tuple[str, str]:
     """Expand a shorthand source into its kind and URL. A full URL is returned unchanged, with kind ""."""
     if text.startswith("s3://"):
         return "s3", f"https://{text.removeprefix('s3://')}"
@@ -110,8 +114,8 @@ def _spelt_out(text: str) -> tuple[str, str]:
     if text.partition("/")[0] in _REPOSITORIES:
         address, question, query = text.partition("?")
         address, _, part = address.partition("//")
-        host, owner, name, *more = (*address.strip("/").split("/"), "", "")
-        part = "/".join(one for one in (*more, part) if one)
+        host, owner, name, *subpath = (*address.strip("/").split("/"), "", "")
+        part = "/".join(segment for segment in (*subpath, part) if segment)
         repository = f"https://{host}/{owner}/{name.removesuffix('.git')}.git"
         return "git", f"{repository}{'//' if part else ''}{part}{question}{query}"
     if ".amazonaws.com/" in text:

@@ -22,7 +22,7 @@ from typing import IO
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 
 _CHUNK = 1 << 20
-# PowerShell 5 separates the folders in a zip archive with backslashes.
+# PowerShell 5 uses backslashes as path separators in zip archives.
 _MADE_ON_WINDOWS = 0
 _TARS = {
     "tar": "",
@@ -54,7 +54,7 @@ _ERRORS = (
     NotImplementedError,
     RuntimeError,
 )
-"""What the readers raise for damaged, encrypted or unknown archives."""
+"""The errors raised for corrupt, encrypted or unsupported archives."""
 
 
 def kind_of(file_name: str, wanted: str) -> str:
@@ -77,7 +77,7 @@ def kind_of(file_name: str, wanted: str) -> str:
 def unpack(
     archive: Path, kind: str, file_name: str, into: Path, settings: ArtifactSettings
 ) -> None:
-    """Fill `into`, an empty directory that nobody else can write to. Blocks. Raises ArtifactError."""
+    """Extract to `into`, an empty directory that only the agent can write to. Blocks. Raises ArtifactError."""
     target = _Target(into, settings)
     try:
         if kind == "zip":
@@ -85,10 +85,10 @@ def unpack(
         elif kind in _TARS:
             _untar(archive, _TARS[kind], target)
         else:
-            ending = f".{kind}"
-            named = file_name.lower().endswith(ending)
+            suffix = f".{kind}"
+            has_suffix = file_name.lower().endswith(suffix)
             with _SINGLE[kind](archive) as source:
-                target.file(file_name[: -len(ending)] if named else file_name, 0o644, source)
+                target.file(file_name[: -len(suffix)] if has_suffix else file_name, 0o644, source)
         target.check_links()
     except _ERRORS as cause:
         raise ArtifactError(
@@ -107,14 +107,14 @@ class _Target:
         self._links: list[Path] = []
 
     def directory(self, name: str, mode: int) -> None:
-        path, inside = self._place(name)
+        path, relative = self._prepare_path(name)
         if not path.is_dir():
-            _make_folder(path)
-        if inside and not path.is_symlink():
+            _create_directory(path)
+        if relative and not path.is_symlink():
             path.chmod(mode & 0o755 | 0o700)
 
     def file(self, name: str, mode: int, source: IO[bytes]) -> None:
-        path, _ = self._place(name)
+        path, _ = self._prepare_path(name)
         path.unlink(missing_ok=True)
         handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
         with os.fdopen(handle, "wb") as target:
@@ -130,8 +130,8 @@ class _Target:
             os.fchmod(target.fileno(), mode & 0o755 | 0o400)
 
     def link(self, name: str, leads_to: str) -> None:
-        path, inside = self._place(name)
-        end = posixpath.normpath(posixpath.join(posixpath.dirname(inside), leads_to))
+        path, relative = self._prepare_path(name)
+        end = posixpath.normpath(posixpath.join(posixpath.dirname(relative), leads_to))
         if leads_to.startswith("/") or end == ".." or end.startswith("../"):
             raise ArtifactError(f"link {name!r} points outside the archive, to {leads_to!r}")
         path.unlink(missing_ok=True)
@@ -145,8 +145,8 @@ class _Target:
             if link.is_symlink() and os.path.commonpath([root, os.path.realpath(link)]) != root:
                 raise ArtifactError(f"link {link.name!r} points outside the archive")
 
-    def _place(self, name: str) -> tuple[Path, str]:
-        """Where an entry goes, with the directories above it made."""
+    def _prepare_path(self, name: str) -> tuple[Path, str]:
+        """Return an entry's destination, creating its parent directories."""
         self._files += 1
         if self._files > self._settings.most_files:
             raise ArtifactError(
@@ -156,20 +156,20 @@ class _Target:
         parts = [part for part in name.split("/") if part not in ("", ".")]
         if ".." in parts or name.startswith("/") or "\0" in name:
             raise ArtifactError(f"archive entry {name!r} would be written outside the destination")
-        folder = self._root
+        parent = self._root
         for part in parts[:-1]:
-            folder = folder / part
-            if not folder.is_symlink() and not folder.exists():
-                _make_folder(folder)
-            if folder.is_symlink() or not folder.is_dir():
+            parent = parent / part
+            if not parent.is_symlink() and not parent.exists():
+                _create_directory(parent)
+            if parent.is_symlink() or not parent.is_dir():
                 raise ArtifactError(
                     f"archive entry {name!r} cannot be extracted: its parent is a symlink or a file"
                 )
-        return (folder / parts[-1] if parts else folder), "/".join(parts)
+        return (parent / parts[-1] if parts else parent), "/".join(parts)
 
 
-def _make_folder(path: Path) -> None:
-    """The task's user can enter it, whatever the agent's umask."""
+def _create_directory(path: Path) -> None:
+    """Create a directory that the task's user can enter, regardless of the umask."""
     path.mkdir()
     path.chmod(0o755)
 

@@ -36,8 +36,8 @@ def check_id(check: Check) -> str:
 
 def owned_alloc(service: Mapping[str, Any], node_id: str) -> str | None:
     """Return the allocation ID of a service in Consul's list if this node registered it."""
-    found = _SERVICE_ID.match(service.get("ID", ""))
-    return found[1] if found and (service.get("Meta") or {}).get(NODE_META) == node_id else None
+    match = _SERVICE_ID.match(service.get("ID", ""))
+    return match[1] if match and (service.get("Meta") or {}).get(NODE_META) == node_id else None
 
 
 def service_definition(entry: MirroredService, node_id: str) -> dict[str, Any]:
@@ -51,13 +51,13 @@ def service_definition(entry: MirroredService, node_id: str) -> dict[str, Any]:
         "Address": row.address,
         "Port": row.port,
         "TaggedAddresses": {
-            tag: {"Address": one.address, "Port": one.port}
-            for tag, one in details.tagged_addresses.items()
+            tag: {"Address": tagged.address, "Port": tagged.port}
+            for tag, tagged in details.tagged_addresses.items()
         },
         "Meta": {**details.meta, "external-source": "nomad", NODE_META: node_id},
         "Weights": {"Passing": details.passing_weight, "Warning": details.warning_weight},
         "EnableTagOverride": details.enable_tag_override,
-        "Checks": [_check(one, is_ttl=one in entry.local_checks) for one in entry.checks],
+        "Checks": [_check(check, is_ttl=check in entry.local_checks) for check in entry.checks],
     }
     return _without_empty(definition)
 

@@ -148,7 +148,7 @@ class ExternalConsul:
 def _attributes_of(agent: Mapping[str, Any]) -> dict[str, str]:
     config, debug = agent.get("Config") or {}, agent.get("DebugConfig") or {}
     version = str(config.get("Version", ""))
-    found = {
+    attributes = {
         "consul.connect": debug.get("ConnectEnabled", False),
         "consul.datacenter": config.get("Datacenter", ""),
         "consul.dns.port": debug.get("DNSPort", -1),
@@ -161,5 +161,5 @@ def _attributes_of(agent: Mapping[str, Any]) -> dict[str, str]:
     }
     return {
         name: str(value).lower() if isinstance(value, bool) else str(value)
-        for name, value in found.items()
+        for name, value in attributes.items()
     }

@@ -147,7 +147,9 @@ class Registrar:
         await self._confirm()
         if is_resync:
             pending = set(self._removed.values())
-            await self._tokens.log_out(lambda one: one in pending or self._is_running(one))
+            await self._tokens.log_out(
+                lambda alloc_id: alloc_id in pending or self._is_running(alloc_id)
+            )
 
     def _instances(self) -> Iterator[_Instance]:
         for instances in self._wanted.values():
@@ -239,11 +241,19 @@ class Registrar:
 
     async def _confirm(self) -> None:
         """Let deployments proceed once Consul's own clients would be sent to the new instance."""
-        waiting = [one for one in self._instances() if one.registered and not one.confirmed]
+        waiting = [
+            instance
+            for instance in self._instances()
+            if instance.registered and not instance.confirmed
+        ]
         # Until our own checks pass, Consul's are unlikely to.
-        waiting = [one for one in waiting if all(check.healthy for check in one.entry.checks)]
+        waiting = [
+            instance
+            for instance in waiting
+            if all(check.healthy for check in instance.entry.checks)
+        ]
         statuses: dict[str, Any] = {}
-        if any(one.entry.checks for one in waiting):
+        if any(instance.entry.checks for instance in waiting):
             statuses = (await self._client.request("GET", "agent/checks")).value or {}
         for instance in waiting:
             instance.confirmed = all(

@@ -32,7 +32,7 @@ class TaskLogins:
     def workload(self, subject: HookedTask) -> Workload | None:
         """Return None for a task that cannot have the identity: it has neither a `consul` block nor that `identity` block."""
         alloc, task = subject.alloc, subject.task
-        has_identity = any(one.name == CONSUL_IDENTITY for one in task.identities or ())
+        has_identity = any(identity.name == CONSUL_IDENTITY for identity in task.identities or ())
         if not (has_identity or task.consul or group_of(alloc).consul):
             return None
         sign = functools.partial(self._credentials.named_identity, alloc, task, CONSUL_IDENTITY)

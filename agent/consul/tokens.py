@@ -87,7 +87,7 @@ class ConsulTokens:
 
     async def log_out(self, in_use: Callable[[str], bool]) -> None:
         """Log out the tokens of allocations that are no longer in use. Raises NomadError."""
-        for alloc_id in [one for one in self._tokens if not in_use(one)]:
+        for alloc_id in [owner for owner in self._tokens if not in_use(owner)]:
             tokens = list(filter(None, self._tokens[alloc_id].values()))
             for token in tokens:
                 try:

@@ -42,10 +42,10 @@ def specification() -> descriptor_pool.DescriptorPool:
 
 def message_types(method: str) -> tuple[Any, Any]:
     """Return the request and response classes of a method such as "Node/NodeGetInfo"."""
-    found = specification().FindMethodByName(f"csi.v1.{method.replace('/', '.')}")
+    descriptor = specification().FindMethodByName(f"csi.v1.{method.replace('/', '.')}")
     return (
-        message_factory.GetMessageClass(found.input_type),
-        message_factory.GetMessageClass(found.output_type),
+        message_factory.GetMessageClass(descriptor.input_type),
+        message_factory.GetMessageClass(descriptor.output_type),
     )
 
 

@@ -113,9 +113,9 @@ class NodeMounts:
         await self._allocations().restored.wait()
         volume = (alloc.namespace, source_of(request, index_of(alloc.name)))
         backoff = Backoff(self._entropy, most_s=5.0)
-        told, failures = "", 0
+        last_reason, failures = "", 0
         while True:
-            reason, grant = await self._try_claim(alloc.id, name, volume, told)
+            reason, grant = await self._try_claim(alloc.id, name, volume, last_reason)
             if grant is not None:
                 mount = _mount_of(alloc.id, name, volume, grant)
                 try:
@@ -132,18 +132,20 @@ class NodeMounts:
                             message = f'failed to mount volume "{volume[1]}": {error}'
                             raise SetupError(message, recoverable=True) from error
                         reason = f"the node plugin to mount it (last error: {error})"
-            if reason and reason != told:
+            if reason and reason != last_reason:
                 say(f'Volume "{volume[1]}" is waiting for {reason}')
-                told = reason
+                last_reason = reason
             await asyncio.sleep(backoff.next_s() if grant is not None or not reason else 0.1)
 
     async def _try_claim(
-        self, alloc_id: str, name: str, volume: tuple[str, str], told: str
+        self, alloc_id: str, name: str, volume: tuple[str, str], last_reason: str
     ) -> tuple[str, calls.CSIGrant | None]:
         """Return the grant, or what the claim is waiting for."""
         mounts = self._mounts_of(volume)
         try:
-            reply = await self._claim(alloc_id, name, [one.alloc_id for one in mounts], told)
+            reply = await self._claim(
+                alloc_id, name, [mount.alloc_id for mount in mounts], last_reason
+            )
         except (InvalidRequestError, NotFoundError) as error:
             raise SetupError(f'volume "{volume[1]}": {error.message}', recoverable=True) from error
         except ConflictError as error:
@@ -199,7 +201,7 @@ class NodeMounts:
         }
         async with self._lock(mount.volume):
             # Mounts whose records were lost with the agent's state may predate another node's writes.
-            recorded = {one.directory for one in self._mounts_of(mount.volume)}
+            recorded = {other.directory for other in self._mounts_of(mount.volume)}
             for directory in await self._directories(mount):
                 if directory not in recorded:
                     await self._undo(plugin, mount, directory)
@@ -209,7 +211,7 @@ class NodeMounts:
                 await self._host.make_directory(plugin.root, mount.staging)
                 await self._plugins.call(plugin, "Node/NodeStageVolume", request)
             request |= {
-                "target_path": _seen(plugin, _target(mount.directory)),
+                "target_path": _path_in_plugin(plugin, _target(mount.directory)),
                 "readonly": read_only,
             }
             await self._plugins.call(plugin, "Node/NodePublishVolume", request)
@@ -220,7 +222,7 @@ class NodeMounts:
         if grant.expand_to and plugin.info.node_info and plugin.info.node_info.supports_expand:
             request = {
                 "volume_id": mount.external_id,
-                "volume_path": _seen(plugin, _target(mount.directory)),
+                "volume_path": _path_in_plugin(plugin, _target(mount.directory)),
                 "capacity_range": {"required_bytes": grant.expand_to},
                 "volume_capability": grant.capability,
                 "secrets": grant.secrets,
@@ -248,7 +250,7 @@ class NodeMounts:
     async def _undo(self, plugin: Plugin, mount: Mount, directory: str) -> None:
         """Unpublish the volume from one of its directories, and unstage it if that was the last."""
         volume = {"volume_id": mount.external_id}
-        target = {"target_path": _seen(plugin, _target(directory))}
+        target = {"target_path": _path_in_plugin(plugin, _target(directory))}
         await self._call_unless_gone(plugin, "Node/NodeUnpublishVolume", volume | target)
         # This fails while the path is a mount point, whatever the plugin reported.
         await self._host.remove_directory(plugin.root, _target(directory))
@@ -270,8 +272,8 @@ class NodeMounts:
             return
         async with self._lock(mount.alloc_id):
             state = runner.hook_state(HOOK_NAME)
-            mounts = [one for one in _decoded(state) if one != mount] + [mount] * present
-            mounts.sort(key=lambda one: one.name)
+            mounts = [other for other in _decoded(state) if other != mount] + [mount] * present
+            mounts.sort(key=lambda entry: entry.name)
             await state.save(msgspec.json.encode(mounts) if mounts else b"")
 
     def _mounts_of(self, volume: tuple[str, str]) -> list[Mount]:
@@ -310,11 +312,11 @@ def _target(directory: str) -> str:
     return f"{directory}/mount"
 
 
-def _seen(plugin: Plugin, relative: str) -> str:
+def _path_in_plugin(plugin: Plugin, relative: str) -> str:
     return posixpath.join(plugin.seen_root, relative)
 
 
 def _staging(plugin: Plugin, mount: Mount) -> Message:
     """Return the request field for the staging path, or nothing if the plugin does not stage volumes."""
     stages = plugin.info.node_info is not None and plugin.info.node_info.requires_node_stage_volume
-    return {"staging_target_path": _seen(plugin, mount.staging)} if stages else {}
+    return {"staging_target_path": _path_in_plugin(plugin, mount.staging)} if stages else {}

@@ -128,7 +128,7 @@ class NodePlugins:
     async def probe(self, plugin: Plugin) -> None:
         """Update the plugin's health. Its capabilities are read each time it becomes healthy."""
         try:
-            if not (await self._ask(plugin, "Identity/Probe")).get("ready", True):
+            if not (await self._query(plugin, "Identity/Probe")).get("ready", True):
                 raise DefiniteError("the plugin reports that it is not ready")
             info = plugin.info if plugin.info.healthy else await self._fingerprint(plugin)
         except NomadError as error:
@@ -141,17 +141,17 @@ class NodePlugins:
             plugin.info = replace(info, update_time=gotime.from_ns(now_ns))
             self._changed()
 
-    async def _ask(self, plugin: Plugin, method: str) -> Message:
+    async def _query(self, plugin: Plugin, method: str) -> Message:
         return await self.call(plugin, method, {}, PROBE_TIMEOUT_S)
 
     async def _capabilities(self, plugin: Plugin, method: str, kind: str) -> set[str]:
-        listed = (await self._ask(plugin, method)).get("capabilities", [])
-        return {one[kind].get("type", "") for one in listed if kind in one}
+        listed = (await self._query(plugin, method)).get("capabilities", [])
+        return {capability[kind].get("type", "") for capability in listed if kind in capability}
 
     async def _fingerprint(self, plugin: Plugin) -> CSIInfo:
-        about = await self._ask(plugin, "Identity/GetPluginInfo")
-        plugin.provider = about.get("name", "")[:MAX_TEXT]
-        plugin.version = about.get("vendor_version", "")[:MAX_TEXT]
+        plugin_info = await self._query(plugin, "Identity/GetPluginInfo")
+        plugin.provider = plugin_info.get("name", "")[:MAX_TEXT]
+        plugin.version = plugin_info.get("vendor_version", "")[:MAX_TEXT]
         services = await self._capabilities(plugin, "Identity/GetPluginCapabilities", "service")
         has_controller = "CONTROLLER_SERVICE" in services
         controller = None
@@ -170,7 +170,7 @@ class NodePlugins:
 
     async def _node_info(self, plugin: Plugin) -> CSINodeInfo:
         rpcs = await self._capabilities(plugin, "Node/NodeGetCapabilities", "rpc")
-        node = await self._ask(plugin, "Node/NodeGetInfo")
+        node = await self._query(plugin, "Node/NodeGetInfo")
         segments: dict[str, str] = node.get("accessible_topology", {}).get("segments", {})
         texts = (node.get("node_id", ""), *segments, *segments.values())
         if not texts[0] or len(segments) > MAX_SEGMENTS or max(map(len, texts)) > MAX_TEXT:

@@ -101,34 +101,39 @@ class Held(msgspec.Struct, frozen=True):
     def share(self) -> str:
         """One number if all devices have the same share; otherwise a comma-separated list."""
         amounts = list(self.milli.values())
-        return ",".join(str(one) for one in (amounts[:1] if len(set(amounts)) == 1 else amounts))
+        return ",".join(
+            str(amount) for amount in (amounts[:1] if len(set(amounts)) == 1 else amounts)
+        )
 
 
 def held(wanted: Sequence[AllocatedDeviceResource]) -> list[Held]:
     """Group a task's devices by model, since it may have requested a model more than once."""
-    found: dict[tuple[str, str, str], dict[str, int]] = {}
+    shares_by_model: dict[tuple[str, str, str], dict[str, int]] = {}
     for one in wanted:
-        milli = found.setdefault((one.vendor, one.type, one.name), {})
+        milli = shares_by_model.setdefault((one.vendor, one.type, one.name), {})
         for device in one.device_ids or ():
             milli[device] = milli.get(device, 0) + (one.share or WHOLE)
-    return [Held(*model, milli) for model, milli in found.items()]
+    return [Held(*model, milli) for model, milli in shares_by_model.items()]
 
 
 def generic_env(wanted: Sequence[AllocatedDeviceResource]) -> dict[str, str]:
-    """The variables that every task with devices has: NOMAD_DEVICE_VENDOR_TYPE_MODEL with the ids, and for shares
-    the same name with _SHARE, in thousandths of each device."""
+    """Return the variables that every task with devices gets.
+
+    NOMAD_DEVICE_VENDOR_TYPE_MODEL lists the IDs. For shared devices, the same name with _SHARE is the share of each
+    device, in thousandths.
+    """
     env: dict[str, str] = {}
-    shared = {(one.vendor, one.type, one.name) for one in wanted if one.share}
-    for one in held(wanted):
-        name = variable_name(one.vendor, one.type, one.name)
-        env[name] = one.ids
-        if (one.vendor, one.type, one.name) in shared:
-            env[f"{name}_SHARE"] = one.share
+    shared = {(device.vendor, device.type, device.name) for device in wanted if device.share}
+    for model in held(wanted):
+        name = variable_name(model.vendor, model.type, model.name)
+        env[name] = model.ids
+        if (model.vendor, model.type, model.name) in shared:
+            env[f"{name}_SHARE"] = model.share
     return env
 
 
 def variable_name(*parts: str) -> str:
-    """`nvidia`, `gpu`, `Tesla T4` as NOMAD_DEVICE_NVIDIA_GPU_TESLA_T4."""
+    """Build a variable name: `nvidia`, `gpu`, `Tesla T4` becomes NOMAD_DEVICE_NVIDIA_GPU_TESLA_T4."""
     return "_".join(("NOMAD_DEVICE", *(_UNFIT.sub("_", part).strip("_") for part in parts))).upper()
 
 

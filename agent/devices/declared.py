@@ -50,12 +50,12 @@ class DeclaredPlugin:
     interval_s = 10.0
 
     def __init__(self, declared: Sequence[DeclaredDevices]) -> None:
-        self._declared = {(one.vendor, one.type, one.name): one for one in declared}
+        self._declared = {(model.vendor, model.type, model.name): model for model in declared}
 
     async def fingerprint(self) -> list[NodeDeviceResource]:
         """See DevicePlugin."""
         return await asyncio.to_thread(
-            lambda: [_resource(one) for one in self._declared.values()],
+            lambda: [_resource(model) for model in self._declared.values()],
         )
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
@@ -63,33 +63,33 @@ class DeclaredPlugin:
         env: dict[str, str] = {}
         mounts: list[TaskMount] = []
         nodes: list[TaskDevice] = []
-        for one in held(wanted):
-            known = self._declared.get((one.vendor, one.type, one.name))
+        for model in held(wanted):
+            known = self._declared.get((model.vendor, model.type, model.name))
             if known is None:
                 raise DeviceError(
-                    f"no {one.vendor}/{one.type}/{one.name} devices are declared in the client configuration"
+                    f"no {model.vendor}/{model.type}/{model.name} devices are declared in the client configuration"
                 )
             instances = {instance.id: instance for instance in known.instances}
-            for device in one.milli:
+            for device in model.milli:
                 if device not in instances:
                     raise DeviceError(
                         f"device {device!r} is not declared in the client configuration"
                     )
-            own = [
+            device_nodes = [
                 *known.nodes,
-                *(node for device in one.milli for node in instances[device].nodes),
+                *(node for device in model.milli for node in instances[device].nodes),
             ]
-            missing = await asyncio.to_thread(_missing, own)
+            missing = await asyncio.to_thread(_missing, device_nodes)
             if missing:
                 raise DeviceError(missing)
-            names = {"device.ids": one.ids, "device.share": one.share}
+            names = {"device.ids": model.ids, "device.share": model.share}
             for key, text in known.env.items():
                 value = interpolate(text, names)
-                # Two models may name their ids in one variable.
-                both = key in env and "${device.ids}" in text
-                env[key] = f"{env[key]},{value}" if both else value
+                # Two models may list their IDs in the same variable.
+                should_append = key in env and "${device.ids}" in text
+                env[key] = f"{env[key]},{value}" if should_append else value
             mounts += known.mounts
-            nodes += own
+            nodes += device_nodes
         return Reservation(env=env, mounts=mounts, devices=nodes)
 
     async def stats(self) -> list[DeviceGroupStats]:
@@ -106,24 +106,26 @@ def _resource(declared: DeclaredDevices) -> NodeDeviceResource:
         vendor=declared.vendor,
         type=declared.type,
         name=declared.name,
-        instances=[_instance(one, shared) for one in declared.instances],
+        instances=[_instance(instance, shared) for instance in declared.instances],
         attributes={name: parse_attribute(text) for name, text in declared.attributes.items()}
         or None,
     )
 
 
-def _instance(one: DeclaredInstance, shared: str) -> NodeDevice:
-    problem = shared or _missing(one.nodes)
+def _instance(instance: DeclaredInstance, shared: str) -> NodeDevice:
+    problem = shared or _missing(instance.nodes)
     return NodeDevice(
-        id=one.id,
+        id=instance.id,
         healthy=not problem,
         health_description=problem,
-        locality=NodeDeviceLocality(pci_bus_id=one.pci_bus_id) if one.pci_bus_id else None,
+        locality=NodeDeviceLocality(pci_bus_id=instance.pci_bus_id)
+        if instance.pci_bus_id
+        else None,
     )
 
 
 def _missing(nodes: Sequence[TaskDevice]) -> str:
-    """Which device node is not there, as a sentence, or ""."""
+    """Return a message about a missing device node, or ""."""
     for node in nodes:
         try:
             mode = Path(node.host_path).stat().st_mode

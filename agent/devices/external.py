@@ -73,31 +73,31 @@ class ExternalPlugin:
 
     @property
     def pid(self) -> int:
-        """The program's process, 0 while there is none."""
+        """The plugin's PID, or 0 if it is not running."""
         return self._session.pid if self._session is not None else 0
 
     async def fingerprint(self) -> list[NodeDeviceResource]:
         """See DevicePlugin."""
-        found = await self._ask("fingerprint", {}, wire.Fingerprint)
-        if problem := wire.problem(found):
+        reply = await self._request("fingerprint", {}, wire.Fingerprint)
+        if problem := wire.problem(reply):
             raise DeviceError(f"device plugin {self.name}: {problem}")
-        return [wire.node_device(one) for one in found.devices]
+        return [wire.node_device(device) for device in reply.devices]
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
         """See DevicePlugin."""
-        params = {"devices": [wire.asked(one) for one in wanted]}
-        return wire.reservation(await self._ask("reserve", params, wire.Reserved))
+        params = {"devices": [wire.asked(device) for device in wanted]}
+        return wire.reservation(await self._request("reserve", params, wire.Reserved))
 
     async def stats(self) -> list[DeviceGroupStats]:
         """See DevicePlugin."""
-        found = await self._ask("stats", {}, wire.Stats)
-        moment = gotime.from_ns(self._clock.now_ns())
-        return [wire.group_stats(one, moment) for one in found.devices]
+        reply = await self._request("stats", {}, wire.Stats)
+        timestamp = gotime.from_ns(self._clock.now_ns())
+        return [wire.group_stats(device, timestamp) for device in reply.devices]
 
     async def close(self) -> None:
-        """The program ends with `run`."""
+        """The plugin stops when `run` is canceled."""
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     async def run(self, changed: Callable[[], None]) -> None:
         """Keep the plugin running, restarting it as needed."""
@@ -134,7 +134,7 @@ class ExternalPlugin:
             async with asyncio.TaskGroup() as group:
                 reading = group.create_task(session.read(), name=f"plugin {self.name}")
                 complaints = group.create_task(session.read_errors(), name=f"errors {self.name}")
-                await self._greet(session)
+                await self._handshake(session)
                 self._session = session if not session.reason else None
                 if self._session is not None:
                     self._log.info("device plugin started", pid=session.pid)
@@ -146,7 +146,7 @@ class ExternalPlugin:
             await session.close()
         return session.reason
 
-    async def _greet(self, session: _Session) -> None:
+    async def _handshake(self, session: _Session) -> None:
         settings = self._settings
         params = {"protocol": wire.PROTOCOL, "name": settings.name, "config": settings.config}
         try:
@@ -156,15 +156,15 @@ class ExternalPlugin:
         except TimeoutError:
             session.end("no response to configure")
 
-    # -- questions ------------------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
-    async def _ask(self, method: str, params: dict[str, Any], kind: type[T]) -> T:
+    async def _request(self, method: str, params: dict[str, Any], kind: type[T]) -> T:
         session = self._session
         if session is None:
             raise DeviceError(f"device plugin {self.name} is not running")
         try:
-            answer = await session.ask(method, params, self._settings.timeout_s)
-            return msgspec.convert(answer, kind)
+            response = await session.ask(method, params, self._settings.timeout_s)
+            return msgspec.convert(response, kind)
         except TimeoutError as error:
             session.end(f"no response to {method}")
             raise DeviceError(f"device plugin {self.name} is not responding") from error
@@ -224,14 +224,14 @@ class _Session:
                 self.end(f"output line exceeds {MAX_LINE} bytes")
                 break
             if not line:
-                self.end(await self._farewell())
+                self.end(await self._exit_reason())
                 break
             try:
-                self._take(wire.read(line))
+                self._handle_line(wire.read(line))
             except ValueError as error:
                 self.end(f"invalid response: {error}")
 
-    def _take(self, line: wire.Line) -> None:
+    def _handle_line(self, line: wire.Line) -> None:
         if line.event == "changed":
             self._changed()
         future = self._waiting.get(line.id) if line.id is not None else None
@@ -265,7 +265,7 @@ class _Session:
                 future.set_exception(DeviceError(f"the plugin exited: {reason}"))
         self._signal(signal.SIGKILL)
 
-    async def _farewell(self) -> str:
+    async def _exit_reason(self) -> str:
         """Describe why the plugin's output ended."""
         try:
             async with asyncio.timeout(STOP_S):
