@@ -135,6 +135,12 @@ def pytest_testnodedown(node: Any) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
+    if path := os.environ.get("NOMADPY_RETRY_LOG"):
+        with open(path, "a") as log:
+            for report in terminalreporter.stats.get("rerun", ()):
+                lines = report.longreprtext.splitlines()
+                cause = [line[:300] for line in lines if line.startswith((">", "E "))][:8]
+                print(report.nodeid, *cause, sep="\n    ", file=log)
     if _left_out:
         terminalreporter.write_sep("=", "left out of this run; ./run test-long has all")
         for reason, count in _left_out.items():

@@ -49,13 +49,13 @@ def suite(tmp_path):
     return suite
 
 
-def run(suite, turn, *arguments):
+def run(suite, turn, *arguments, **env):
     """Return the tests that passed, and the output."""
     kept = {k: v for k, v in os.environ.items() if not k.startswith(("NOMADPY_", "PYTEST_"))}
     printed = subprocess.run(
         [sys.executable, "-m", "pytest", *arguments],
         cwd=suite,
-        env={**kept, "NOMADPY_TURN": str(turn), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**kept, **env, "NOMADPY_TURN": str(turn), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         check=True,
@@ -67,9 +67,22 @@ def test_the_fixed_set_has_the_first_part_and_no_extended_file(suite):
     assert run(suite, "")[0] == {"always", "seeded", "part[0]"}
 
 
-@pytest.mark.parametrize("turn", [0, selection.SHARES - 2])
-def test_a_turn_takes_the_seeded_tests_one_share_and_one_other_part(suite, turn):
-    assert run(suite, turn)[0] == {"seeded", f"part[{1 + turn % 2}]", f"share_{turn}"}
+@pytest.mark.parametrize("turn", [2, 3])
+def test_a_turn_runs_all_e2e_files_and_a_share_of_the_rest(suite, turn):
+    e2e = {f"share_{number}" for number, name in enumerate(FILES) if name.startswith("e2e/")}
+    assert run(suite, turn)[0] == {"seeded", f"part[{1 + turn % 2}]", f"share_{turn}", *e2e}
+
+
+def test_a_retried_test_is_recorded_with_its_first_failure(suite, tmp_path):
+    (suite / "test_flaky.py").write_text(
+        "import pytest\nRESULTS = [True, False]\n"
+        "@pytest.mark.real_time\ndef test_flaky(): assert RESULTS.pop(), 'first attempt'\n"
+    )
+    log = tmp_path / "retries"
+    arguments = ("-p", "pytest_rerunfailures", "test_flaky.py")
+    assert run(suite, "", *arguments, CI="1", NOMADPY_RETRY_LOG=str(log))[0] == {"flaky"}
+    assert "test_flaky.py::test_flaky" in log.read_text()
+    assert "first attempt" in log.read_text()
 
 
 def test_an_extended_file_runs_when_it_is_named(suite):

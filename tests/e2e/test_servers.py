@@ -33,7 +33,7 @@ from tests.support.real_cluster import (
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 WRITERS = 16
-# What is promised is 3 s; two busy processors shared with sixteen writers and five daemons get more.
+# This only detects a stalled failover on a busy machine. The fault kit measures the 3-second target.
 ACCEPT_LIMIT_S = 8.0
 TICK = (
     'echo "pid $$"; echo words >&2; i=0; while true; do i=$((i+1)); echo "tick $i"; sleep 0.2; done'

@@ -65,7 +65,7 @@ EXTENDED = {
 }
 """Files whose real-process tests are too slow for the fixed set, each with a file in that set that covers the same feature.
 
-Every SHARES-th file runs in the same turn. A file runs whole, because its tests share a cluster.
+Those in e2e/ run in every turn, and the others in one of every SHARES. A file runs whole, because its tests share a cluster.
 """
 
 
@@ -101,7 +101,8 @@ def leave_out(config, items):
             reasons[item] = "take over a minute"
             continue
         if item.path in shares and item.get_closest_marker("real_time"):
-            fixed, due = False, shares[item.path] == (TURN or 0) % SHARES
+            fixed = False
+            due = item.path.parent.name == "e2e" or shares[item.path] == (TURN or 0) % SHARES
         elif rotating := item.get_closest_marker("rotating"):
             (parts,) = rotating.args
             part = seen[item.path] % parts
