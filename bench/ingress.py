@@ -5,7 +5,7 @@
 The hand-written configuration is what an operator would write for one site: routing by host name, X-Forwarded-For and
 X-Forwarded-Proto, and `option httplog` to a file. The ingress runs its generated configuration, with `--routes` routes and its access log.
 `h2load` sends small requests to each in turn. The ratio is the median of the rounds' ratios, which cancels most of the noise
-from other work on the machine.
+from other work on the machine. Two more tables compare the ingress with itself once a route has forward auth to a service that approves immediately.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from nomadpy.agent.ingress.settings import IngressSettings
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports, is_free
 from nomadpy.demo.leftovers import end_processes_of
+from nomadpy.models.network._middleware import ForwardAuth, Middleware
 from nomadpy.models.network.certificates import Bundle, Bundles
 from nomadpy.models.network.ingress import Route
 from nomadpy.models.nodes.proxy import ProxiedInstance
@@ -94,19 +95,27 @@ def load(proxy: Proxy, *, secure: bool, seconds: int) -> tuple[float, float]:
 
 
 async def start_ingress(
-    folder: Path, program: Program, pem: str, backends: list[int], count: int
+    folder: Path,
+    program: Program,
+    pem: str,
+    backends: list[int],
+    count: int,
+    protected: int | None = None,
 ) -> Proxy:
-    """Start HAProxy as the agent does."""
+    """Start HAProxy as the agent does. protected: the number of the route with forward auth; route 0 gets the load."""
     http, https = free_ports(2)
     instances = tuple(
         ProxiedInstance(id="", alloc_id=str(port), address=HOST, port=port) for port in backends
     )
+    login = Middleware(forward_auth=ForwardAuth(service="auth", response_headers=["Remote-User"]))
     routes = [
         Route(
             namespace="default",
             service=f"site{number}",
             prefixes=(f"site{number}.example.org/",),
             instances=instances,
+            middleware=(login,) if number == protected else (),
+            auth_instances=(("auth", instances),) if number == protected else (),
         )
         for number in range(count)
     ]
@@ -118,7 +127,7 @@ async def start_ingress(
         http=[(HOST, http)],
         https=[(HOST, https)],
     )
-    haproxy = Haproxy(folder / "ingress")
+    haproxy = Haproxy(folder / f"ingress-{http}")
     haproxy.install(program, configuration(site, IngressSettings(), program.host), check=True)
     await haproxy.start(program)
     worker = await haproxy.api.worker()
@@ -126,9 +135,14 @@ async def start_ingress(
     return Proxy(http, https, worker.pid)
 
 
-def measure(options: argparse.Namespace, ingress: Proxy, by_hand: Proxy) -> None:
+def measure(
+    options: argparse.Namespace,
+    ingress: Proxy,
+    by_hand: Proxy,
+    names: tuple[str, str] = ("Ingress", "By hand"),
+) -> None:
     """Print the table."""
-    print("| Requests | Ingress, per second | By hand | Ratio | Ingress, CPU µs | By hand |")
+    print("\n| Requests | {0}, per second | {1} | Ratio | {0}, CPU µs | {1} |".format(*names))
     print("|---|---|---|---|---|---|")
     for title, secure in (("HTTP/2 with TLS", True), ("HTTP/1.1", False)):
         rounds = []
@@ -162,6 +176,11 @@ def compare(options: argparse.Namespace, folder: Path, program: Program) -> None
         backends = [ports["first"], ports["second"]]
         ingress = asyncio.run(start_ingress(folder, program, pem, backends, options.routes))
         measure(options, ingress, Proxy(ports["http"], ports["https"], pid))
+        for title, protected in (("Forward auth on another route", 1), ("Forward auth", 0)):
+            other = asyncio.run(
+                start_ingress(folder, program, pem, backends, options.routes, protected)
+            )
+            measure(options, other, ingress, (title, "No middleware"))
 
 
 def main() -> None:

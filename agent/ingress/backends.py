@@ -63,11 +63,32 @@ def servers_of(route: Route) -> Servers:
     stable, canary = weights(route.canary_percent, len(usable) - canaries, canaries)
     backend, found = route_backend(route), {}
     for one, place in usable:
-        options = f"{place} {_HEALTH}{' proto h2' if route.http2 else ''}"
+        options = f"{place} {_HEALTH}{protocol_options(route)}"
         role = "canary" if one.canary else "stable"
         name = f"{_word(one.alloc_id)}:{role}:{digest(options, 8)}"
         found[backend, name] = Server(options, canary if one.canary else stable)
     return found
+
+
+def protocol_options(route: Route) -> str:
+    """Return the server keywords for what a route's instances speak. Certificates rarely name an instance's address."""
+    return " ssl verify none" if route.https else " proto h2" if route.http2 else ""
+
+
+def auth_backends(routes: list[Route]) -> dict[str, Servers]:
+    """Return the servers of each forward auth service, by backend."""
+    services = {
+        backend_name("auth", route.namespace, service): instances
+        for route in routes
+        for service, instances in route.auth_instances
+    }
+    return {
+        backend: {
+            (backend, name): server
+            for (_, name), server in servers_of(Route(instances=instances)).items()
+        }
+        for backend, instances in services.items()
+    }
 
 
 def weights(canary_percent: int | None, stable: int, canaries: int) -> tuple[int, int]:

@@ -227,6 +227,10 @@ class IngressController:
         if not site.http and not site.https:
             await self._stop()
             return
+        if not program.host.supports_middleware and any(route.middleware for route in site.routes):
+            problems.append(
+                "HAProxy was built without Lua or PCRE, so sites with middleware return 503; install your distribution's package"
+            )
         if self._built is None or self._built[0] != site:
             self._built = (
                 site,

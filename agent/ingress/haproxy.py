@@ -53,11 +53,14 @@ def find_program(path: str) -> Program | None:
     )
     if not path:
         return None
-    found = re.search(r"version ((\d+)\.(\d+)[\d.]*)", _run([path, "-v"], Path("/")))
+    build = _run([path, "-vv"], Path("/"))
+    found = re.search(r"version ((\d+)\.(\d+)[\d.]*)", build)
     if found is None or (int(found[2]), int(found[3])) < OLDEST:
         raise HaproxyError(f"{path} is not HAProxy 2.6 or later; upgrade it")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    host = Host(_worker_user(), min(MAX_CONNECTIONS, files // 3))
+    host = Host(
+        _worker_user(), min(MAX_CONNECTIONS, files // 3), "+LUA" in build and "+PCRE" in build
+    )
     return Program(os.path.abspath(path), found[1], host)
 
 

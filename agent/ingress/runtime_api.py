@@ -92,7 +92,7 @@ class RuntimeApi:
         return {
             (row[1], row[3]): ServerState(not int(row[6]) & _FORCED_MAINTENANCE, int(row[7]))
             for row in rows
-            if len(row) > 7 and row[1].startswith("route:") and row[3] != BUILTIN
+            if len(row) > 7 and row[1].startswith(("route:", "auth:")) and row[3] != BUILTIN
         }
 
 

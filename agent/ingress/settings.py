@@ -15,6 +15,7 @@ from nomadpy.agent.proxy.listen_addresses import HTTP_PORT, port_of
 PROGRAM = "ingress.haproxy"
 ACCESS_LOG = "ingress.access_log"
 TRUSTED_PROXIES = "ingress.trusted_proxies"
+MAX_HEADER_KB = "ingress.max_header_kb"
 FLOATING_IP = "ingress.floating_ip"
 FLOATING_IP_HOOK = "ingress.floating_ip_hook"
 KEEPALIVED_CONFIG = "keepalived.conf"
@@ -30,6 +31,7 @@ class IngressSettings(msgspec.Struct, frozen=True, kw_only=True):
     trusted_proxies: tuple[str, ...] = ()
     floating_ip: str = ""
     floating_ip_hook: str = ""
+    max_header_kb: int = 32
 
 
 def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
@@ -50,6 +52,9 @@ def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
         raise ValueError(
             f'"{FLOATING_IP_HOOK}" must be an absolute path without spaces or arguments, not {hook!r}'
         )
+    header_kb = options.get(MAX_HEADER_KB, str(IngressSettings().max_header_kb))
+    if not (header_kb.isdecimal() and 16 <= int(header_kb) <= 256):
+        raise ValueError(f'"{MAX_HEADER_KB}" must be a number from 16 to 256, not {header_kb!r}')
     return IngressSettings(
         program=program,
         http_port=port_of(options, HTTP_PORT),
@@ -57,6 +62,7 @@ def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
         trusted_proxies=trusted,
         floating_ip=_floating_ip(options.get(FLOATING_IP, "").strip()),
         floating_ip_hook=hook,
+        max_header_kb=int(header_kb),
     )
 
 

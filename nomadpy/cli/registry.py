@@ -164,6 +164,10 @@ COMMANDS: dict[str, Entry] = {
         "ingress.certificates", "retry", "Retry a failed ACME order"
     ),
     "ingress certificate upload": Entry("ingress.certificates", "upload", "Upload a certificate"),
+    "ingress login": Entry("ingress._login", "login", "Set up login with an OIDC provider"),
+    "ingress middleware apply": Entry("ingress._middleware", "apply", "Define named middleware"),
+    "ingress middleware delete": Entry("ingress._middleware", "delete", "Delete named middleware"),
+    "ingress middleware list": Entry("ingress._middleware", "list_", "List named middleware"),
     "ingress routes": Entry("ingress.routes", "routes", "List ingress routes and their problems"),
     "kv delete": Entry("kv", "delete", "Delete a key or a tree of keys"),
     "kv export": Entry("kv", "export", "Export keys in Consul's format"),

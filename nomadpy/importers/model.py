@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple
 
 from nomadpy._compat import former_keywords
 from nomadpy.importers.source import Field
+from nomadpy.models.network._middleware import Middleware
 
 MARK = "\0"
 """Encloses a reference. No input holds this character."""
@@ -246,6 +247,8 @@ class Ingress(NamedTuple):
     sticky: bool = False
     max_body_mb: int = 0
     timeout_s: float = 0
+    exact_paths: tuple[str, ...] = ()
+    middleware: tuple[Middleware, ...] = ()
 
 
 class NetworkPolicy(NamedTuple):
@@ -283,6 +286,8 @@ class Endpoint:
     fallback: bool = False
     """Whether failing instances get connections while none is healthy."""
     tags: list[str] = field(default_factory=list)
+    is_forward_auth: bool = False
+    """Whether routes refer to it by its service name."""
 
 
 class Rule(NamedTuple):

@@ -51,7 +51,10 @@ def _service_urls(service: Row, node: str) -> Iterator[str]:
     if ingress := service.get("Ingress"):
         scheme = "http" if ingress.get("Redirect") is False else "https"
         for host in ingress["HostNames"]:
-            yield from (f"{scheme}://{host}{path}" for path in ingress.get("Paths") or ["/"])
+            yield from (
+                f"{scheme}://{host}{path}"
+                for path in ingress.get("Paths") or ingress.get("ExactPaths") or ["/"]
+            )
     proxy = service.get("Proxy") or {}
     yield from (f"https://{host}/" for host in proxy.get("HostNames") or ())
     if port := proxy.get("Port"):

@@ -118,7 +118,7 @@ def test_traefik_labels_become_a_route_and_replace_traefik():
 @pytest.mark.parametrize(
     ("label", "more"),
     [
-        ("traefik.http.routers.r.middlewares=auth@file", ""),
+        ("traefik.http.routers.r.middlewares=m, traefik.http.middlewares.m.plugin.x=y", ""),
         ("traefik.http.routers.r.entrypoints=internal", ""),
         ("x=y", f"{TRAEFIK}, command: --entrypoints.web.http.middlewares=auth}}"),
     ],
@@ -127,6 +127,24 @@ def test_protection_that_cannot_be_honored_blocks_the_route(label, more):
     found = service(f"expose: [80], labels: [{ROUTE}, {label}]", more)
     assert not routes(found)
     assert "services.a.labels: not imported: the route is blocked" in report(found)
+
+
+def test_middleware_labels_of_any_service_become_middleware_blocks():
+    defined = "traefik.http.middlewares"
+    found = service(
+        f"expose: [80], labels: [{ROUTE}, 'traefik.http.routers.r.middlewares=sso@docker,old,h,lan@file',"
+        " traefik.http.routers.r.tls.certresolver=le]",
+        f"b: {{image: i, labels: ['{defined}.sso.forwardauth.address=http://b:9091/verify',"
+        f" '{defined}.old.redirectregex.regex=/old/(.*)', '{defined}.old.redirectregex.replacement=/$${{1}}',"
+        f" {defined}.h.headers.stsSeconds=60, {defined}.h.headers.customResponseHeaders.Server=]}}",
+    )
+    [(_, route)] = routes(found)
+    sso, old, headers, lan = route.middleware
+    assert f'"{sso.forward_auth.service}"' in found.stack.jobs[1].text
+    assert (old.redirect.replacement, lan.use) == ("/${1}", ["lan"])
+    assert (headers.hsts.header, headers.response_headers) == ("max-age=60", {"server": ""})
+    assert route.timeout == 86_400 * 10**9
+    assert "certificate comes from the cluster's CA" in report(found)
 
 
 def test_a_shared_network_is_one_group_and_an_unknown_one_is_an_error():

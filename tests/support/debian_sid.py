@@ -26,20 +26,20 @@ KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 _PROGRAM_DIRECTORIES = ("bin", "sbin", "libexec/docker", "lib/podman", "libexec/podman")
 
 
-def sid_programs() -> Path:
-    """Return a directory with PROGRAMS, which are downloaded on first use."""
-    root = HOME / "sid"
+def sid_programs(directory="sid", packages=PACKAGES, programs=PROGRAMS) -> Path:
+    """Return a directory with `programs`, which are downloaded on first use."""
+    root = HOME / directory
     HOME.mkdir(parents=True, exist_ok=True)
     with (HOME / "sid.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not all((root / "programs" / name).exists() for name in PROGRAMS):
+        if not all((root / "programs" / name).exists() for name in programs):
             assert shutil.which("patchelf"), "needs the Debian package patchelf"
             shutil.rmtree(root, ignore_errors=True)
             (root / "programs").mkdir(parents=True)
             with tempfile.TemporaryDirectory(prefix="sid-") as scratch:
-                for package in _download(Path(scratch)):
+                for package in _download(Path(scratch), packages):
                     subprocess.run(["dpkg", "-x", package, root], check=True)
-            for name in PROGRAMS:
+            for name in programs:
                 _relocate(root, name)
     return root / "programs"
 
@@ -72,7 +72,7 @@ def _mirror() -> str:
     return mirrors.split()[0]
 
 
-def _download(scratch: Path) -> list[Path]:
+def _download(scratch: Path, packages) -> list[Path]:
     """With an empty package database, apt also downloads every library, including libc."""
     scratch.chmod(0o755)
     for directory in ("lists/partial", "archives/partial", "empty"):
@@ -91,7 +91,7 @@ def _download(scratch: Path) -> list[Path]:
     (scratch / "apt.conf").write_text("\n".join([*settings, "#clear APT::Update;", ""]))
     apt = ["apt-get", "-qq", "-c", scratch / "apt.conf"]
     install(*apt, "update", "--error-on=any", stdout=sys.stderr)
-    download = ["install", "--download-only", "--no-install-recommends", *PACKAGES]
+    download = ["install", "--download-only", "--no-install-recommends", *packages]
     install(*apt, *download, stdout=sys.stderr)
     return sorted((scratch / "archives").glob("*.deb"))
 
@@ -100,7 +100,7 @@ def _relocate(root: Path, name: str) -> None:
     """Copy a program to `programs`, linked against the unpacked libraries."""
     search = os.pathsep.join(str(root / "usr" / directory) for directory in _PROGRAM_DIRECTORIES)
     source = shutil.which(name, path=search)
-    assert source, f"{name} is no longer in the packages {PACKAGES}"
+    assert source, f"{name} is no longer in its Debian package"
     copy = Path(shutil.copy(source, root / f"{name}.partial"))
     linked = subprocess.run(
         ["patchelf", "--print-interpreter", copy], capture_output=True, text=True

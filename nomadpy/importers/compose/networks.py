@@ -58,7 +58,10 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
         suffix = ("port", one.published or one.port, "udp" * one.udp)
         one.service = slug(workload.id, *suffix, longest=63)
         one.label, one.hosts, one.fallback = str(one.port), [], fallback
-    group.endpoints, group.own_names = [*names.values(), *public], []
+    auth = [endpoint for endpoint in group.endpoints if endpoint.is_forward_auth]
+    for endpoint in auth:
+        endpoint.label = str(endpoint.port)
+    group.endpoints, group.own_names = [*names.values(), *public, *auth], []
     group.ports = {
         label: port for label, port in group.ports.items() if port.static or port.is_public
     }

@@ -5,16 +5,18 @@ Anything that cannot be honored blocks all of the service's routes, because it m
 
 from __future__ import annotations
 
+import functools
 import re
 
 from nomadpy.importers.model import Endpoint, Ingress, Workload, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
-from nomadpy.models.network.ingress import ANY_HOST, TRAEFIK_PREFIX, Route
-from nomadpy.server.ingress.tags import traefik_routes
+from nomadpy.models.network.ingress import ANY_HOST, EXACT, TRAEFIK_PREFIX, Route
+from nomadpy.server.ingress.tags import NO_ACME, TraefikContext, is_ignored, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError
 
 _PORT = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
+_MIDDLEWARE = re.compile(r"traefik\.http\.middlewares\.[^.]+\.")
 _DOCKER_ONLY = ("traefik.docker.network", "traefik.swarm.network", "traefik.docker.lbswarm")
 _EXPOSE = "x-nomadpy-expose"
 _HOST_AND_PORT = re.compile(
@@ -40,10 +42,23 @@ def add_routes(workloads: dict[str, Workload]) -> None:
     """Give the workloads their routes, and remove a Traefik service that the ingress replaces."""
     proxies = {name: one for name, one in workloads.items() if _is_traefik(one)}
     unknown = next(filter(None, map(_unknown_protection, proxies.values())), "")
+    # As in Traefik, any service's labels can define middleware for the others.
+    shared = [
+        f"{key.lower()}={value}"
+        for workload in workloads.values()
+        for key, value in workload.origin["labels"].mapping().items()
+        if _MIDDLEWARE.match(key.lower())
+    ]
+    context: TraefikContext | None = TraefikContext(
+        auth_service=functools.partial(_auth_service, workloads)
+    )
+    if any(_has_web_port(workload) for name, workload in workloads.items() if name not in proxies):
+        # The project can only be deployed while its routes are blocked.
+        context, shared = None, []
     routed = False
     for name, workload in workloads.items():
         try:
-            routed |= name not in proxies and _add(workload, unknown)
+            routed |= name not in proxies and _add(workload, unknown, shared, context)
         except TagError as problem:
             workload.origin["labels"].remarks.append(
                 (NOT_TAKEN, f"the route is blocked: {problem}")
@@ -95,9 +110,25 @@ def _endpoint(workload: Workload, port: int) -> Endpoint:
     return endpoint
 
 
+def _auth_service(workloads: dict[str, Workload], host: str, port: str) -> str:
+    for name, workload in workloads.items():
+        is_port = re.fullmatch(r"[1-9][0-9]{0,4}", port) and int(port) <= 65535
+        if is_port and host in (name, workload.origin["container_name"].text()):
+            service, label = slug(workload.id, "auth", port), _endpoint(workload, int(port)).label
+            endpoint = Endpoint(service, label, int(port), is_forward_auth=True)
+            if endpoint not in workload.groups[0].endpoints:
+                workload.groups[0].endpoints.append(endpoint)
+            return service
+    raise TagError("its address must name a service of this project and its port")
+
+
+def _has_web_port(workload: Workload) -> bool:
+    return any(end.published in _WEB_PORTS and not end.udp for end in workload.groups[0].endpoints)
+
+
 def _check_web_ports(workloads: dict[str, Workload], routes: str, removable: str) -> None:
     for workload in workloads.values():
-        if any(one.published in _WEB_PORTS and not one.udp for one in workload.groups[0].endpoints):
+        if _has_web_port(workload):
             raise workload.origin["ports"].error(
                 f"publishes port 80 or 443, which the ingress needs for {routes}; "
                 f"publish another port, or remove {removable}"
@@ -122,7 +153,9 @@ def _unknown_protection(proxy: Workload) -> str:
     return ""
 
 
-def _add(workload: Workload, unknown: str) -> bool:
+def _add(
+    workload: Workload, unknown: str, shared: list[str], context: TraefikContext | None
+) -> bool:
     """Return whether the service got routes. Raises TagError."""
     group, labels = workload.groups[0], workload.origin["labels"].mapping()
     labels = {k.lower(): v for k, v in labels.items() if k.lower().startswith(TRAEFIK_PREFIX)}
@@ -134,7 +167,9 @@ def _add(workload: Workload, unknown: str) -> bool:
     tags = [f"{key}={value}" for key, value in labels.items() if key not in _DOCKER_ONLY]
     # The parser must still see the service, because routers can name it.
     defaults = [f"{key.removesuffix('server.port')}passhostheader=true" for key in ports]
-    routes = traefik_routes([*defaults, *tags])
+    own = tuple(match[0] for match in map(_MIDDLEWARE.match, labels) if match)
+    borrowed = [tag for tag in shared if not tag.startswith(own)]
+    routes = traefik_routes([*defaults, *borrowed, *tags], context)
     if unknown or not routes:
         raise TagError(unknown or "add the label traefik.enable=true")
     ingresses = [one for route in routes for one in _ingresses(route)]
@@ -146,6 +181,10 @@ def _add(workload: Workload, unknown: str) -> bool:
     workload.origin["labels"].differs(
         "the cluster's ingress serves the route on every node, without any settings of your own Traefik"
     )
+    if any(key.endswith(".tls.certresolver") for key in labels):
+        workload.origin["labels"].differs(f"the route names a certresolver, but {NO_ACME}")
+    if ignored := [tag.partition("=")[0] for tag in tags if is_ignored(tag)]:
+        workload.origin["labels"].differs(f"these labels have no effect: {', '.join(ignored)}")
     return True
 
 
@@ -160,11 +199,15 @@ def _ingresses(route: Route) -> list[Ingress]:
     return [
         Ingress(
             tuple(hosts),
-            paths,
+            tuple(path for path in paths if not path.endswith(EXACT)),
             route.strip_path,
             route.redirect,
-            protocol="http2" if route.http2 else "",
+            protocol="https" if route.https else "http2" if route.http2 else "",
             sticky=route.sticky,
+            # The timeout of an HTTP/2 block also applies to every other route's clients.
+            timeout_s=0 if route.http2 else route.timeout_s,
+            exact_paths=tuple(path.removesuffix(EXACT) for path in paths if path.endswith(EXACT)),
+            middleware=route.middleware,
         )
         for paths, hosts in by_paths.items()
     ]

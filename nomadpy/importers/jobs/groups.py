@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+import msgspec
+
 from nomadpy.importers.jobs.csi_volumes import ATTACHMENT
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.jobs.names import Names, member_service
@@ -223,7 +225,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
 
 
 def _ingress(route: Ingress) -> Block:
-    return Block(
+    block = Block(
         "ingress",
         host_names=list(route.host_names),
         paths=list(route.paths),
@@ -234,7 +236,23 @@ def _ingress(route: Ingress) -> Block:
         sticky=route.sticky or None,
         max_body_mb=route.max_body_mb or None,
         timeout=duration(route.timeout_s) if route.timeout_s else None,
+        exact_paths=list(route.exact_paths),
     )
+    block.blocks += [_settings("middleware", middleware) for middleware in route.middleware]
+    return block
+
+
+def _settings(kind: str, settings: msgspec.Struct) -> Block:
+    """Clients do not interpolate middleware, so its text is written verbatim."""
+    block = Block(kind)
+    for name, value in msgspec.structs.asdict(settings).items():
+        if isinstance(value, msgspec.Struct):
+            block.blocks.append(_settings(name, value))
+        elif value and name in ("period", "max_age"):
+            block.attributes[name] = duration(value / 1e9)
+        elif value:
+            block.attributes[name] = Verbatim(value) if isinstance(value, str) else value
+    return block
 
 
 def _upstreams(name: str, namespace: str, names: Names) -> Block:

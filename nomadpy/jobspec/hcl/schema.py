@@ -69,7 +69,11 @@ def schema(name: str) -> Schema:
     return Schema(attributes, blocks, label, empty)
 
 
-_ATTRIBUTE_MAPS = {("CNIConfig", "args")}
+_ATTRIBUTE_MAPS = {
+    ("CNIConfig", "args"),
+    ("IngressMiddleware", "request_headers"),
+    ("IngressMiddleware", "response_headers"),
+}
 """Maps that are written as an attribute."""
 
 

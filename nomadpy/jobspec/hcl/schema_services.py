@@ -41,6 +41,78 @@ BLOCKS = {
         protocol Protocol string
         canary_percent CanaryPercent int?
         canary_max_error_percent CanaryMaxErrorPercent int?
+        exact_paths ExactPaths list string omitted
+        middleware Middleware list IngressMiddleware omitted
+    """,
+    "IngressMiddleware": """
+        use Use list string
+        allow Allow list string
+        rate_limit RateLimit IngressRateLimit
+        maintenance Maintenance IngressMaintenance
+        redirect_https RedirectHttps bool
+        redirect_www RedirectWww bool
+        redirect Redirect IngressRedirect
+        cors Cors IngressCors
+        basic_auth BasicAuth IngressBasicAuth
+        forward_auth ForwardAuth IngressForwardAuth
+        max_body_bytes MaxBodyBytes int
+        strip_prefixes StripPrefixes list string
+        rewrite Rewrite IngressRewrite
+        add_prefix AddPrefix string
+        request_headers RequestHeaders map string
+        response_headers ResponseHeaders map string
+        hsts Hsts IngressHsts
+        compress Compress bool
+        error_page ErrorPage list IngressErrorPage
+    """,
+    "IngressRateLimit": """
+        requests Requests int
+        period Period duration?
+        burst Burst int
+    """,
+    "IngressMaintenance": """
+        body Body string
+        allow Allow list string
+    """,
+    "IngressRedirect": """
+        regex Regex string
+        replacement Replacement string
+        permanent Permanent bool
+    """,
+    "IngressCors": """
+        origins Origins list string
+        methods Methods list string
+        headers Headers list string
+        expose_headers ExposeHeaders list string
+        credentials Credentials bool
+        max_age MaxAge duration?
+    """,
+    "IngressBasicAuth": """
+        variable Variable string
+        users Users list string
+        realm Realm string
+        user_header UserHeader string
+        keep_header KeepHeader bool
+    """,
+    "IngressForwardAuth": """
+        service Service string
+        path Path string
+        request_headers RequestHeaders list string
+        response_headers ResponseHeaders list string
+        response_cookies ResponseCookies list string
+    """,
+    "IngressRewrite": """
+        regex Regex string
+        replacement Replacement string
+    """,
+    "IngressHsts": """
+        max_age MaxAge duration?
+        include_subdomains IncludeSubdomains bool
+        preload Preload bool
+    """,
+    "IngressErrorPage": """
+        status Status list int
+        body Body string
     """,
     "ServiceProxy": """
         port Port int

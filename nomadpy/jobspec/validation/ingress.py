@@ -20,7 +20,11 @@ def ingress_errors(service: Service) -> list[str]:
     block = service.ingress
     if block is None:
         return []
-    problems = (*exposure_errors(service), *_match_errors(block), *_setting_errors(block))
+    problems = [*exposure_errors(service), *_match_errors(block), *_setting_errors(block)]
+    if block.middleware:
+        from nomadpy.jobspec.validation._middleware import middleware_errors
+
+        problems += middleware_errors(block.middleware)
     return [f"ingress: {problem}" for problem in problems]
 
 
@@ -42,7 +46,10 @@ def exposure_errors(service: Service) -> Iterator[str]:
 
 
 def _match_errors(block: Ingress) -> Iterator[str]:
-    hosts, paths = block.host_names or [], block.paths or ["/"]
+    hosts, paths = (
+        block.host_names or [],
+        [*(block.paths or ()), *(block.exact_paths or ())] or ["/"],
+    )
     if not hosts:
         yield "host_names is required"
     if len(hosts) * len(paths) > MAX_PREFIXES:
@@ -65,8 +72,8 @@ def _match_errors(block: Ingress) -> Iterator[str]:
 def _setting_errors(block: Ingress) -> Iterator[str]:
     if not _CERTIFICATE.fullmatch(block.certificate):
         yield 'certificate must be "acme", "cluster" or the name of an uploaded certificate'
-    if block.protocol not in ("", "http", "http2", "grpc"):
-        yield f'protocol must be "http", "http2" or "grpc"; got {go_quote(block.protocol)}'
+    if block.protocol not in ("", "http", "https", "http2", "grpc"):
+        yield f'protocol must be "http", "https", "http2" or "grpc"; got {go_quote(block.protocol)}'
     for name, value in (("timeout", block.timeout), ("idle_timeout", block.idle_timeout)):
         if value is not None and not SECOND <= value <= MAX_TIMEOUT:
             yield f"{name} must be between 1s and 24h"

@@ -70,6 +70,7 @@ class ProxyTableRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     secret_id: str
     mark: str = ""
     options: QueryOptions = QueryOptions()
+    supports_middleware: bool = False
 
 
 class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -258,6 +258,9 @@ class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: int = always(lambda: 0)
     job_modify_index: int = always(lambda: 0)
     version_tag: JobVersionTag | None = always(lambda: None)
+    # Servers set these on submission, so that neither an upgrade nor a namespace change publishes a blocked route.
+    traefik_tags_version: int | None = None
+    traefik_default_rule: str | None = None
 
 
 class TaskGroupSummary(Wire, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ import re
 import msgspec
 
 from nomadpy.models.base import Duration, Wire
+from nomadpy.models.network._middleware import Middleware
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 
 INGRESS_FORMAT = 10
@@ -20,6 +21,9 @@ ANY_HOST = "*"
 TRAEFIK_PREFIX, FABIO_PREFIX = "traefik.", "urlprefix-"
 DEFAULT_TIMEOUT_S = 60.0
 DEFAULT_IDLE_TIMEOUT_S = 3600.0
+LONGEST_TIMEOUT_S = 86_400.0
+EXACT = "/?"
+"""Ends a prefix that matches only one path. No path contains a question mark."""
 MAX_PREFIXES = 500
 """The combinations of host name and path per service."""
 
@@ -31,11 +35,11 @@ _PATH = re.compile(r"/[A-Za-z0-9._~/@:+=,%-]{0,255}")
 class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """HTTP routing to a service from every node. This is an extension to Nomad's service block.
 
-    - paths: prefixes that match whole segments. None matches every path.
+    - paths: prefixes that match whole segments. None matches every path, unless there are `exact_paths`.
     - certificate: "acme", "cluster" or an uploaded certificate's name. "" is ACME if the servers have it, else the cluster CA.
     - redirect: redirect plain HTTP to HTTPS, unless false.
     - timeout: how long a request may go without data. idle_timeout: the same for WebSockets.
-    - protocol: what the instances speak: http, http2 or grpc, all without TLS.
+    - protocol: what the instances speak: https, or http, http2 or grpc without TLS.
     - canary_percent: the canaries' share of requests. None treats them like other instances.
     - canary_max_error_percent: fail the deployment if more of the canaries' requests fail.
     """
@@ -52,6 +56,8 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     protocol: str = ""
     canary_percent: int | None = None
     canary_max_error_percent: int | None = None
+    exact_paths: list[str] | None = None
+    middleware: list[Middleware] | None = None
 
     @property
     def hosts(self) -> list[str]:
@@ -61,16 +67,18 @@ class Ingress(Wire, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def prefixes(self) -> list[str]:
         """Every combination of host name and path, as in Route."""
-        paths = dict.fromkeys(f"{path.rstrip('/')}/" for path in self.paths or ["/"])
-        return [host + path for host in self.hosts for path in paths]
+        paths = [f"{path.rstrip('/')}/" for path in self.paths or ()]
+        paths += [path + EXACT for path in self.exact_paths or ()]
+        return [host + path for host in self.hosts for path in dict.fromkeys(paths or ["/"])]
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Requests that go to one service with the same settings. `number` tells a service's routes apart.
 
     prefixes: a host followed by a path, such as `example.org/api/`. The longest one that starts the request's host and path,
-    with a slash appended, wins. source: ingress, traefik or fabio. certificate: None for a route that needs no certificate.
-    problem: why the route is blocked; nodes never receive such a route.
+    with EXACT appended, wins. source: ingress, traefik or fabio. certificate: None for a route that needs no certificate.
+    problem: why the route is blocked; nodes never receive such a route. is_closed: its middleware is unusable, so nodes
+    respond with 503. auth_instances: the instances of each forward auth service.
     """
 
     namespace: str = ""
@@ -90,6 +98,15 @@ class Route(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     canary_percent: int | None = None
     problem: str = ""
     instances: tuple[ProxiedInstance, ...] = ()
+    https: bool = False
+    middleware: tuple[Middleware, ...] = ()
+    is_closed: bool = False
+    auth_instances: tuple[tuple[str, tuple[ProxiedInstance, ...]], ...] = ()
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether its middleware may control who has access."""
+        return self.is_closed or any(block.may_restrict for block in self.middleware)
 
     @property
     def hosts(self) -> list[str]:
@@ -108,7 +125,7 @@ class RouteInstance(Wire, frozen=True, kw_only=True):
 
 
 class IngressRoute(Wire, frozen=True, kw_only=True):
-    """A route as the API shows it. `status` is ready, blocked or "no instances"."""
+    """A route as the API shows it. `status` is ready, blocked, "no instances" or "auth down". middleware: the names that it uses."""
 
     namespace: str
     service: str
@@ -118,12 +135,40 @@ class IngressRoute(Wire, frozen=True, kw_only=True):
     status: str
     problems: list[str]
     instances: list[RouteInstance]
+    middleware: list[str] = msgspec.field(default_factory=list)
 
 
 def reachable_route(route: Route, node_id: str, in_cluster_network: bool) -> Route:
     """Return a route with only the instances that a node can reach, each at an address that is valid there."""
     instances = reachable_instances(list(route.instances), node_id, in_cluster_network)
-    return msgspec.structs.replace(route, instances=tuple(instances))
+    auth = tuple(
+        (service, tuple(reachable_instances(list(own), node_id, in_cluster_network)))
+        for service, own in route.auth_instances
+    )
+    return msgspec.structs.replace(route, instances=tuple(instances), auth_instances=auth)
+
+
+def without_middleware_support(routes: list[Route]) -> list[Route]:
+    """Return the table for a node that would ignore middleware: no instances for such routes, or for ways around them."""
+    restricted = [route for route in routes if route.is_restricted]
+    hosts = {host for route in restricted for host in route.hosts}
+    jobs = {(route.namespace, job) for route in restricted for job in route.jobs}
+    return [
+        # Only a route whose source is "ingress" falls back to the built-in proxy.
+        Route(
+            namespace=route.namespace,
+            service=route.service,
+            number=route.number,
+            prefixes=route.prefixes,
+            source="closed",
+        )
+        if route.middleware
+        or route.https
+        or not hosts.isdisjoint(route.hosts)
+        or any((route.namespace, job) in jobs for job in route.jobs)
+        else route
+        for route in routes
+    ]
 
 
 def is_valid_host(name: str) -> bool:

@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.models import calls
 from nomadpy.models.jobs.job import proxied_services_of
+from nomadpy.models.network.ingress import without_middleware_support
 from nomadpy.models.nodes.proxy import LookupGrant
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
@@ -19,6 +20,7 @@ from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.identity.lookup_grants import lookup_grants
 from nomadpy.server.ingress import _node_roles
+from nomadpy.server.ingress._named_middleware import Resolver
 from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
 from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS
 from nomadpy.server.network._proxy_policy import ProxyPolicy
@@ -53,6 +55,8 @@ class Proxies:
         self._allocs_index = 0
         self._strict = services.core.settings.strict_network_policy
         self._uses_all_ports = False
+        self._keyring = services.keyring
+        self._middleware_inputs: list[Key] = []
         services.router.register(proxies.TABLE, self.table)
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
@@ -68,6 +72,7 @@ class Proxies:
 
         keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
         current = self._table(snapshot)
+        keys += self._middleware_inputs
         if current.routes or current.services:
             keys += _node_roles.WATCHED
         keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
@@ -79,10 +84,14 @@ class Proxies:
             keys += [("table", name) for name in _GRANT_TABLES]
         found = await self._queries.find(request.options, keys, read)
         table: calls.ProxyTable = found.value
-        return table
+        if request.supports_middleware or not table.routes:
+            return table
+        return msgspec.structs.replace(table, routes=without_middleware_support(table.routes))
 
     def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
         indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, "deployments", *_GRANT_TABLES)))
+        if any(claimed.route.middleware for claimed in self._routes(snapshot)):
+            indexes += (snapshot.table_index("variables"),)
         allocs_index = snapshot.table_index("allocs")
         uses_allocs = self._contested or self._uses_all_ports
         if self._made[0] != indexes or (uses_allocs and self._allocs_index != allocs_index):
@@ -94,11 +103,17 @@ class Proxies:
             lookups = self._lookups(snapshot) if self._restricted else None
             # Without restrictions the mark is the one that older servers compute.
             contents = msgspec.msgpack.encode(rows if lookups is None else (rows, lookups))
+            resolver = Resolver(snapshot, self._keyring)
             routes = [
-                with_instances(snapshot, one)
-                for one in self._routes(snapshot)
-                if not one.route.problem
+                resolver.resolve(with_instances(snapshot, claimed)).route
+                for claimed in self._routes(snapshot)
+                if not claimed.route.problem
             ]
+            # A waiting query must also return when it has to watch something else.
+            self._middleware_inputs = resolver.watched()
+            contents += (
+                msgspec.msgpack.encode(self._middleware_inputs) if self._middleware_inputs else b""
+            )
             contents += msgspec.msgpack.encode(routes) if routes else b""
             has_ingress = routes or any(row.host_names for row in rows)
             drained = _node_roles.drained_nodes(snapshot) if has_ingress else []
@@ -106,6 +121,9 @@ class Proxies:
             contents += msgspec.msgpack.encode((drained, peers)) if drained or peers else b""
             names = {(row.namespace, row.name) for row in rows if not row.meshed}
             names |= {(route.namespace, route.service) for route in routes}
+            names |= {
+                (route.namespace, name) for route in routes for name, _ in route.auth_instances
+            }
             self._contested, self._allocs_index = _contested_nodes(snapshot, names), allocs_index
             mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
             self._made = (

@@ -28,10 +28,12 @@ from nomadpy.models.access.variable import (
     Written,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.models.network._middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnsupportedError
 from nomadpy.server.endpoints.base import Services, appears
+from nomadpy.server.ingress._named_middleware import definition_error
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
@@ -294,13 +296,13 @@ def check(request: calls.VariableApply) -> None:
     size = sum(len(k.encode()) + len(v.encode()) for k, v in (request.items or {}).items())
     if size > MAX_BYTES:
         raise _refused("variables are limited to 64KiB in total size")
-    problem = path_error(request.path)
+    problem = path_error(request.path) or definition_error(request.path, request.items or {})
     if problem:
         raise _refused(problem)
 
 
 def path_error(path: str) -> str:
-    """Return why a path is invalid, or "". Under nomad/, only jobs and job templates can have
+    """Return why a path is invalid, or "". Under nomad/, only jobs, job templates and the ingress can have
     variables.
     """
     if not path:
@@ -315,7 +317,7 @@ def path_error(path: str) -> str:
             '"nomad" is a reserved top-level directory path, but you may write variables to '
             '"nomad/jobs", "nomad/job-templates", or below'
         )
-    if parts[1] == "jobs":
+    if parts[1] == "jobs" or path.startswith(INGRESS_VARIABLES):
         return ""
     if parts[1] == "job-templates":
         if len(parts) == 3:

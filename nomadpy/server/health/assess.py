@@ -19,6 +19,7 @@ from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.server.deployments.waits import waits_for
 from nomadpy.server.health.allocations import Cause, Inspector, end_of
 from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
+from nomadpy.server.ingress.admission import middleware_warnings
 from nomadpy.state import schema
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
@@ -112,7 +113,9 @@ def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     inspector = Inspector(snapshot, job, now_ns)
     groups = _groups(snapshot, job, allocs, open_evals, inspector)
     state, cause = _verdict(snapshot, job, groups, allocs, open_evals)
-    if state == states.HEALTHY and (problem := _certificate_problem(snapshot, job)):
+    if state == states.HEALTHY and (
+        problem := _middleware_problem(snapshot, job) or _certificate_problem(snapshot, job)
+    ):
         state, cause = states.DEGRADED, Cause(problem)
     changed_ns = max((alloc.modify_time for alloc in allocs), default=0)
     health = JobHealth(
@@ -125,6 +128,11 @@ def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
         task=cause.task,
     )
     return Assessment(health, inspector.recheck_ns)
+
+
+def _middleware_problem(snapshot: Snapshot, job: Job) -> str:
+    dialects = ("traefik",) if job.traefik_tags_version else ()
+    return next(iter(middleware_warnings(snapshot, job, dialects)), "")
 
 
 def _certificate_problem(snapshot: Snapshot, job: Job) -> str:

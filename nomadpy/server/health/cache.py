@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from nomadpy.models.jobs.health import DEGRADED, JobHealth
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.network._middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.runtime import logs
 from nomadpy.server.core import Core
 from nomadpy.server.health.assess import Assessment, assess, record_of, size_of
@@ -25,7 +26,11 @@ _JOB_PARTS = frozenset(
     spec.name for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES)
 )
 _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH))
-HEALTH_INPUTS = _JOB_PARTS | _KEYED_BY_JOB | {schema.WEB_CERTIFICATES.name, schema.NODES.name}
+HEALTH_INPUTS = (
+    _JOB_PARTS
+    | _KEYED_BY_JOB
+    | {schema.WEB_CERTIFICATES.name, schema.NODES.name, schema.VARIABLES.name}
+)
 """The tables that `affected_jobs` looks at."""
 
 
@@ -41,6 +46,10 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
         elif change.table == schema.WEB_CERTIFICATES.name:
             for job_id in (*row.jobs, *(change.before.jobs if change.before else ())):
                 parents.setdefault((row.namespace, job_id), "")
+        elif change.table == schema.VARIABLES.name and row.path.startswith(INGRESS_VARIABLES):
+            for routed in (*snapshot.proxied_jobs(), *snapshot.tagged_jobs()):
+                if routed.namespace == row.namespace:
+                    parents.setdefault((routed.namespace, routed.id), "")
         elif change.table == schema.NODES.name and has_flipped(change):
             for alloc in snapshot.allocs_by_node(change.key):
                 parents.setdefault((alloc.namespace, alloc.job_id), "")

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.network._middleware import DEFINITIONS, plain_name
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.deployments.canary_errors import unused_limits
-from nomadpy.server.ingress.job_routes import job_routes
+from nomadpy.server.ingress._named_middleware import missing_variable
+from nomadpy.server.ingress.job_routes import job_routes, routed_host_names, with_tags_version
 from nomadpy.server.ingress.route_table import claimed_routes
+from nomadpy.server.ingress.tags import NO_ACME, is_ignored
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import WEB_CERTIFICATES
+from nomadpy.state.tables._host_name_quota import host_name_quota_errors
+from nomadpy.state.tables._service_blocks import service_blocks
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import MayRead
 
@@ -48,6 +54,24 @@ def tag_conflicts(
     return list(filter(None, found))
 
 
+def with_translated_tags(
+    reads: Reads, job: Job, namespace: Namespace, dialects: Sequence[str], may_read: MayRead
+) -> tuple[Job, list[str]]:
+    """Return the job as `with_tags_version` marks it, and warnings.
+
+    A job that is accepted with blocked routes is not rejected for the host names that unblocking them would claim.
+    """
+    marked = with_tags_version(
+        job, dialects, (namespace.meta or {}).get("traefik_default_rule", "")
+    )
+    previous = reads.job(job.namespace, job.id)
+    if not marked.traefik_tags_version or (previous and previous.traefik_tags_version):
+        return marked, []
+    errors = tag_conflicts(reads, marked, namespace, dialects, may_read)
+    errors += host_name_quota_errors(reads, marked, functools.partial(routed_host_names, dialects))
+    return (with_tags_version(job, (), "") if errors else marked), errors
+
+
 def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
     """Return the job's blocked routes, and whether some nodes cannot serve the others."""
     routes = [one.route for one in job_routes(job, dialects)]
@@ -59,7 +83,37 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
     found += filter(None, (missing_certificate(reads, route) for route in routes))
     if not all(route.problem for route in routes):
         found += missing_haproxy(reads)
-    return [*found, *unused_limits(job)]
+    return [*found, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
+
+
+def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
+    """Return the named middleware and the variables that a job's routes lack."""
+    found = []
+    for _, route in job_routes(job, dialects):
+        for block in route.middleware:
+            paths = [DEFINITIONS + plain_name(name) for name in block.use or ()]
+            paths += [block.basic_auth.variable] if block.basic_auth else []
+            found += [
+                f'service "{route.service}" returns 503: {missing_variable(path)}'
+                for path in paths
+                if path and reads.variable(job.namespace, path) is None
+            ]
+    return list(dict.fromkeys(found))
+
+
+def traefik_warnings(job: Job, *, has_acme: bool) -> list[str]:
+    """Return the Traefik tags that do not have their usual effect."""
+    found = []
+    for group in job.task_groups or ():
+        for _, service in service_blocks(group):
+            tags = [] if service.ingress else service.tags or []
+            if ignored := [tag.partition("=")[0][:120] for tag in tags if is_ignored(tag)]:
+                found.append(
+                    f'these tags of service "{service.name}" have no effect: {", ".join(ignored)}'
+                )
+            if not has_acme and any(".tls.certresolver=" in tag.lower() for tag in tags):
+                found.append(f'service "{service.name}" names a certresolver, but {NO_ACME}')
+    return found
 
 
 def missing_certificate(reads: Reads, route: Route) -> str:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.network.ingress import IngressRoute, Route, RouteInstance
+from nomadpy.models.network.ingress import IngressRoute, RouteInstance
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
+from nomadpy.server.ingress._named_middleware import Resolved, Resolver
 from nomadpy.server.ingress._node_roles import floating_problems
 from nomadpy.server.ingress.admission import missing_haproxy, node_problems
 from nomadpy.server.ingress.route_table import claimed_routes, with_instances
@@ -16,7 +17,7 @@ from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 
-_TABLES = ("jobs", "services", "deployments", "nodes", "namespaces")
+_TABLES = ("jobs", "services", "deployments", "nodes", "namespaces", "variables")
 
 
 class IngressRoutes:
@@ -24,6 +25,7 @@ class IngressRoutes:
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
+        self._keyring = services.keyring
         self._dialects = services.core.settings.ingress_tags
         services.router.register(proxies.ROUTES, self.list)
 
@@ -35,10 +37,11 @@ class IngressRoutes:
             shared = missing_haproxy(snapshot)
             if context.principal.rights.allows("node:read"):
                 shared += node_problems(snapshot) + floating_problems(snapshot)
+            resolver = Resolver(snapshot, self._keyring)
             shown = [
-                _shown(with_instances(snapshot, one), shared)
-                for one in claimed_routes(snapshot, self._dialects)
-                if visible.shows(one.route)
+                _shown(resolver.resolve(with_instances(snapshot, claimed)), shared)
+                for claimed in claimed_routes(snapshot, self._dialects)
+                if visible.shows(claimed.route)
             ]
             return Found(index=max(map(snapshot.table_index, _TABLES)), value=shown)
 
@@ -46,15 +49,28 @@ class IngressRoutes:
         return await self._queries.answer(request.options, keys, read)
 
 
-def _shown(route: Route, node_errors: list[str]) -> IngressRoute:
+def _shown(resolved: Resolved, node_errors: list[str]) -> IngressRoute:
+    route, problem, names = resolved
+    down = [
+        f'service "{route.service}" returns 503, because its forward auth service "{name}" has no healthy instance'
+        for name, instances in route.auth_instances
+        if not instances
+    ]
     return IngressRoute(
         namespace=route.namespace,
         service=route.service,
         source=route.source,
         jobs=list(route.jobs),
         prefixes=list(route.prefixes),
-        status="blocked" if route.problem else "ready" if route.instances else "no instances",
-        problems=[route.problem] if route.problem else node_errors,
+        status="blocked"
+        if problem
+        else "auth down"
+        if down
+        else "ready"
+        if route.instances
+        else "no instances",
+        problems=[problem] if problem else down + node_errors,
+        middleware=names,
         instances=[
             RouteInstance(
                 alloc_id=one.alloc_id,

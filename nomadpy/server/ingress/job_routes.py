@@ -9,10 +9,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.jobspec.validation.ingress import exposure_errors
-from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group, is_tagged_for_routing
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.ingress import (
+    ANY_HOST,
     DEFAULT_IDLE_TIMEOUT_S,
     DEFAULT_TIMEOUT_S,
     Ingress,
@@ -20,13 +21,15 @@ from nomadpy.models.network.ingress import (
     has_routing_tags,
 )
 from nomadpy.models.nodes.host_ports import host_names
-from nomadpy.server.ingress.tags import fabio_routes, traefik_routes
+from nomadpy.server.ingress._traefik_middleware import service_at
+from nomadpy.server.ingress.tags import TraefikContext, fabio_routes, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError
 from nomadpy.state.tables._service_blocks import BlockKey
 
 MAX_VALUE = 253
 """Longer values of variables are not interpolated, since no host name or path could hold them."""
-_TRANSLATORS = {"traefik": traefik_routes, "fabio": fabio_routes}
+_TAGS_VERSION = 2
+_SERVICE_NAME = re.compile(r"\{\{ *(?:normalize +)?\.Name *\}\}")
 _VARIABLE = re.compile(r"\$\{(\w+)\}")
 
 
@@ -54,6 +57,17 @@ def routed_host_names(dialects: Sequence[str], job: Job) -> list[str]:
     return [*host_names(job), *(host for route in routes for host in route.hosts)]
 
 
+def with_tags_version(job: Job, dialects: Sequence[str], default_rule: str) -> Job:
+    """Return a submitted job, marked for the full Traefik translation if that changes its routes."""
+    chosen = replace(job, traefik_tags_version=None, traefik_default_rule=None)
+    if "traefik" in dialects and is_tagged_for_routing(job):
+        for rule in dict.fromkeys((None, default_rule or None)):
+            marked = replace(job, traefik_tags_version=_TAGS_VERSION, traefik_default_rule=rule)
+            if job_routes(marked, dialects) != job_routes(chosen, dialects):
+                chosen = marked
+    return chosen
+
+
 def _group_routes(
     job: Job, group: TaskGroup, dialects: Sequence[str], only: str = ""
 ) -> Iterator[tuple[BlockKey, Route]]:
@@ -68,7 +82,14 @@ def _group_routes(
                 yield key, _from_block(service.name, service.ingress)
         elif dialects and has_routing_tags(service.tags):
             resolved = _interpolated(service, _variables(job, group, task))
-            tagged += [(key, route) for route in _from_tags(resolved, dialects)]
+            tagged += [(key, route) for route in _from_tags(job, group, resolved, dialects)]
+    with_host = {key.port for key, route in tagged if set(route.hosts) - {ANY_HOST}}
+    for index, (key, route) in enumerate(tagged):
+        if route.is_restricted and ANY_HOST in route.hosts and key.port in with_host:
+            problem = (
+                "a router that restricts access needs a Host matcher if another router has one"
+            )
+            tagged[index] = (key, replace(route, problem=problem))
     # One service may protect /admin while another serves the rest of the same port.
     blocked = {key.port: route.service for key, route in tagged if route.problem}
     for key, route in tagged:
@@ -93,10 +114,24 @@ def declaring_blocks(route: Route, current: Job, running: Job, group: str) -> se
     if route.source != "ingress":
         # An older version's instances may rely on a middleware that the current one has dropped.
         keys &= {key for key, _ in earlier}
+    if not route.is_restricted and any(
+        own.is_restricted and _has_taken_over(route, own, declared) for _, own in earlier
+    ):
+        return set()
     if any(key in keys for key, _ in earlier):
         return keys
     # If the port or task has changed, the earlier one keeps serving the same URLs until it is replaced.
     return {key for key, own in earlier if not set(own.prefixes).isdisjoint(route.prefixes)} or keys
+
+
+def _has_taken_over(route: Route, earlier: Route, declared: list[tuple[BlockKey, Route]]) -> bool:
+    """Return whether a route gets requests that went to an earlier version's route."""
+    elsewhere = {
+        prefix for _, own in declared if own.prefixes != route.prefixes for prefix in own.prefixes
+    }
+    return any(
+        prefix.startswith(route.prefixes) for prefix in earlier.prefixes if prefix not in elsewhere
+    )
 
 
 def _working_routes(job: Job, group: str, like: Route) -> list[tuple[BlockKey, Route]]:
@@ -121,14 +156,52 @@ def _from_block(service: str, block: Ingress) -> Route:
         sticky=block.sticky,
         http2=block.protocol in ("http2", "grpc"),
         canary_percent=block.canary_percent,
+        https=block.protocol == "https",
+        middleware=tuple(block.middleware or ()),
     )
 
 
-def _from_tags(service: Service, dialects: Sequence[str]) -> list[Route]:
+def _from_traefik(job: Job, group: TaskGroup, service: Service) -> list[Route]:
+    label = service.port_label
+    ports = [label, f"${{NOMAD_PORT_{label}}}", f"${{NOMAD_HOST_PORT_{label}}}"]
+    for network in group.networks or ():
+        for port in (*(network.reserved_ports or ()), *(network.dynamic_ports or ())):
+            ports += [
+                str(number) for number in (port.value, port.to) if port.label == label and number
+            ]
+
+    def auth_service(host: str, port: str) -> str:
+        is_own = host == f"${{NOMAD_ADDR_{label}}}" or (
+            host == f"${{NOMAD_IP_{label}}}" and port in ports
+        )
+        return service.name if is_own else service_at(host, port)
+
+    rule = _SERVICE_NAME.sub(lambda _: service.name, job.traefik_default_rule or "")
+    routes = traefik_routes(
+        service.tags or [], TraefikContext(rule, tuple(ports), auth_service, service.name)
+    )
+    if job.traefik_tags_version:
+        return routes
+    try:
+        return traefik_routes(service.tags or [])
+    except TagError:
+        raise TagError(
+            "its tags could not be routed when the job was submitted; to publish it, finalize any upgrade, "
+            "resolve any host name conflict, and run the job again"
+        ) from None
+
+
+def _from_tags(
+    job: Job, group: TaskGroup, service: Service, dialects: Sequence[str]
+) -> list[Route]:
     found: list[Route] = []
     for dialect in dialects:
         try:
-            found += _TRANSLATORS[dialect](service.tags or [])
+            found += (
+                _from_traefik(job, group, service)
+                if dialect == "traefik"
+                else fabio_routes(service.tags or [])
+            )
         except TagError as error:
             found.append(Route(source=dialect, problem=str(error)))
     exposure = next(exposure_errors(service), "")

@@ -20,7 +20,7 @@ from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.server.ingress.job_routes import declaring_blocks, job_routes
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables._service_blocks import BlockKey, is_declared_by
+from nomadpy.state.tables._service_blocks import BlockKey, is_declared_by, service_blocks
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import direct_instances, no_other_namespace
@@ -48,10 +48,27 @@ def claimed_routes(reads: Reads, dialects: Sequence[str]) -> list[Claimed]:
     declared.sort(key=lambda one: (one[2].source != "ingress", one[0].create_index, one[0].id))
     claims = _Claims(reads, proxied)
     found: dict[Route, list[tuple[str, str]]] = {}
-    for job, group, route in declared:
-        shared = replace(route, jobs=())
-        problem = route.problem or claims.claim(job, shared)
-        found.setdefault(replace(shared, problem=problem), []).append((job.id, group))
+    decided = [
+        (job, group, route, route.problem or claims.claim(job, replace(route, jobs=())))
+        for job, group, route in declared
+    ]
+    # If /admin loses its claim, the route for / would serve it without its middleware.
+    unprotected = {
+        (
+            job.namespace,
+            job.id,
+            group,
+        ): f'a route of service "{route.service}" that restricts access is blocked'
+        for job, group, route, problem in decided
+        if problem and not route.problem and route.is_restricted
+    }
+    for job, group, route, problem in decided:
+        sibling = (
+            "" if route.source == "ingress" else unprotected.get((job.namespace, job.id, group), "")
+        )
+        found.setdefault(replace(route, jobs=(), problem=problem or sibling), []).append(
+            (job.id, group)
+        )
     return [
         Claimed(replace(route, jobs=tuple(dict.fromkeys(job for job, _ in groups))), groups)
         for route, groups in sorted(found.items(), key=lambda one: _key(one[0]))
@@ -89,6 +106,21 @@ def _instances(reads: Reads, claimed: Claimed, *, withheld: bool = False) -> lis
         if is_declared_by(alloc, one.id, route.service, blocks[version]):
             found.append(replace(one, canary=canary))
     return found
+
+
+def auth_instances(reads: Reads, namespace: str, name: str) -> tuple[ProxiedInstance, ...]:
+    """Return the healthy instances of a forward auth service. Like a route, it can lead only to the namespace's own tasks."""
+    found = []
+    for instance in direct_instances(reads, namespace, name):
+        alloc = reads.alloc(instance.alloc_id) if instance.alloc_id else None
+        if alloc is None or _may_lead_elsewhere(reads, alloc, name, instance.address):
+            continue
+        blocks = service_blocks(find_group(alloc.job, alloc.task_group))
+        if is_declared_by(
+            alloc, instance.id, name, [key for key, block in blocks if not block.meshed]
+        ):
+            found.append(instance)
+    return tuple(found)
 
 
 def _may_lead_elsewhere(reads: Reads, alloc: Allocation, name: str, address: str) -> bool:

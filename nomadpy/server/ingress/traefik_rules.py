@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import re
 
-from nomadpy.models.network.ingress import ANY_HOST, MAX_PREFIXES, is_valid_host, is_valid_path
+from nomadpy.models.network.ingress import (
+    ANY_HOST,
+    EXACT,
+    MAX_PREFIXES,
+    is_valid_host,
+    is_valid_path,
+)
 
 MAX_LENGTH = 8192
 MAX_DEPTH = 8
@@ -29,18 +35,25 @@ def checked_prefix(host: str, path: str) -> str:
     return (host.lower() or ANY_HOST) + (path or "/")
 
 
-def prefixes_of(rule: str) -> list[str]:
-    """Return the prefixes of a rule with `Host`, `PathPrefix`, `&&`, `||` and parentheses. Raises TagError."""
+def prefixes_of(rule: str, *, exact_paths: bool = False) -> list[str]:
+    """Return the prefixes of a rule with `Host`, `PathPrefix`, `&&`, `||` and parentheses, and `Path` if `exact_paths`. Raises TagError."""
     if len(rule) > MAX_LENGTH:
         raise TagError(f"the rule is longer than {MAX_LENGTH} characters")
-    parser = _Parser(rule)
+    parser = _Parser(
+        rule, ("Host", "PathPrefix", "Path") if exact_paths else ("Host", "PathPrefix")
+    )
     matches = parser.alternatives(0)
     parser.expect("")
-    return list(dict.fromkeys(checked_prefix(*match) for match in matches))
+    prefixes = (
+        checked_prefix(host, path.removesuffix(EXACT)) + EXACT * path.endswith(EXACT)
+        for host, path in matches
+    )
+    return list(dict.fromkeys(prefixes))
 
 
 class _Parser:
-    def __init__(self, rule: str) -> None:
+    def __init__(self, rule: str, matchers: tuple[str, ...]) -> None:
+        self._matchers = matchers
         self._tokens = ["", *reversed(_TOKEN.findall(rule))]
 
     def expect(self, token: str) -> None:
@@ -68,14 +81,20 @@ class _Parser:
             self.expect(")")
             return found
         name = self._tokens[-1]
-        if not (self._accept("Host") or self._accept("PathPrefix")):
-            raise TagError(f"the rule uses {name[:40]!r}; only Host and PathPrefix are supported")
+        if not any(map(self._accept, self._matchers)):
+            raise TagError(
+                f"the rule uses {name[:40]!r}; only Host, Path and PathPrefix are supported"
+            )
         self.expect("(")
         values = [self._string()]
         while self._accept(","):
             values.append(self._string())
         self.expect(")")
-        return [(value, "") if name == "Host" else ("", value) for value in values]
+        if name == "Host":
+            return [(value, "") for value in values]
+        for value in values:
+            checked_prefix("", value)
+        return [("", value + EXACT * (name == "Path")) for value in values]
 
     def _string(self) -> str:
         if len(self._tokens[-1]) < 3 or self._tokens[-1][0] not in '`"':

@@ -32,13 +32,19 @@ from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.network._middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.ingress import INGRESS_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.images.rules import image_errors
-from nomadpy.server.ingress.admission import route_warnings, tag_conflicts
+from nomadpy.server.ingress.admission import (
+    route_warnings,
+    tag_conflicts,
+    traefik_warnings,
+    with_translated_tags,
+)
 from nomadpy.server.ingress.job_routes import routed_host_names
 from nomadpy.server.job_admission._exposed_ports import undeclared_ports
 from nomadpy.server.job_admission._newer_settings import without_newer_settings
@@ -49,6 +55,7 @@ from nomadpy.server.job_admission.scaling_policies import policy_notes
 from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables import port_claims, proxies
 from nomadpy.state.tables._host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.node_subnets import cluster_network
@@ -118,6 +125,10 @@ def admit(
         raise ValidationError(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
+    log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
+    dialects = settings.ingress_tags if log_format >= MIDDLEWARE_FORMAT else ()
+    may_read = functools.partial(rights.allows, "namespace:read-job")
+    job, unclaimed = with_translated_tags(snapshot, job, own, dialects, may_read)
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
     strict = settings.strict_network_policy
@@ -137,13 +148,12 @@ def admit(
         )
     if broken:
         raise ValidationError(format_errors(broken))
-    may_read = functools.partial(rights.allows, "namespace:read-job")
     clashes = port_claims.conflicts(snapshot, job, may_read) or tag_conflicts(
         snapshot, job, own, settings.ingress_tags, may_read
     )
     if clashes:
         raise ValidationError(format_errors(clashes))
-    log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
+    has_acme = bool(settings.acme or snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms"))
     job, dropped = without_newer_settings(job, log_format)
     notes = (
         *dropped,
@@ -153,7 +163,9 @@ def admit(
         *port_warnings,
         *network_warnings,
         *isolation_warnings(job, snapshot, strict=strict),
+        *unclaimed,
         *route_warnings(snapshot, job, settings.ingress_tags),
+        *(traefik_warnings(job, has_acme=has_acme) if "traefik" in settings.ingress_tags else ()),
         *policy_notes(job, settings.autoscaler),
     )
     return Admitted(job, notes)
@@ -187,7 +199,20 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     """Return an error for each feature that must wait until the upgrade is finalized."""
     if snapshot.cluster_metadata() is None or snapshot.log_format() >= OWN[1]:
         return []
+    routes = [
+        service.ingress
+        for service in proxied_services_of(msgspec.structs.replace(job, stop=False))
+        if service.ingress
+    ]
     wanted = {
+        'ingress middleware, exact_paths or protocol "https"': MIDDLEWARE_FORMAT
+        if any(
+            route.middleware is not None
+            or route.exact_paths is not None
+            or route.protocol == "https"
+            for route in routes
+        )
+        else 0,
         "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
         "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
         'template change_mode "deploy"': SINCE_FORMAT if deploys_inputs(job) else 0,

@@ -136,7 +136,7 @@ class WebCertificates:
                 row = msgspec.structs.replace(row, sealed=None, chain_pem="", dns_names=())
             if not row.is_rate_limited:
                 row = msgspec.structs.replace(row, retry_ns=0, error="")
-            # A certificate that is not from the current issuer is due at once.
+            # A certificate that is not from the current issuer is due immediately.
             rows.append(msgspec.structs.replace(row, issuer=""))
         if not rows:
             raise NotFoundError(

@@ -101,6 +101,7 @@ def test_weights_give_canaries_their_percentage():
     [
         ("ingress.haproxy", "haproxy"),
         ("ingress.access_log", "yes"),
+        ("ingress.max_header_kb", "8"),
         ("ingress.http_port", "70000"),
         ("ingress.floating_ip", "10.0.0.100/24"),
         ("ingress.floating_ip", "2001:db8::1"),

@@ -22,6 +22,7 @@ MORE = {
     "export": ("compose", "a"),
     "image push": ("-archive", "a", "a"),
     "import": ("-apply", "compose", "compose.yaml"),
+    "ingress login": ("-issuer=https://a", "-client-id=a", "-host=a", "-group=a"),
     "job action": ("-job=a",),
     "job init": ("-list-templates",),
     "job tag apply": ("-name=a",),
@@ -61,6 +62,7 @@ TWO_CLUSTERS = {"migrate-from"}
 """Its own tests give each cluster another token."""
 REFUSE_THE_FILE = {
     "image push",
+    "ingress middleware apply",
     "kv import",
     "node pool apply",
     "operator snapshot restore",

@@ -7,37 +7,26 @@ import pytest
 
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import ClaimRules, Namespace
-from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.rpc.methods import deployments, jobs, namespaces, proxies, service_registrations
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.ingress.route_table import wanted_certificates
-from tests.support.server.routed_jobs import routed_job, service_job, tagged_job
-from tests.support.server.server_world import SECOND, running
+from tests.support.server.routed_jobs import (
+    register_instances,
+    routed_job,
+    service_job,
+    table,
+    tagged_job,
+)
+from tests.support.server.server_world import running
 
 HOST = "www.example.org"
 TAGS = ("traefik.enable=true", f"traefik.http.routers.web.rule=Host(`{HOST}`)")
-AUTH = "traefik.http.routers.web.middlewares=auth@file"
+PLUGIN = (
+    "traefik.http.routers.web.middlewares=auth",
+    "traefik.http.middlewares.auth.plugin.sso=true",
+)
 BOTH = ("traefik", "fabio")
-
-
-async def table(world, node, mark=""):
-    options = QueryOptions(min_index=int(bool(mark)), wait_ns=60 * SECOND)
-    request = calls.ProxyTableRequest(
-        node_id=node.id, secret_id=node.node.secret_id, mark=mark, options=options
-    )
-    return await world.call(proxies.TABLE, request)
-
-
-async def register_instances(world, node, service="web"):
-    await world.settled()
-    await node.obey()
-    found = {
-        one.id: [ServiceRegistration(id=one.id, service_name=service, address="10.0.0.1", port=80)]
-        for one in node.wanted()
-    }
-    report = calls.ServiceReport(node_id=node.id, secret_id=node.node.secret_id, services=found)
-    await world.call(service_registrations.REPORT, report)
 
 
 async def create_namespace(world, name, **rules):
@@ -60,7 +49,7 @@ async def test_invalid_blocks_are_rejected():
             ({"Paths": ["/a b"]}, "in paths must be a prefix"),
             ({"Paths": ["/a/../b"]}, "in paths must be a prefix"),
             ({"Certificate": "../key"}, "certificate must be"),
-            ({"Protocol": "https"}, "protocol must be"),
+            ({"Protocol": "ftp"}, "protocol must be"),
             ({"Timeout": 1}, "timeout must be between"),
             ({"MaxBodyMB": 1, "Protocol": "grpc"}, "cannot limit gRPC"),
             ({"CanaryPercent": 101}, "between 0 and 100"),
@@ -163,8 +152,8 @@ async def test_tags_create_no_route_unless_the_operator_enables_them():
 async def test_instances_that_rely_on_a_middleware_are_never_exposed():
     async with running(ingress_tags=BOTH) as world:
         node = await world.node()
-        reply = await world.register(tagged_job("web", *TAGS, AUTH, "urlprefix-/web"))
-        assert 'create no route: the middleware "auth@file" is not supported' in reply["Warnings"]
+        reply = await world.register(tagged_job("web", *TAGS, *PLUGIN, "urlprefix-/web"))
+        assert 'create no route: the middleware "auth" is not supported' in reply["Warnings"]
         await register_instances(world, node)
         assert (await table(world, node)).routes == []
         assert {one["Status"] for one in await world.get(proxies.ROUTES)} == {"blocked"}

@@ -1,12 +1,13 @@
 """Traefik and Fabio tags, in the forms that their documentation and public job files use."""
 
+import contextlib
 import random
 import re
 
 import pytest
 
 from nomadpy.models.network.ingress import is_valid_host, is_valid_path
-from nomadpy.server.ingress.tags import fabio_routes, traefik_routes
+from nomadpy.server.ingress.tags import TraefikContext, fabio_routes, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError, prefixes_of
 
 ROUTER, RULE = "traefik.http.routers.web", "traefik.http.routers.web.rule=Host(`a.org`)"
@@ -109,4 +110,63 @@ def test_mutated_tags_give_valid_prefixes_or_a_tag_error():
                 assert host == "*" or is_valid_host(host)
                 assert is_valid_path(slash + path)
                 accepted += 1
+    assert accepted > 100
+
+
+def translated(*tags):
+    return traefik_routes(["traefik.enable=true", RULE, *tags], TraefikContext())
+
+
+@pytest.mark.parametrize(
+    ("setting", "reason"),
+    [
+        ("basicauth.users=me:hunter2", "htpasswd hash"),
+        ("basicauth.usersfile=/users", '"basicauth.usersfile" has no equivalent'),
+        ("digestauth.users=me:hunter2", '"digestauth" has no equivalent'),
+        ("ipallowlist.sourcerange=", "at least one address"),
+        ("ipallowlist.ipstrategy.depth=2", "has no equivalent"),
+        ("forwardauth.address=http://auth.example.org/", "must name a service"),
+        ("forwardauth.address=http://me:hunter2@auth/", "must look like"),
+        ("redirectregex.regex=(a+)+$", "not named or repeated"),
+        ("headers.customrequestheaders.Content-Length=1", "which the ingress manages"),
+        ("chain.middlewares=m", "contains itself"),
+    ],
+)
+def test_middleware_that_cannot_be_honored_blocks_the_route(setting, reason):
+    with pytest.raises(TagError, match=reason) as caught:
+        translated(f"{ROUTER}.middlewares=m", f"{MIDDLEWARE}.{setting}")
+    assert "hunter2" not in str(caught.value)
+
+
+def test_a_plain_router_does_not_open_what_its_tls_twin_protects():
+    twin = ("traefik.http.routers.plain.rule=Host(`a.org`)", f"{ROUTER}.middlewares=sso@file")
+    (route,) = translated(*twin, f"{ROUTER}.tls=true")
+    assert (route.redirect, route.middleware[0].use) == (True, ["sso"])
+    with pytest.raises(TagError, match="different middleware"):
+        translated(*twin)
+
+
+def test_a_priority_that_hides_a_longer_path_blocks_the_route():
+    tags = (
+        f"{ROUTER}.middlewares=sso",
+        "traefik.http.routers.api.rule=Host(`a.org`) && Path(`/api`)",
+    )
+    assert [route.prefixes for route in translated(*tags, f"{ROUTER}.priority=1")] == [
+        ("a.org/",),
+        ("a.org/api/?",),
+    ]
+    with pytest.raises(TagError, match="outranks"):
+        translated(*tags, f"{ROUTER}.priority=100")
+
+
+def test_mutated_middleware_tags_give_routes_or_a_tag_error():
+    rng, accepted = random.Random(1), 0
+    settings = """forwardauth.address=http://a:1/b ratelimit.period=1m ratelimit.average=1 headers.stsseconds=1
+        redirectregex.regex=^(a)[b-c] ipallowlist.sourcerange=::1/64 replacepath.path=/a chain.middlewares=a,b""".split()
+    for _ in range(3000):
+        text = rng.choice(settings)
+        at = rng.randint(len(text) // 2, len(text))
+        text = text[:at] + rng.choice([*"$%@.,=([\\-²\0", "9" * 30, "9" * 5000]) + text[at:]
+        with contextlib.suppress(TagError):
+            accepted += len(translated(f"{ROUTER}.middlewares=m", f"{MIDDLEWARE}.{text}"))
     assert accepted > 100

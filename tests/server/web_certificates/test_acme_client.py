@@ -2,18 +2,25 @@
 
 import http.server
 import json
+import os
 import sys
 import threading
+import time
 
 import msgspec
 import pytest
+import requests
+from acme import client
 from cryptography import x509
+from josepy import JWKEC
 
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.pki.web import new_key
-from nomadpy.server.web_certificates.acme_client import order_certificate
+from nomadpy.server.web_certificates import _renewal_info
+from nomadpy.server.web_certificates.acme_client import _Network, order_certificate
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.orders import thumbprint
+from tests.support.debian_sid import sid_programs
 from tests.support.server.pebble import pebble
 
 pytestmark = pytest.mark.real_time
@@ -116,3 +123,55 @@ def test_a_rate_limit_carries_its_retry_after_header(ca, port):
     with pytest.raises(OrderError, match="too many orders") as raised:
         order(ca, "ours.example.org", directory=f"http://127.0.0.1:{port}/limited")
     assert 7100 < raised.value.wait_s <= 7200
+
+
+async def test_a_failed_query_for_renewal_information_gives_no_advice(ca, port):
+    chain = order(ca, "ours.example.org").chain_pem
+    advice = await _renewal_info.fetch(
+        AcmeBlock(directory=f"http://127.0.0.1:{port}/limited"), chain
+    )
+    assert advice == (None, 3600)
+
+
+def test_an_order_survives_a_failed_poll(ca, monkeypatch):
+    send, failed = requests.Session.request, []
+
+    def unreliable(session, method, url, **options):
+        if "/my-order/" in url and not failed:
+            failed.append(url)
+            raise requests.ConnectionError
+        return send(session, method, url, **options)
+
+    monkeypatch.setattr(requests.Session, "request", unreliable)
+    assert order(ca, "ours.example.org").dns_names == ("ours.example.org",)
+    assert failed
+
+
+@pytest.mark.long
+async def test_a_current_pebble_advises_renewing_a_revoked_certificate(port, monkeypatch):
+    monkeypatch.setenv(
+        "PATH", str(sid_programs("sid-pebble", ["pebble"], ["pebble"])), prepend=os.pathsep
+    )
+    post, replaced = client.ClientNetwork.post, []
+
+    def recorded(network, url, *arguments, **options):
+        response = post(network, url, *arguments, **options)
+        if url.endswith("/order-plz"):
+            replaced.append(response.json().get("replaces"))
+        return response
+
+    monkeypatch.setattr(client.ClientNetwork, "post", recorded)
+    with pebble(port) as ca:
+        settings = AcmeBlock(directory=ca.directory, ca_file=ca.ca_file, accept_terms=True)
+        pair = order(ca, "ours.example.org")
+        assert (await _renewal_info.fetch(settings, pair.chain_pem)).renew_ns > time.time_ns()
+        network = _Network(JWKEC.load(pair.key_pem), ca.ca_file, threading.Event())
+        acme = client.ClientV2(client.ClientV2.get_directory(ca.directory, network), network)
+        acme.revoke(x509.load_pem_x509_certificate(pair.chain_pem.encode()), 1)
+        assert (await _renewal_info.fetch(settings, pair.chain_pem)).renew_ns < time.time_ns()
+        # The CA rejects a second replacement, which then becomes a plain order.
+        for _ in range(2):
+            order_certificate(
+                settings, ACCOUNT, "ours.example.org", threading.Event(), pair.chain_pem
+            )
+    assert replaced == [None, _renewal_info.certificate_id(pair.chain_pem), None]

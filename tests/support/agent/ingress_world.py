@@ -159,9 +159,40 @@ class IngressNode:
             size = sum([len(part) async for part in request.content.iter_any()])
             headers = {key.lower(): request.headers.getall(key) for key in request.headers}
             return web.json_response(
-                {"name": name, "path": request.raw_path, "size": size, "headers": headers}
+                {"name": name, "path": request.raw_path, "size": size, "headers": headers},
+                status=int(request.query.get("status", 200)),
+                headers={"X-Padding": "x" * int(request.query["pad"])}
+                if "pad" in request.query
+                else None,
             )
 
+        return await self.server(name, handle, tls=tls, **fields)
+
+    async def auth_service(self):
+        """Start a forward auth service that approves the cookie `session=ada`, and reports what it received in X-Seen."""
+
+        async def handle(request):
+            names = ("Method", "Proto", "Host", "Uri", "For")
+            seen = [
+                request.raw_path,
+                *(",".join(request.headers.getall(f"X-Forwarded-{name}")) for name in names),
+            ]
+            headers = [("X-Seen", " ".join(seen)), ("Set-Cookie", "a=1"), ("Set-Cookie", "b=2")]
+            if request.cookies.get("session") == "ada":
+                return web.Response(headers=[*headers, ("Remote-User", "ada"), ("X-Private", "1")])
+            if "session" not in request.cookies:
+                return web.Response(
+                    status=302, headers=[*headers, ("Location", "https://login.example.org/")]
+                )
+            response = web.StreamResponse(status=403, headers=headers)
+            await response.prepare(request)
+            for part in (b"not ", b"allowed"):
+                await response.write(part)
+            return response
+
+        return await self.server("auth", handle)
+
+    async def server(self, name, handle, *, tls=None, **fields):
         app = web.Application()
         app.router.add_route("*", "/{rest:.*}", handle)
         runner = web.AppRunner(

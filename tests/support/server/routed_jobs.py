@@ -1,6 +1,10 @@
 """Jobs with ingress routes, for tests of the servers."""
 
-from tests.support.server.server_world import job
+from nomadpy.models import calls
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.rpc.methods import proxies, service_registrations
+from tests.support.server.server_world import SECOND, job
 
 
 def service_job(name, service, *, group=None, **fields):
@@ -18,3 +22,30 @@ def routed_job(name="web", namespace="default", **block):
 
 def tagged_job(name, *tags, namespace="default"):
     return service_job(name, {"Tags": list(tags)}, Namespace=namespace)
+
+
+async def table(world, node, mark="", *, supports_middleware=True):
+    options = QueryOptions(min_index=int(bool(mark)), wait_ns=60 * SECOND)
+    request = calls.ProxyTableRequest(
+        node_id=node.id,
+        secret_id=node.node.secret_id,
+        mark=mark,
+        options=options,
+        supports_middleware=supports_middleware,
+    )
+    return await world.call(proxies.TABLE, request)
+
+
+async def register_instances(world, node, service="web", address="10.0.0.1"):
+    await world.settled()
+    await node.obey()
+    found = {
+        alloc.id: [
+            ServiceRegistration(
+                id=alloc.id, service_name=service or alloc.job_id, address=address, port=80
+            )
+        ]
+        for alloc in node.wanted()
+    }
+    report = calls.ServiceReport(node_id=node.id, secret_id=node.node.secret_id, services=found)
+    await world.call(service_registrations.REPORT, report)

@@ -21,7 +21,7 @@ def routes(call: Call) -> int:
         return 0
     rows = [
         [
-            prefix,
+            f"{prefix[:-2]} (exact)" if prefix.endswith("/?") else prefix,
             one["Service"],
             one["Namespace"],
             one["Source"],

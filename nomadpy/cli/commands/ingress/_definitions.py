@@ -1,0 +1,113 @@
+"""Read named middleware from HCL, or from a file of Traefik's dynamic configuration."""
+
+from __future__ import annotations
+
+import os
+import tomllib
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import yaml
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.files.file_functions import file_functions
+from nomadpy.cli.files.text_input import read_file
+from nomadpy.hcl.body_parser import parse_body
+from nomadpy.hcl.diagnostics import DiagnosticError, HclError, NamedText
+from nomadpy.hcl.evaluate import Evaluator
+from nomadpy.hcl.functions.library import library
+from nomadpy.jobspec.hcl.block_errors import label_errors, unsupported_argument, unsupported_block
+from nomadpy.jobspec.hcl.blocks import BlockReader
+from nomadpy.jobspec.validation._middleware import middleware_errors
+from nomadpy.models.network._middleware import NAME, Middleware
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.server.ingress._traefik_middleware import translate
+from nomadpy.server.ingress.traefik_rules import TagError
+
+Definitions = dict[str, list[Middleware]]
+_MAX_DEPTH = 4
+
+
+def read_definitions(path: str) -> Definitions:
+    """Return a file's middleware by name. Raises CliError unless all of it is valid."""
+    parse = _from_traefik if path.endswith((".yml", ".yaml", ".toml")) else _from_hcl
+    try:
+        definitions = parse(path, read_file(path))
+    except (TagError, msgspec.ValidationError, RecursionError) as error:
+        raise CliError(f"{path}: {error}") from error
+    if not definitions:
+        raise CliError(f"{path} defines no middleware.")
+    errors = [
+        f'{path}: middleware "{name}": {error}'
+        for name, blocks in definitions.items()
+        for error in (
+            middleware_errors(blocks)
+            if NAME.fullmatch(name)
+            else ["the name must be up to 100 letters, digits, hyphens or underscores"]
+        )
+    ]
+    if errors:
+        raise CliError("\n".join(errors))
+    return definitions
+
+
+def _from_hcl(path: str, text: str) -> Definitions:
+    """Blocks with the same name apply in order."""
+    reader, entropy = BlockReader(), SystemEntropy()
+    functions = library(entropy.uuid, entropy.token_bytes, file_functions(os.path.dirname(path)))
+    evaluator, problems = Evaluator(text, functions, {}), reader.problems
+    found: dict[str, list[dict[str, Any]]] = {}
+    try:
+        body = parse_body(text, problems)
+        problems += [
+            unsupported_argument(attribute, ()).problem for attribute in body.attributes.values()
+        ]
+        for block in body.blocks:
+            if block.type != "middleware":
+                problems.append(unsupported_block(block, ("middleware",), ()).problem)
+            elif errors := label_errors(block, "name"):
+                problems += errors
+            else:
+                settings = reader.struct("IngressMiddleware", block, evaluator)
+                found.setdefault(block.labels[0].text.lower(), []).append(settings)
+    except DiagnosticError as error:
+        problems.append(error.problem)
+    if problems:
+        raise CliError(HclError([(NamedText(path, text), problem) for problem in problems]).message)
+    return msgspec.convert(found, Definitions)
+
+
+def _from_traefik(path: str, text: str) -> Definitions:
+    try:
+        document = tomllib.loads(text) if path.endswith(".toml") else yaml.safe_load(text)
+        middlewares = document["http"]["middlewares"].items()
+    except yaml.MarkedYAMLError as error:
+        # The full message quotes the line, which may have a credential.
+        line = error.problem_mark.line + 1 if error.problem_mark else 1
+        raise CliError(f"{path}:{line}: {error.problem}") from None
+    except (yaml.YAMLError, ValueError) as error:
+        raise CliError(f"{path}: {error}") from None
+    except (KeyError, TypeError, AttributeError):
+        raise CliError(f"{path} has no http.middlewares section.") from None
+    defined = {str(name).lower(): dict(_flattened(value, ())) for name, value in middlewares}
+    return {name: translate([name], {name: settings}) for name, settings in defined.items()}
+
+
+def _flattened(value: object, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    """Yield settings as tags spell them."""
+    if isinstance(value, dict) and len(keys) < _MAX_DEPTH:
+        if not value:
+            yield ".".join(keys), ""
+        for key, inner in value.items():
+            yield from _flattened(inner, (*keys, str(key).lower()))
+        return
+    items = value if isinstance(value, list) else [] if value is None else [value]
+    if any(isinstance(item, dict | list) or "{{" in str(item) for item in items):
+        raise TagError(
+            f'the option "{".".join(keys)}" must be a plain value or a list, without a Go template'
+        )
+    yield (
+        ".".join(keys),
+        ",".join(str(item).lower() if isinstance(item, bool) else str(item) for item in items),
+    )

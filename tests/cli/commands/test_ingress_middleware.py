@@ -1,0 +1,55 @@
+"""The files that `ingress middleware apply` reads."""
+
+import pytest
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.ingress._definitions import read_definitions
+from nomadpy.models.network._middleware import Middleware
+
+
+def read(folder, suffix, text):
+    path = folder / f"middleware.{suffix}"
+    path.write_text(text, encoding="utf-8-sig", newline="\r\n")
+    return read_definitions(str(path))
+
+
+@pytest.mark.parametrize(
+    ("suffix", "text"),
+    [
+        ("hcl", 'middleware "Lan" { allow = ["::1"] }\nmiddleware "gzip" { compress = true }\n'),
+        (
+            "yml",
+            "http:\n middlewares:\n  Lan: {ipAllowList: {sourceRange: ['::1']}}\n  gzip: {compress: {}}",
+        ),
+        (
+            "toml",
+            "[http.middlewares.Lan.ipAllowList]\nsourceRange = ['::1']\n[http.middlewares.gzip.compress]",
+        ),
+    ],
+)
+def test_each_format_defines_the_same_middleware(tmp_path, suffix, text):
+    assert read(tmp_path, suffix, text) == {
+        "lan": [Middleware(allow=["::1"])],
+        "gzip": [Middleware(compress=True)],
+    }
+
+
+@pytest.mark.parametrize(
+    ("suffix", "text", "reason"),
+    [
+        ("hcl", "", "defines no middleware"),
+        ("hcl", 'middleware "a" { alow = [] }', 'Did you mean "allow"'),
+        ("hcl", 'middleware "a" { allow = [] }', "at least one address"),
+        ("hcl", 'middleware "a" { allow = [var.x] }', "var"),
+        ("hcl", 'middleware "a/b" {}', "the name must be"),
+        ("yml", "http: [hunter2", "middleware.yml:1"),
+        ("yml", "tcp: {}", "no http.middlewares"),
+        ("yml", "http: {middlewares: {a: {}}}", "no equivalent"),
+        ("yml", "http: {middlewares: {a: &a {b: *a}}}", "plain value"),
+        ("yml", "http: {middlewares: {a: {basicAuth: {users: ['me:hunter2']}}}}", "htpasswd hash"),
+    ],
+)
+def test_an_invalid_file_is_rejected(tmp_path, suffix, text, reason):
+    with pytest.raises(CliError, match=reason) as caught:
+        read(tmp_path, suffix, text)
+    assert "hunter2" not in str(caught.value)
