@@ -53,27 +53,29 @@ class Devices:
         self._plugins = list(plugins)
         self._clock = clock
         self.numa_nodes = numa_nodes or {}
-        self._found: dict[str, list[NodeDeviceResource]] = {}
+        self._groups_by_plugin: dict[str, list[NodeDeviceResource]] = {}
         self._wake = {plugin.name: asyncio.Event() for plugin in plugins}
-        self._looked = {plugin.name: asyncio.Event() for plugin in plugins}
+        self._fingerprinted = {plugin.name: asyncio.Event() for plugin in plugins}
         self._stats: list[DeviceGroupStats] = []
         self._stats_at_s = float("-inf")
         self._stats_lock = asyncio.Lock()
 
-    # -- what there is ------------------------------------------------------------------------------------
+    # -- inventory ---------------------------------------------------------------------------------
 
     def groups(self) -> list[NodeDeviceResource] | None:
         """The devices that the node reports, in plugin order; None if there are none."""
         seen: set[_Key] = set()
-        found: list[NodeDeviceResource] = []
+        groups: list[NodeDeviceResource] = []
         for plugin in self._plugins:
-            for group in self._found.get(plugin.name, ()):
+            for group in self._groups_by_plugin.get(plugin.name, ()):
                 # If two plugins find the same device, the first one wins.
-                own = [one for one in group.instances or () if _key(group, one) not in seen]
-                seen.update(_key(group, one) for one in own)
-                if own:
-                    found.append(msgspec.structs.replace(group, instances=own))
-        return found or None
+                unseen = [
+                    device for device in group.instances or () if _key(group, device) not in seen
+                ]
+                seen.update(_key(group, device) for device in unseen)
+                if unseen:
+                    groups.append(msgspec.structs.replace(group, instances=unseen))
+        return groups or None
 
     def on_node(self, have: NodeResources | None) -> NodeResources | None:
         """Add the devices and the operator's NUMA overrides to the node's resources."""
@@ -93,19 +95,19 @@ class Devices:
         """Wait until every plugin has been fingerprinted, or for FIRST_LOOK_S. Requires `run`."""
         try:
             async with asyncio.timeout(FIRST_LOOK_S):
-                for looked in self._looked.values():
+                for looked in self._fingerprinted.values():
                     await looked.wait()
         except TimeoutError:
-            late = [name for name, looked in self._looked.items() if not looked.is_set()]
+            pending = [name for name, event in self._fingerprinted.items() if not event.is_set()]
             log.warning(
                 "device plugins are slow to respond; continuing without them",
-                plugins=",".join(late),
+                plugins=",".join(pending),
             )
 
-    # -- what tasks get -----------------------------------------------------------------------------------
+    # -- reservations ------------------------------------------------------------------------------
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource] | None) -> Reservation:
-        """What a task needs for the devices that it was given. Raises DeviceError."""
+        """Reserve the devices assigned to a task. Raises DeviceError."""
         if not wanted:
             return Reservation()
         owners = self._owners()
@@ -114,35 +116,35 @@ class Devices:
             await self.ready()
             owners = self._owners()
         mine: dict[str, list[AllocatedDeviceResource]] = {}
-        for one in wanted:
+        for assigned in wanted:
             by_plugin: dict[str, list[str]] = {}
-            for device in one.device_ids or ():
-                owner = owners.get((one.vendor, one.type, one.name, device))
+            for device in assigned.device_ids or ():
+                owner = owners.get((assigned.vendor, assigned.type, assigned.name, device))
                 if owner is None:
                     raise DeviceError(
-                        f"device {one.vendor}/{one.type}/{one.name} {device!r} is not on this node"
+                        f"device {assigned.vendor}/{assigned.type}/{assigned.name} {device!r} is not on this node"
                     )
                 by_plugin.setdefault(owner, []).append(device)
             for owner, ids in by_plugin.items():
-                part = msgspec.structs.replace(one, device_ids=ids)
+                part = msgspec.structs.replace(assigned, device_ids=ids)
                 mine.setdefault(owner, []).append(part)
         parts = [
             await plugin.reserve(mine[plugin.name])
             for plugin in self._plugins
             if plugin.name in mine
         ]
-        whole = merged(parts)
-        return msgspec.structs.replace(whole, env={**generic_env(wanted), **whole.env})
+        reservation = merged(parts)
+        return msgspec.structs.replace(reservation, env={**generic_env(wanted), **reservation.env})
 
     def _owners(self) -> dict[_Key, str]:
         owners: dict[_Key, str] = {}
         for plugin in self._plugins:
-            for group in self._found.get(plugin.name, ()):
-                for one in group.instances or ():
-                    owners.setdefault(_key(group, one), plugin.name)
+            for group in self._groups_by_plugin.get(plugin.name, ()):
+                for device in group.instances or ():
+                    owners.setdefault(_key(group, device), plugin.name)
         return owners
 
-    # -- what they do -------------------------------------------------------------------------------------
+    # -- stats -------------------------------------------------------------------------------------
 
     async def stats(self) -> list[DeviceGroupStats]:
         """Return device stats at most STATS_AGE_S old, skipping plugins that fail."""
@@ -150,7 +152,7 @@ class Devices:
             return []
         async with self._stats_lock:
             if self._clock.monotonic() - self._stats_at_s >= STATS_AGE_S:
-                parts = await asyncio.gather(*(self._measure(one) for one in self._plugins))
+                parts = await asyncio.gather(*(self._measure(plugin) for plugin in self._plugins))
                 self._stats = [group for part in parts for group in part]
                 self._stats_at_s = self._clock.monotonic()
             return self._stats
@@ -160,22 +162,22 @@ class Devices:
     ) -> list[DeviceGroupStats] | None:
         """Return stats for a task's devices; None if it has no devices or no stats are available."""
         wanted = {
-            (one.vendor, one.type, one.name, device)
-            for one in given or ()
-            for device in one.device_ids or ()
+            (assigned.vendor, assigned.type, assigned.name, device)
+            for assigned in given or ()
+            for device in assigned.device_ids or ()
         }
         if not wanted:
             return None
-        found: list[DeviceGroupStats] = []
+        results: list[DeviceGroupStats] = []
         for group in await self.stats():
-            mine = {
+            instance_stats = {
                 device: stats
                 for device, stats in (group.instance_stats or {}).items()
                 if (group.vendor, group.type, group.name, device) in wanted
             }
-            if mine:
-                found.append(msgspec.structs.replace(group, instance_stats=mine))
-        return found or None
+            if instance_stats:
+                results.append(msgspec.structs.replace(group, instance_stats=instance_stats))
+        return results or None
 
     async def _measure(self, plugin: DevicePlugin) -> list[DeviceGroupStats]:
         try:
@@ -186,7 +188,7 @@ class Devices:
             log.debug("failed to collect device stats", plugin=plugin.name, error=reason)
             return []
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     async def run(self, changed: Callable[[], None]) -> None:
         """Fingerprint the devices forever. changed: called when `groups` changes."""
@@ -216,36 +218,39 @@ class Devices:
         wake = self._wake[plugin.name]
         if isinstance(plugin, Supervised):
             # The plugin reports a change once it is running.
-            await _within(FIRST_LOOK_S, wake)
+            await _wait_with_timeout(FIRST_LOOK_S, wake)
         while True:
             wake.clear()
-            before = self._found.get(plugin.name) or []
+            before = self._groups_by_plugin.get(plugin.name) or []
             await self._look(plugin)
-            self._looked[plugin.name].set()
-            found = self._found[plugin.name]
-            if found != before:
-                log.info("devices changed", plugin=plugin.name, **_counts(found))
+            self._fingerprinted[plugin.name].set()
+            groups = self._groups_by_plugin[plugin.name]
+            if groups != before:
+                log.info("devices changed", plugin=plugin.name, **_counts(groups))
                 changed()
             await asyncio.sleep(_SHORTEST_PAUSE_S)
-            await _within(plugin.interval_s, wake)
+            await _wait_with_timeout(plugin.interval_s, wake)
 
     async def _look(self, plugin: DevicePlugin) -> None:
         """Fingerprint a plugin. If that fails, its known devices are kept but marked unhealthy."""
-        known = self._found.get(plugin.name)
+        known = self._groups_by_plugin.get(plugin.name)
         try:
             async with asyncio.timeout(LOOK_TIMEOUT_S):
-                self._found[plugin.name] = await plugin.fingerprint()
+                self._groups_by_plugin[plugin.name] = await plugin.fingerprint()
         except (DeviceError, TimeoutError) as error:
             reason = str(error) or f"device plugin {plugin.name} is not responding"
-            self._found[plugin.name] = [_unhealthy(group, reason) for group in known or ()]
+            self._groups_by_plugin[plugin.name] = [
+                _unhealthy(group, reason) for group in known or ()
+            ]
         except Exception as error:
             log.exception("unexpected error in device plugin", plugin=plugin.name)
             reason = f"unexpected error in device plugin {plugin.name}: {error!r}"
-            self._found[plugin.name] = [_unhealthy(group, reason) for group in known or ()]
+            self._groups_by_plugin[plugin.name] = [
+                _unhealthy(group, reason) for group in known or ()
+            ]
 
 
-async def _within(seconds: float, event: asyncio.Event) -> None:
-    """Wait for an event, and no longer than that."""
+async def _wait_with_timeout(seconds: float, event: asyncio.Event) -> None:
     try:
         async with asyncio.timeout(seconds):
             await event.wait()
@@ -255,26 +260,26 @@ async def _within(seconds: float, event: asyncio.Event) -> None:
 
 def _all_known(wanted: Sequence[AllocatedDeviceResource], owners: dict[_Key, str]) -> bool:
     return all(
-        (one.vendor, one.type, one.name, device) in owners
-        for one in wanted
-        for device in one.device_ids or ()
+        (assigned.vendor, assigned.type, assigned.name, device) in owners
+        for assigned in wanted
+        for device in assigned.device_ids or ()
     )
 
 
-def _key(group: NodeDeviceResource, one: NodeDevice) -> _Key:
-    return (group.vendor, group.type, group.name, one.id)
+def _key(group: NodeDeviceResource, device: NodeDevice) -> _Key:
+    return (group.vendor, group.type, group.name, device.id)
 
 
 def _unhealthy(group: NodeDeviceResource, reason: str) -> NodeDeviceResource:
     return msgspec.structs.replace(
         group,
         instances=[
-            msgspec.structs.replace(one, healthy=False, health_description=reason)
-            for one in group.instances or ()
+            msgspec.structs.replace(device, healthy=False, health_description=reason)
+            for device in group.instances or ()
         ],
     )
 
 
 def _counts(groups: Sequence[NodeDeviceResource]) -> dict[str, int]:
-    instances = [one for group in groups for one in group.instances or ()]
-    return {"devices": len(instances), "healthy": sum(one.healthy for one in instances)}
+    instances = [device for group in groups for device in group.instances or ()]
+    return {"devices": len(instances), "healthy": sum(device.healthy for device in instances)}

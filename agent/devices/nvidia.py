@@ -75,7 +75,7 @@ class NvidiaPlugin:
         sys: Path = Path("/sys"),
         smi: str | None = None,
     ) -> None:
-        """proc, sys: other roots for tests. smi: the program; None looks for it on the path."""
+        """proc, sys: overridden in tests. smi: the path of nvidia-smi; None searches PATH."""
         self._clock = clock
         self._settings = settings or NvidiaSettings()
         self._proc = proc
@@ -92,22 +92,22 @@ class NvidiaPlugin:
         return self._settings.period_s
 
     async def fingerprint(self) -> list[NodeDeviceResource]:
-        """See DevicePlugin. GPUs of one model with the same facts are one group."""
+        """See DevicePlugin. GPUs with the same model and attributes form one group."""
         gpus = await asyncio.to_thread(self._gpus)
         if not gpus:
             self._known = frozenset()
             return []
-        sick = ""
+        health_error = ""
         try:
-            rows = await self._ask(_FACTS)
+            rows = await self._query_smi(_FACTS)
             self._rows = rows or {}
         except DeviceError as error:
-            rows, sick = None, error.message
+            rows, health_error = None, error.message
         groups: dict[tuple[str, tuple[tuple[str, str], ...]], NodeDeviceResource] = {}
         for gpu in gpus:
             row = self._rows.get(gpu.bus, {})
             unlisted = rows is not None and not row
-            device = _device(gpu, row, sick=_UNLISTED if unlisted else sick)
+            device = _device(gpu, row, sick=_UNLISTED if unlisted else health_error)
             if device.id in self._settings.ignored_gpu_ids:
                 continue
             model = row.get("name") or gpu.model or _UNKNOWN_MODEL
@@ -119,13 +119,13 @@ class NvidiaPlugin:
             groups[key] = msgspec.structs.replace(
                 group, instances=[*(group.instances or ()), device]
             )
-        found = list(groups.values())
-        self._known = frozenset(i.id for group in found for i in group.instances or ())
-        return found
+        resources = list(groups.values())
+        self._known = frozenset(i.id for group in resources for i in group.instances or ())
+        return resources
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
         """Return the variable that tells NVIDIA's container runtime and CUDA which GPUs the task has."""
-        ids = [device for one in wanted for device in one.device_ids or ()]
+        ids = [device for assigned in wanted for device in assigned.device_ids or ()]
         for device in ids:
             if device not in self._known:
                 raise DeviceError(f"NVIDIA GPU {device!r} not found")
@@ -134,10 +134,10 @@ class NvidiaPlugin:
     async def stats(self) -> list[DeviceGroupStats]:
         """Memory, utilization, temperature and power of each GPU; [] without nvidia-smi."""
         gpus = await asyncio.to_thread(self._gpus)
-        rows = await self._ask(_FIGURES) if gpus else None
+        rows = await self._query_smi(_FIGURES) if gpus else None
         if not rows:
             return []
-        moment = gotime.from_ns(self._clock.now_ns())
+        timestamp = gotime.from_ns(self._clock.now_ns())
         by_model: dict[str, dict[str, DeviceStats]] = {}
         models = {
             gpu.bus: rows.get(gpu.bus, {}).get("name") or gpu.model or _UNKNOWN_MODEL
@@ -146,45 +146,45 @@ class NvidiaPlugin:
         for bus, row in rows.items():
             uuid = row.get("uuid", bus)
             if bus in models and uuid not in self._settings.ignored_gpu_ids:
-                by_model.setdefault(models[bus], {})[uuid] = _stats(row, moment)
+                by_model.setdefault(models[bus], {})[uuid] = _stats(row, timestamp)
         return [
-            DeviceGroupStats(vendor=VENDOR, type=TYPE, name=model, instance_stats=mine)
-            for model, mine in by_model.items()
+            DeviceGroupStats(vendor=VENDOR, type=TYPE, name=model, instance_stats=instance_stats)
+            for model, instance_stats in by_model.items()
         ]
 
     async def close(self) -> None:
         """There is nothing to release."""
 
-    # -- looking ------------------------------------------------------------------------------------------
+    # -- discovery ---------------------------------------------------------------------------------
 
     def _gpus(self) -> list[_Gpu]:
         """The NVIDIA display controllers bound to the NVIDIA driver, by bus."""
         held = self._held()
-        found: list[_Gpu] = []
-        for folder in _folders(self._sys / "bus/pci/devices"):
-            vendor, kind = _read(folder / "vendor"), _read(folder / "class")
-            bus = bus_id(folder.name)
+        gpus: list[_Gpu] = []
+        for directory in _list_directory(self._sys / "bus/pci/devices"):
+            vendor, kind = _read(directory / "vendor"), _read(directory / "class")
+            bus = bus_id(directory.name)
             if vendor == _PCI_VENDOR and kind.startswith(_DISPLAY_CLASS) and bus in held:
-                found.append(held[bus])
-        return sorted(found, key=lambda gpu: gpu.bus)
+                gpus.append(held[bus])
+        return sorted(gpus, key=lambda gpu: gpu.bus)
 
     def _held(self) -> dict[str, _Gpu]:
-        found: dict[str, _Gpu] = {}
-        for folder in _folders(self._proc / "driver/nvidia/gpus"):
+        gpus: dict[str, _Gpu] = {}
+        for directory in _list_directory(self._proc / "driver/nvidia/gpus"):
             facts = {
                 name.strip(): value.strip()
                 for name, colon, value in (
-                    line.partition(":") for line in _read(folder / "information").splitlines()
+                    line.partition(":") for line in _read(directory / "information").splitlines()
                 )
                 if colon
             }
-            bus = bus_id(folder.name)
+            bus = bus_id(directory.name)
             uuid = facts.get("GPU UUID", "")
             # The driver shows question marks until something has used the GPU.
-            found[bus] = _Gpu(bus, "" if "?" in uuid else uuid, facts.get("Model", ""))
-        return found
+            gpus[bus] = _Gpu(bus, "" if "?" in uuid else uuid, facts.get("Model", ""))
+        return gpus
 
-    async def _ask(self, columns: Sequence[str]) -> dict[str, Row] | None:
+    async def _query_smi(self, columns: Sequence[str]) -> dict[str, Row] | None:
         """Return nvidia-smi's values by bus, or None if it is not installed. Raises DeviceError if it returns no data.
 
         It can also print valid data and then exit nonzero as a warning, for example about a GPU's corrupt infoROM.
@@ -205,7 +205,9 @@ class NvidiaPlugin:
         rows = _rows(output, columns)
         if code and not rows:
             raise DeviceError(f"nvidia-smi exited with code {code}")
-        warning = f"exit code {code}: {complaint or _others(output, columns)}" if code else ""
+        warning = (
+            f"exit code {code}: {complaint or _non_gpu_lines(output, columns)}" if code else ""
+        )
         if warning and warning != self._warning:
             log.warning("nvidia-smi reported a warning", reason=warning[:_MAX_STDERR])
         self._warning = warning
@@ -216,10 +218,10 @@ _UNLISTED = "nvidia-smi does not list this GPU"
 
 
 def bus_id(text: str) -> str:
-    """A PCI bus id with a domain of four digits and small letters: `00000000:3B:00.0` is `0000:3b:00.0`."""
+    """Normalize a PCI bus ID to lowercase with a four-digit domain: `00000000:3B:00.0` becomes `0000:3b:00.0`."""
     domain, colon, rest = text.strip().lower().partition(":")
     if ":" not in rest:
-        # Without a domain there is one colon only.
+        # An ID without a domain has only one colon.
         return f"0000:{domain}{colon}{rest}"
     return f"{domain[-4:].rjust(4, '0')}:{rest}"
 
@@ -234,7 +236,7 @@ def _device(gpu: _Gpu, row: Row, *, sick: str) -> NodeDevice:
 
 
 def _attributes(row: Row) -> dict[str, Attribute]:
-    found: dict[str, Attribute] = {}
+    attributes: dict[str, Attribute] = {}
     for name, column, unit in (
         ("memory", "memory.total", "MiB"),
         ("power", "power.limit", "W"),
@@ -243,10 +245,12 @@ def _attributes(row: Row) -> dict[str, Attribute]:
     ):
         amount = _number(row.get(column, ""))
         if amount is not None:
-            found[name] = Attribute(int_val=int(amount), unit=unit)
-    generation, width = (_number(row.get(f"pcie.link.{what}.max", "")) for what in ("gen", "width"))
+            attributes[name] = Attribute(int_val=int(amount), unit=unit)
+    generation, width = (
+        _number(row.get(f"pcie.link.{field}.max", "")) for field in ("gen", "width")
+    )
     if generation is not None and width and int(generation) in _LANE_MB_S:
-        found["pci_bandwidth"] = Attribute(
+        attributes["pci_bandwidth"] = Attribute(
             int_val=_LANE_MB_S[int(generation)] * int(width), unit="MB/s"
         )
     for name, column in (
@@ -255,20 +259,20 @@ def _attributes(row: Row) -> dict[str, Attribute]:
         ("persistence_mode", "persistence_mode"),
     ):
         if column in row:
-            found[name] = Attribute(string_val=row[column])
-    return found
+            attributes[name] = Attribute(string_val=row[column])
+    return attributes
 
 
-def _stats(row: Row, moment: str) -> DeviceStats:
-    memory = _figure(row, "memory.used", "MiB", "UsedMemory / TotalMemory", of="memory.total")
-    figures = {
+def _stats(row: Row, timestamp: str) -> DeviceStats:
+    memory = _stat_value(row, "memory.used", "MiB", "UsedMemory / TotalMemory", of="memory.total")
+    values = {
         "Memory state": memory,
-        "GPU utilization": _figure(row, "utilization.gpu", "%", "Percent of time in use"),
-        "Memory utilization": _figure(
+        "GPU utilization": _stat_value(row, "utilization.gpu", "%", "Percent of time in use"),
+        "Memory utilization": _stat_value(
             row, "utilization.memory", "%", "Percent of time that memory was read or written"
         ),
-        "Temperature": _figure(row, "temperature.gpu", "C", "Temperature of the GPU"),
-        "Power usage": _figure(
+        "Temperature": _stat_value(row, "temperature.gpu", "C", "Temperature of the GPU"),
+        "Power usage": _stat_value(
             row,
             "power.draw",
             "W",
@@ -278,26 +282,26 @@ def _stats(row: Row, moment: str) -> DeviceStats:
     }
     return DeviceStats(
         summary=memory,
-        stats=StatObject(attributes={n: v for n, v in figures.items() if v is not None}),
-        timestamp=moment,
+        stats=StatObject(attributes={n: v for n, v in values.items() if v is not None}),
+        timestamp=timestamp,
     )
 
 
-def _figure(row: Row, column: str, unit: str, text: str, *, of: str = "") -> StatValue | None:
+def _stat_value(row: Row, column: str, unit: str, text: str, *, of: str = "") -> StatValue | None:
     value = _number(row.get(column, ""))
     if value is None:
         return None
-    most = _number(row.get(of, "")) if of else None
+    maximum = _number(row.get(of, "")) if of else None
     return StatValue(
         int_numerator_val=round(value),
-        int_denominator_val=None if most is None else round(most),
+        int_denominator_val=None if maximum is None else round(maximum),
         unit=unit,
         desc=text,
     )
 
 
 def _rows(output: str, columns: Sequence[str]) -> dict[str, Row]:
-    found: dict[str, Row] = {}
+    rows: dict[str, Row] = {}
     for line in output.splitlines():
         values = [value.strip() for value in line.split(",")]
         if len(values) != len(columns):
@@ -309,8 +313,8 @@ def _rows(output: str, columns: Sequence[str]) -> dict[str, Row]:
             if value and not value.startswith("[") and value != "N/A"
         }
         if "pci.bus_id" in row:
-            found[bus_id(row["pci.bus_id"])] = row
-    return found
+            rows[bus_id(row["pci.bus_id"])] = row
+    return rows
 
 
 def _number(text: str) -> float | None:
@@ -320,13 +324,12 @@ def _number(text: str) -> float | None:
         return None
 
 
-def _others(output: str, columns: Sequence[str]) -> str:
-    """The lines that describe no GPU."""
+def _non_gpu_lines(output: str, columns: Sequence[str]) -> str:
     return " ".join(x.strip() for x in output.splitlines() if x.count(",") + 1 != len(columns))
 
 
 async def _run(*command: str) -> tuple[int, str, str]:
-    """The exit code of a program, and what it wrote to standard output and error. Raises OSError and TimeoutError."""
+    """Run a command and return its exit code, stdout and stderr. Raises OSError, TimeoutError."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=asyncio.subprocess.DEVNULL,
@@ -344,7 +347,7 @@ async def _run(*command: str) -> tuple[int, str, str]:
     return process.returncode or 0, output.decode(errors="replace"), message
 
 
-def _folders(path: Path) -> list[Path]:
+def _list_directory(path: Path) -> list[Path]:
     try:
         return sorted(path.iterdir())
     except OSError:

@@ -122,10 +122,10 @@ class Stats(msgspec.Struct, frozen=True):
 
 
 def read(line: bytes) -> Line:
-    """What the program wrote. Raises ValueError."""
+    """Parse a line of plugin output. Raises ValueError."""
     try:
-        found = msgspec.json.decode(line, type=Line)
-        return msgspec.structs.replace(found, result=without_nulls(found.result))
+        message = msgspec.json.decode(line, type=Line)
+        return msgspec.structs.replace(message, result=without_nulls(message.result))
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ValueError(str(error)) from error
     except RecursionError as error:
@@ -142,17 +142,17 @@ def without_nulls(value: Any) -> Any:
 
 
 def problem(found: Fingerprint) -> str:
-    """What is wrong with devices that have the right shape, or ""."""
+    """Validate decoded devices. Returns an error message, or ""."""
     seen: set[tuple[str, str, str, str]] = set()
     for group in found.devices:
         name = f"{group.vendor}/{group.type}/{group.name}"
         if not all((group.vendor, group.type, group.name)) or "/" in group.vendor + group.type:
             return f"{name!r} is not a valid vendor/type/model name"
-        for one in group.instances:
-            key = (group.vendor, group.type, group.name, one.id)
-            if not one.id or "," in one.id or key in seen:
+        for instance in group.instances:
+            key = (group.vendor, group.type, group.name, instance.id)
+            if not instance.id or "," in instance.id or key in seen:
                 return (
-                    f"{name} has an invalid device ID {one.id!r}: IDs must be unique, non-empty and "
+                    f"{name} has an invalid device ID {instance.id!r}: IDs must be unique, non-empty and "
                     "contain no commas"
                 )
             seen.add(key)
@@ -178,12 +178,14 @@ def node_device(group: Group) -> NodeDeviceResource:
         name=group.name,
         instances=[
             NodeDevice(
-                id=one.id,
-                healthy=one.healthy,
-                health_description=one.health_description,
-                locality=NodeDeviceLocality(pci_bus_id=one.pci_bus_id) if one.pci_bus_id else None,
+                id=instance.id,
+                healthy=instance.healthy,
+                health_description=instance.health_description,
+                locality=NodeDeviceLocality(pci_bus_id=instance.pci_bus_id)
+                if instance.pci_bus_id
+                else None,
             )
-            for one in group.instances
+            for instance in group.instances
         ],
         attributes={name: _attribute(value) for name, value in group.attributes.items()} or None,
     )
@@ -195,19 +197,19 @@ def reservation(found: Reserved) -> Reservation:
         env=found.env,
         mounts=[
             TaskMount(
-                host_path=one.host_path,
-                task_path=one.task_path or one.host_path,
-                read_only=one.read_only,
+                host_path=mount.host_path,
+                task_path=mount.task_path or mount.host_path,
+                read_only=mount.read_only,
             )
-            for one in found.mounts
+            for mount in found.mounts
         ],
         devices=[
             TaskDevice(
-                host_path=one.host_path,
-                task_path=one.task_path or one.host_path,
-                permissions=one.permissions,
+                host_path=device.host_path,
+                task_path=device.task_path or device.host_path,
+                permissions=device.permissions,
             )
-            for one in found.devices
+            for device in found.devices
         ],
     )
 
@@ -220,11 +222,11 @@ def group_stats(group: GroupStats, moment: str) -> DeviceGroupStats:
         name=group.name,
         instance_stats={
             device: DeviceStats(
-                summary=_figure(one.summary) if one.summary is not None else None,
-                stats=StatObject(attributes={n: _figure(f) for n, f in one.figures.items()}),
+                summary=_stat_value(stats.summary) if stats.summary is not None else None,
+                stats=StatObject(attributes={n: _stat_value(f) for n, f in stats.figures.items()}),
                 timestamp=moment,
             )
-            for device, one in group.instances.items()
+            for device, stats in group.instances.items()
         },
     )
 
@@ -239,21 +241,24 @@ def _attribute(value: Value) -> Attribute:
     return parse_attribute(value)
 
 
-def _figure(figure: Figure) -> StatValue:
-    value, most = figure.value, figure.of
+def _stat_value(measurement: Figure) -> StatValue:
+    value, maximum = measurement.value, measurement.of
     if isinstance(value, bool):
-        return StatValue(bool_val=value, unit=figure.unit, desc=figure.desc)
+        return StatValue(bool_val=value, unit=measurement.unit, desc=measurement.desc)
     if isinstance(value, str):
-        return StatValue(string_val=value, unit=figure.unit, desc=figure.desc)
-    if isinstance(value, float) or isinstance(most, float):
+        return StatValue(string_val=value, unit=measurement.unit, desc=measurement.desc)
+    if isinstance(value, float) or isinstance(maximum, float):
         return StatValue(
             float_numerator_val=float(value),
-            float_denominator_val=None if most is None else float(most),
-            unit=figure.unit,
-            desc=figure.desc,
+            float_denominator_val=None if maximum is None else float(maximum),
+            unit=measurement.unit,
+            desc=measurement.desc,
         )
     return StatValue(
-        int_numerator_val=value, int_denominator_val=most, unit=figure.unit, desc=figure.desc
+        int_numerator_val=value,
+        int_denominator_val=maximum,
+        unit=measurement.unit,
+        desc=measurement.desc,
     )
 
 

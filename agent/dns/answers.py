@@ -17,7 +17,7 @@ TTL_S = 2
 MAX_PLACES = 500
 """The maximum number of instances per response. If there are more, a random subset is returned."""
 CONSUL_TTL_S = 0
-"""As in Consul, so that clients follow a failover at once."""
+"""As in Consul, so that clients follow a failover immediately."""
 _TOP = "nomad"
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
@@ -55,7 +55,7 @@ def answer(
     question: Question, directory: Directory, came_to: str, shuffle: Shuffle, *, stream: bool
 ) -> bytes:
     """Build the response, truncated to fit a datagram unless it is for TCP. came_to: the address that was queried."""
-    if refused := _refusal(
+    if refused := _error_response(
         question, known=is_ours(question) or is_kubernetes(question), stream=stream
     ):
         return refused
@@ -72,7 +72,7 @@ def answer_consul(
     stream: bool,
 ) -> bytes:
     """Like `answer`, for the `consul` domain. find: looks up the labels in front of it."""
-    if refused := _refusal(question, known=is_consul(question), stream=stream):
+    if refused := _error_response(question, known=is_consul(question), stream=stream):
         return refused
     try:
         entry = find(question.labels[:-1])
@@ -85,13 +85,13 @@ def _size_limit(question: Question, *, stream: bool) -> int:
     return messages.MOST if stream else min(question.payload, messages.PAYLOAD)
 
 
-def _refusal(question: Question, *, known: bool, stream: bool) -> bytes:
+def _error_response(question: Question, *, known: bool, stream: bool) -> bytes:
     """Return the response to a query that cannot be answered, or "". known: whether the zone is served here."""
-    most = _size_limit(question, stream=stream)
+    max_bytes = _size_limit(question, stream=stream)
     if question.edns > 0:
-        return messages.write(question, messages.BAD_VERSION, most=most)
+        return messages.write(question, messages.BAD_VERSION, most=max_bytes)
     if question.of_class != messages.INTERNET or not known:
-        return messages.write(question, messages.REFUSED, most=most)
+        return messages.write(question, messages.REFUSED, most=max_bytes)
     return b""
 
 
@@ -104,18 +104,18 @@ def _response(
     stream: bool,
 ) -> bytes:
     ttl_s = CONSUL_TTL_S if zone[-1] == CONSUL else TTL_S
-    authority = messages.authority_record(messages.wire_name(*zone), ttl_s)
-    found, additional = ([], []) if entry is None else _records(question, entry, shuffle)
+    soa = messages.authority_record(messages.wire_name(*zone), ttl_s)
+    records, additional = ([], []) if entry is None else _records(question, entry, shuffle)
     if question.kind == messages.SOA and question.labels == zone:
-        found = [authority]
+        records = [soa]
     return messages.write(
         question,
         messages.NO_ERROR if entry is not None else messages.NO_NAME,
         most=_size_limit(question, stream=stream),
         ttl_s=ttl_s,
         flags=messages.AUTHORITATIVE,
-        answers=found,
-        authority=[] if found else [authority],
+        answers=records,
+        authority=[] if records else [soa],
         additional=additional,
     )
 
@@ -124,26 +124,30 @@ def _records(
     question: Question, entry: Entry, shuffle: Shuffle
 ) -> tuple[list[Record], list[Record]]:
     """Return the answer records and additional records for a question."""
-    kind, places = question.kind, list(entry.places)
-    shuffle(places)
-    places = places[:MAX_PLACES]
+    kind, endpoints = question.kind, list(entry.places)
+    shuffle(endpoints)
+    endpoints = endpoints[:MAX_PLACES]
     if kind == messages.SRV:
-        places = [one for one in places if one.port or entry.with_ports]
+        endpoints = [endpoint for endpoint in endpoints if endpoint.port or entry.with_ports]
         top = CONSUL if is_consul(question) else _TOP
-        targets = {place.address: _target(place, top) for place in places}
+        targets = {place.address: _target(place, top) for place in endpoints}
         return (
-            [messages.service_record(one.port, targets[one.address], one.weight) for one in places],
+            [
+                messages.service_record(endpoint.port, targets[endpoint.address], endpoint.weight)
+                for endpoint in endpoints
+            ],
             [messages.address_record(target, address) for address, target in targets.items()],
         )
     if entry.ports_only:
         return [], []
     records = [
-        messages.address_record(b"", one) for one in dict.fromkeys(one.address for one in places)
+        messages.address_record(b"", address)
+        for address in dict.fromkeys(endpoint.address for endpoint in endpoints)
     ]
     if kind == messages.ANY and records:
         # For ANY, returning one of the available types is enough (RFC 8482).
         kind = records[0].kind
-    return [one for one in records if one.kind == kind], []
+    return [record for record in records if record.kind == kind], []
 
 
 def _target(place: Place, top: str) -> bytes:

@@ -40,13 +40,13 @@ class ConsulDirectory:
 
     def __init__(self, names: ConsulNames, reader: str | None) -> None:
         """reader: None for callers that may see only the agents."""
-        self._datacenters = {one.datacenter.lower() for one in names.nodes if not one.namespace}
+        self._datacenters = {node.datacenter.lower() for node in names.nodes if not node.namespace}
         self._services: dict[str, list[ProxiedInstance]] = {}
         self._nodes: dict[str, ConsulNode] = {}
         # The agents' rows have the namespace "".
         order = ["", *([reader, *_shared_with(names, reader)] if reader else ())]
         rank = {namespace: number for number, namespace in reversed(list(enumerate(order)))}
-        for node in sorted(names.nodes, key=lambda one: rank.get(one.namespace, -1)):
+        for node in sorted(names.nodes, key=lambda row: rank.get(row.namespace, -1)):
             if node.namespace in rank:
                 self._nodes.setdefault(node.name.lower(), node)
         shared = []
@@ -56,7 +56,7 @@ class ConsulDirectory:
             elif reader and service.namespace in rank:
                 age = claim_age(service.claimed_at, names.shares[service.namespace], reader)
                 shared.append((age, service.namespace, service))
-        for _, _, service in sorted(shared, key=lambda one: one[:2]):
+        for _, _, service in sorted(shared, key=lambda entry: entry[:2]):
             self._services.setdefault(service.name, service.instances)
 
     def find(
@@ -76,17 +76,17 @@ class ConsulDirectory:
             parents = (*_ZONES, *self._datacenters, DEFAULT_DATACENTER)
             return _NOTHING if not labels or labels[0] in parents else None
         zone, name = labels[-1], ".".join(labels[:-1])
-        places: list[Place] = []
+        endpoints: list[Place] = []
         if zone == SERVICE:
-            places = self._service(labels[:-1], datacenter, api)
+            endpoints = self._service(labels[:-1], datacenter, api)
         elif zone == ADDRESS and _HEX.fullmatch(name):
-            places = [Place(address_of(name), 0)]
+            endpoints = [Place(address_of(name), 0)]
         elif zone == _VIRTUAL and name in virtual:
-            places = [Place(virtual[name], 0)]
+            endpoints = [Place(virtual[name], 0)]
         elif zone == _NODE and (node := self._nodes.get(name)):
-            found = node.address and datacenter in ("", node.datacenter.lower())
-            places = [Place(node.address, 0)] if found else []
-        return Entry(places, with_ports=zone == SERVICE) if places else None
+            matches = node.address and datacenter in ("", node.datacenter.lower())
+            endpoints = [Place(node.address, 0)] if matches else []
+        return Entry(endpoints, with_ports=zone == SERVICE) if endpoints else None
 
     def _service(self, labels: tuple[str, ...], datacenter: str, api: Place | None) -> list[Place]:
         name, tag = labels[-1], ".".join(labels[:-1])
@@ -95,13 +95,13 @@ class ConsulDirectory:
         if name == TOP and not tag and api is not None:
             # Other nodes serve the API only to their own tasks.
             return [api]
-        places = (
+        endpoints = (
             Place(one.address, one.port, one.weight, one.datacenter)
             for one in self._services.get(name, ())
             if datacenter in ("", one.datacenter.lower())
             and (not tag or tag in map(str.lower, one.tags))
         )
-        return list(dict.fromkeys(places))
+        return list(dict.fromkeys(endpoints))
 
     def _datacenter(self, label: str) -> str:
         """Return the datacenter to narrow to, or "" for the whole region."""
@@ -113,4 +113,8 @@ class ConsulDirectory:
 
 
 def _shared_with(names: ConsulNames, reader: str) -> list[str]:
-    return [one for one, since in names.shares.items() if shared_since(since, reader) is not None]
+    return [
+        namespace
+        for namespace, since in names.shares.items()
+        if shared_since(since, reader) is not None
+    ]

@@ -37,8 +37,10 @@ class ConsulFeed:
         ):
             if table is not None and table.packed:
                 names = await asyncio.to_thread(unpack_consul, table.packed)
-            found = msgspec.structs.replace(names, services=await resolver.resolved(names.services))
-            if found != self.known:
-                self.known = found
+            resolved = msgspec.structs.replace(
+                names, services=await resolver.resolved(names.services)
+            )
+            if resolved != self.known:
+                self.known = resolved
                 self.changes.beat()
             await asyncio.sleep(pause_s(names.services))

@@ -91,16 +91,22 @@ class Directory:
                 self._services.setdefault(key, []).extend(service.instances)
         self._namespaces = {namespace for namespace, _ in self._services}
         self._proxied = {
-            (one.namespace.lower(), one.name.lower()): one for one in proxied if one.port
+            (service.namespace.lower(), service.name.lower()): service
+            for service in proxied
+            if service.port
         }
-        self._near = near
+        self._unpublished_addresses = near
 
     @functools.cached_property
     def _addresses(self) -> frozenset[str]:
-        """As labels. Clients seldom ask for them, since they come with the ports."""
-        known = {one.address for instances in self._services.values() for one in instances}
+        """All addresses as DNS labels. Clients rarely query them, because SRV responses include them."""
+        known = {
+            instance.address for instances in self._services.values() for instance in instances
+        }
         known |= {row.alloc_address for instances in self._services.values() for row in instances}
-        known |= {place.address for places in self._virtual.values() for place in places}
+        known |= {
+            endpoint.address for endpoints in self._virtual.values() for endpoint in endpoints
+        }
         return frozenset(map(hexadecimal, known - {""}))
 
     @functools.cached_property
@@ -111,9 +117,9 @@ class Directory:
                 namespace=namespace,
                 name=name,
                 instances=[
-                    replace(one, address=one.alloc_address, port=0)
-                    for one in instances
-                    if one.alloc_address
+                    replace(instance, address=instance.alloc_address, port=0)
+                    for instance in instances
+                    if instance.alloc_address
                 ],
             )
             for (namespace, name), instances in self._services.items()
@@ -124,7 +130,7 @@ class Directory:
         return frozenset(namespace for namespace, _ in self._virtual)
 
     def find(self, zone: str, labels: tuple[str, ...], came_to: str) -> Entry | None:
-        """What there is at `LABELS.ZONE.nomad`; None when the name does not exist. came_to: the address that was asked."""
+        """Return the records at `LABELS.ZONE.nomad`, or None if there is no such name. came_to: the queried address."""
         if not labels:
             return _NOTHING
         if zone == ALLOC:
@@ -139,17 +145,17 @@ class Directory:
             )
             return Entry([Place(address_of(labels[0]), 0)]) if known else None
         if len(labels) > 1 and labels[0].startswith("_") and labels[1] in _PROTOCOLS:
-            found = self._named(zone, (labels[0][1:], *labels[2:]), came_to)
-            return None if found is None else Entry(found, ports_only=True)
+            endpoints = self._find_service(zone, (labels[0][1:], *labels[2:]), came_to)
+            return None if endpoints is None else Entry(endpoints, ports_only=True)
         if labels[0] in _PROTOCOLS and len(labels) < 3:
             # Names below it exist.
             return _NOTHING if len(labels) == 1 or labels[1] in self._namespaces else None
-        found = self._named(zone, labels, came_to)
-        if found is None and zone == SERVICE:
-            found = self._selected(labels)
-        if found is None and len(labels) == 1 and labels[0] in self._namespaces:
+        endpoints = self._find_service(zone, labels, came_to)
+        if endpoints is None and zone == SERVICE:
+            endpoints = self._find_prefixed(labels)
+        if endpoints is None and len(labels) == 1 and labels[0] in self._namespaces:
             return _NOTHING
-        return None if found is None else Entry(found)
+        return None if endpoints is None else Entry(endpoints)
 
     def _find_virtual(self, labels: tuple[str, ...]) -> Entry | None:
         if len(labels) > 2:
@@ -158,8 +164,8 @@ class Directory:
             if name[0] == "tasks" and name[1:] and (namespace, labels[0]) not in self._virtual:
                 service = "-".join((stack, *name[1:])).replace("_", "-")
                 return self._allocations.find(SERVICE, (service, namespace), "")
-        if places := self._virtual.get((labels[1] if len(labels) == 2 else DEFAULT, labels[0])):
-            return Entry(places)
+        if endpoints := self._virtual.get((labels[1] if len(labels) == 2 else DEFAULT, labels[0])):
+            return Entry(endpoints)
         return _NOTHING if len(labels) == 1 and labels[0] in self._virtual_namespaces else None
 
     def _find_kubernetes(self, labels: tuple[str, ...]) -> Entry | None:
@@ -169,25 +175,29 @@ class Directory:
         instances = [row for row in self._services.get((namespace, name), ()) if row.alloc_address]
         if len(prefix) == 1:
             # Members of a cluster have to find each other before they are healthy.
-            named = [row for row in instances if HOSTNAME_TAG + prefix[0] in row.tags]
-            places = [Place(row.alloc_address, 0) for row in _healthy(named) or named]
-            return Entry(places) if places else None
+            matching = [row for row in instances if HOSTNAME_TAG + prefix[0] in row.tags]
+            endpoints = [Place(row.alloc_address, 0) for row in _healthy(matching) or matching]
+            return Entry(endpoints) if endpoints else None
         tags = dict.fromkeys(tag for row in instances for tag in row.tags)
-        places = self._virtual.get((namespace, name), [])
+        endpoints = self._virtual.get((namespace, name), [])
         if HEADLESS_TAG in tags:
             ready = instances if NOT_READY_TAG in tags else _healthy(instances)
-            places = [Place(row.alloc_address, 0) for row in ready]
+            endpoints = [Place(row.alloc_address, 0) for row in ready]
         ports = [
             int(match[2])
             for match in map(_SRV.fullmatch, tags)
             if match and int(match[2]) < 65536 and (not prefix or match[1] == ".".join(prefix))
         ]
         if ports or prefix:
-            places = [Place(place.address, port) for place in places for port in ports[:_MAX_PORTS]]
-        return Entry(places, ports_only=bool(prefix)) if places else None
+            endpoints = [
+                Place(place.address, port) for place in endpoints for port in ports[:_MAX_PORTS]
+            ]
+        return Entry(endpoints, ports_only=bool(prefix)) if endpoints else None
 
-    def _named(self, zone: str, labels: tuple[str, ...], came_to: str) -> list[Place] | None:
-        """Of NAME or NAME.NAMESPACE."""
+    def _find_service(
+        self, zone: str, labels: tuple[str, ...], local_address: str
+    ) -> list[Place] | None:
+        """Look up NAME or NAME.NAMESPACE."""
         if len(labels) > 2:
             return None
         key = (labels[1] if len(labels) == 2 else DEFAULT, labels[0])
@@ -195,28 +205,30 @@ class Directory:
             service = self._proxied.get(key)
             if service is None:
                 return None
-            reached = service.publish or came_to in self._near
-            return [Place(came_to, service.port)] if reached else []
+            reached = service.publish or local_address in self._unpublished_addresses
+            return [Place(local_address, service.port)] if reached else []
         if len(labels) == 2 and labels[0].isdigit():
             # A number is always an index, even if a service or namespace has that name.
             return None
         instances = self._services.get(key)
         return None if instances is None else _places(_healthy(instances))
 
-    def _selected(self, labels: tuple[str, ...]) -> list[Place] | None:
+    def _find_prefixed(self, labels: tuple[str, ...]) -> list[Place] | None:
         """Look up a TAG or INDEX prefix on NAME or NAME.NAMESPACE. A namespace takes precedence over a service of that name."""
         if len(labels) not in (2, 3):
             return None
-        which, name = labels[:2]
-        if len(labels) == 2 and name in self._namespaces and not which.isdigit():
+        selector, name = labels[:2]
+        if len(labels) == 2 and name in self._namespaces and not selector.isdigit():
             return None
         instances = self._services.get((labels[2] if len(labels) == 3 else DEFAULT, name), [])
-        if which.isdigit():
-            chosen = [one for one in instances if str(one.index) == which]
+        if selector.isdigit():
+            chosen = [instance for instance in instances if str(instance.index) == selector]
             # Members of a cluster have to find each other before they are healthy.
             chosen = _healthy(chosen) or chosen
         else:
-            tagged = [one for one in instances if which in map(str.lower, one.tags)]
+            tagged = [
+                instance for instance in instances if selector in map(str.lower, instance.tags)
+            ]
             chosen = _healthy(tagged)
             if tagged and not chosen:
                 return []
@@ -224,18 +236,18 @@ class Directory:
 
 
 def hexadecimal(address: str) -> str:
-    """The label that stands for an address."""
+    """Encode an address as a DNS label."""
     return ipaddress.ip_address(address).packed.hex()
 
 
 def address_of(label: str) -> str:
-    """The address that `hexadecimal` made a label of."""
+    """Decode a label created by `hexadecimal`."""
     return str(ipaddress.ip_address(bytes.fromhex(label)))
 
 
 def _healthy(instances: list[ProxiedInstance]) -> list[ProxiedInstance]:
-    return [one for one in instances if not one.failing]
+    return [instance for instance in instances if not instance.failing]
 
 
 def _places(instances: list[ProxiedInstance]) -> list[Place]:
-    return list(dict.fromkeys(Place(one.address, one.port) for one in instances))
+    return list(dict.fromkeys(Place(instance.address, instance.port) for instance in instances))

@@ -94,14 +94,14 @@ class NameFeed:
                 continue
             if table.packed:
                 services = await asyncio.to_thread(unpack, table.packed)
-            found = await resolver.resolved(services)
-            if found != self._known:
-                self._known = found
+            resolved = await resolver.resolved(services)
+            if resolved != self._known:
+                self._known = resolved
                 self.changes.beat()
             await asyncio.sleep(pause_s(services))
 
     async def add_to(self, table: Table) -> Table:
-        """The table with names, when somebody may ask for them."""
+        """Add the names to the table if DNS has possible users."""
         if self._settings is None or self._known is None or not self._is_wanted:
             return table
         settings = await asyncio.to_thread(self._places, self._settings)
@@ -113,7 +113,7 @@ class NameFeed:
         return msgspec.structs.replace(table, consul=self._consul.known, residents=residents)
 
     def take(self, status: Status) -> None:
-        """Log what could not be opened, once."""
+        """Log each listener error once."""
         for problem in status.name_errors:
             if problem not in self._problems:
                 log.warning(

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from nomadpy.agent.dns.settings import PORT, Address
 
 ANSWER_S = 5.0
-"""How long a query waits in all, which is the default timeout in resolv.conf(5)."""
+"""The total timeout of a query, which matches the default in resolv.conf(5)."""
 NEXT_SERVER_S = 1.5
 """After this time, the next server is also queried."""
 MAX_SERVERS = 3
@@ -29,71 +29,71 @@ class Forwarder:
         self._loop = loop
         self._path = path
         self._read_s = -LOOK_S
-        self._of_host: list[Address] = []
+        self._host_servers: list[Address] = []
         self._best: Address | None = None
         self.chosen: tuple[Address, ...] = ()
         self.own: Collection[Address] = ()
 
     async def ask(self, data: bytes, *, stream: bool) -> bytes:
         """Return the first good answer, else the last bad one; b"" if no server answers. stream: use TCP."""
-        found, unasked = b"", self._servers()
+        result, untried = b"", self._servers()
         queries: dict[asyncio.Task[bytes], Address] = {}
         deadline = self._loop.time() + ANSWER_S
         async with asyncio.TaskGroup() as group:
-            while (unasked or queries) and (left_s := deadline - self._loop.time()) > 0:
-                if unasked:
-                    server = unasked.pop(0)
+            while (untried or queries) and (left_s := deadline - self._loop.time()) > 0:
+                if untried:
+                    server = untried.pop(0)
                     queries[group.create_task(self._query(data, server, stream=stream))] = server
                 done, _ = await asyncio.wait(
                     queries,
-                    timeout=min(NEXT_SERVER_S, left_s) if unasked else left_s,
+                    timeout=min(NEXT_SERVER_S, left_s) if untried else left_s,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                for query in [one for one in queries if one in done]:
-                    server, answer = queries.pop(query), query.result()
-                    found = answer or found
-                    if answer and answer[3] & 0x0F not in (_SERVER_FAILED, _REFUSED):
+                for query in [task for task in queries if task in done]:
+                    server, response = queries.pop(query), query.result()
+                    result = response or result
+                    if response and response[3] & 0x0F not in (_SERVER_FAILED, _REFUSED):
                         self._best, deadline = server, 0.0
                         break
             for query in queries:
                 query.cancel()
-        return found
+        return result
 
     async def _query(self, data: bytes, server: Address, *, stream: bool) -> bytes:
         try:
-            return await (self._by_tcp if stream else self._by_udp)(data, server)
+            return await (self._query_tcp if stream else self._by_udp)(data, server)
         except (OSError, EOFError):
             return b""
 
     def _servers(self) -> list[Address]:
         if not self.chosen and self._loop.time() - self._read_s >= LOOK_S:
-            self._of_host = servers_of(_text(self._path))
+            self._host_servers = servers_of(_text(self._path))
             self._read_s = self._loop.time()
         # Forwarding to one of our own addresses would loop.
-        known = [one for one in self.chosen or self._of_host if one not in self.own]
-        return sorted(known[:MAX_SERVERS], key=lambda one: one != self._best)
+        known = [server for server in self.chosen or self._host_servers if server not in self.own]
+        return sorted(known[:MAX_SERVERS], key=lambda server: server != self._best)
 
     async def _by_udp(self, data: bytes, server: Address) -> bytes:
         # Use a new socket per query, so that the source port is as hard to guess as the query ID.
         with _socket(server, socket.SOCK_DGRAM) as sock:
             await self._loop.sock_sendall(sock, data)
             while True:
-                found = await self._loop.sock_recv(sock, 65_535)
-                if _answers(found, data):
-                    return found
+                response = await self._loop.sock_recv(sock, 65_535)
+                if _is_response_to(response, data):
+                    return response
 
-    async def _by_tcp(self, data: bytes, server: Address) -> bytes:
+    async def _query_tcp(self, data: bytes, server: Address) -> bytes:
         host, port = server
         reader, writer = await asyncio.open_connection(host, port)
         try:
             writer.write(len(data).to_bytes(2, "big") + data)
             size = int.from_bytes(await reader.readexactly(2), "big")
-            found = await reader.readexactly(size)
+            response = await reader.readexactly(size)
         finally:
             writer.close()
-        if not _answers(found, data):
+        if not _is_response_to(response, data):
             raise ConnectionError("the response does not match the query")
-        return found
+        return response
 
 
 def servers_of(text: str) -> list[Address]:
@@ -102,8 +102,8 @@ def servers_of(text: str) -> list[Address]:
     return [(words[1], PORT) for words in lines if len(words) > 1 and words[0] == "nameserver"]
 
 
-def _answers(found: bytes, asked: bytes) -> bool:
-    return len(found) >= 12 and found[:2] == asked[:2] and bool(found[2] & 0x80)
+def _is_response_to(response: bytes, query: bytes) -> bool:
+    return len(response) >= 12 and response[:2] == query[:2] and bool(response[2] & 0x80)
 
 
 def _socket(server: Address, kind: int) -> socket.socket:

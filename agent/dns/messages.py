@@ -71,7 +71,7 @@ class Record(NamedTuple):
 
 
 def read(data: bytes) -> Question:
-    """Read a question. Raises MessageError with the code to answer with."""
+    """Parse a query. Raises MessageError with the response code."""
     if len(data) < _HEADER.size:
         raise MessageError(FORMAT_ERROR)
     number, flags, questions, *others = _HEADER.unpack_from(data)
@@ -80,47 +80,47 @@ def read(data: bytes) -> Question:
     if questions != 1:
         raise MessageError(FORMAT_ERROR)
     try:
-        labels, place = _labels(data, _HEADER.size)
-        kind, of_class = _KIND.unpack_from(data, place)
-        place += _KIND.size
-        asked = data[_HEADER.size : place]
+        labels, offset = _labels(data, _HEADER.size)
+        kind, of_class = _KIND.unpack_from(data, offset)
+        offset += _KIND.size
+        raw_question = data[_HEADER.size : offset]
         payload, edns, options = LEAST, -1, 0
         for _ in range(sum(others)):
-            place = _after_name(data, place)
-            found, size, extended, length = _RECORD.unpack_from(data, place)
-            place += _RECORD.size + length
-            if place > len(data):
+            offset = _after_name(data, offset)
+            record_type, size, extended, length = _RECORD.unpack_from(data, offset)
+            offset += _RECORD.size + length
+            if offset > len(data):
                 raise MessageError(FORMAT_ERROR)
-            if found == OPT:
+            if record_type == OPT:
                 payload, edns = max(size, LEAST), extended >> 16 & 0xFF
                 options += 1
     except (IndexError, struct.error) as error:
         raise MessageError(FORMAT_ERROR) from error
-    question = Question(number, flags, labels, kind, of_class, payload, edns, asked)
+    question = Question(number, flags, labels, kind, of_class, payload, edns, raw_question)
     if options > 1:
         raise MessageError(FORMAT_ERROR, question)
     return question
 
 
-def _labels(data: bytes, place: int) -> tuple[tuple[str, ...], int]:
+def _labels(data: bytes, offset: int) -> tuple[tuple[str, ...], int]:
     """Return the question's name and its end offset. Nothing precedes it, so it cannot use compression."""
-    first, labels = place, []
-    while size := data[place]:
-        if size > 63 or place - first > 254 - size:
+    first, labels = offset, []
+    while size := data[offset]:
+        if size > 63 or offset - first > 254 - size:
             raise MessageError(FORMAT_ERROR)
-        labels.append(data[place + 1 : place + 1 + size].lower().decode("latin-1"))
-        place += 1 + size
-    return tuple(labels), place + 1
+        labels.append(data[offset + 1 : offset + 1 + size].lower().decode("latin-1"))
+        offset += 1 + size
+    return tuple(labels), offset + 1
 
 
-def _after_name(data: bytes, place: int) -> int:
-    while size := data[place]:
+def _after_name(data: bytes, offset: int) -> int:
+    while size := data[offset]:
         if size >= 0xC0:
-            return place + 2
+            return offset + 2
         if size > 63:
             raise MessageError(FORMAT_ERROR)
-        place += 1 + size
-    return place + 1
+        offset += 1 + size
+    return offset + 1
 
 
 # -- writing ----------------------------------------------------------------------------------------------
@@ -141,7 +141,7 @@ def write(
     options = b""
     if question.edns >= 0:
         options = b"\0" + _RECORD.pack(OPT, PAYLOAD, code >> 4 << 24, 0)
-    room = most - _HEADER.size - len(question.asked) - len(options)
+    remaining = most - _HEADER.size - len(question.asked) - len(options)
     parts: list[bytes] = []
     counts = []
     for section in (answers, authority, additional):
@@ -150,8 +150,8 @@ def write(
             part = (record.owner or _QUESTION_AT) + _RECORD.pack(
                 record.kind, INTERNET, ttl_s, len(record.data)
             )
-            room -= len(part) + len(record.data)
-            if room < 0:
+            remaining -= len(part) + len(record.data)
+            if remaining < 0:
                 if section is answers:
                     flags |= TRUNCATED
                 break
@@ -178,17 +178,17 @@ def refusal(data: bytes, code: int) -> bytes:
 
 def wire_name(*labels: str) -> bytes:
     """Encode a name in wire format."""
-    return b"".join(bytes([len(one)]) + one.encode("ascii") for one in labels) + b"\0"
+    return b"".join(bytes([len(label)]) + label.encode("ascii") for label in labels) + b"\0"
 
 
 def address_record(owner: bytes, address: str) -> Record:
-    """A or AAAA."""
+    """Build an A or AAAA record."""
     data = ipaddress.ip_address(address).packed
     return Record(owner, A if len(data) == 4 else AAAA, data)
 
 
 def service_record(port: int, target: bytes, weight: int = 1) -> Record:
-    """SRV of the name that was asked for."""
+    """Build an SRV record for the queried name."""
     return Record(b"", SRV, struct.pack(">HHH", 1, min(weight, 65_535), port) + target)
 
 

@@ -81,29 +81,33 @@ class NameServer:
         """Switch to a new table."""
         self._table = table
         # The first resident with an address wins, as in `caller_at`.
-        self._callers = {at: one for one in reversed(table.residents) for at in one.addresses}
-        self._inside = {one.inside: one for one in table.residents}
+        self._callers = {
+            address: resident
+            for resident in reversed(table.residents)
+            for address in resident.addresses
+        }
+        self._inside = {resident.inside: resident for resident in table.residents}
         self._settings = settings
-        self._entries = frozenset(entry for one in table.names for entry in one.open_to)
+        self._entries = frozenset(entry for service in table.names for entry in service.open_to)
         self._readable, self._directories, self._consul = {}, {}, {}
         self._forwards = settings.forward is not None
         self._forwarder.chosen = settings.forward or ()
         self._forwarder.own = settings.listen
 
     def datagrams(self, sock: socket.socket, inside: str = "") -> Datagrams:
-        """Answer at a UDP socket. inside: the network namespace that it is in, or "" for the node's."""
-        return Datagrams(self._loop, sock, functools.partial(self._take, inside))
+        """Serve a UDP socket. inside: its network namespace, or "" for the host's."""
+        return Datagrams(self._loop, sock, functools.partial(self._handle_datagram, inside))
 
     def accept(self, client: socket.socket, inside: str = "") -> None:
-        """Answer a TCP connection. inside: as for `datagrams`."""
+        """Serve a TCP connection. inside: see `datagrams`."""
         if self._streams >= MAX_STREAMS:
             client.close()
             return
         self._streams += 1
-        self._start(self._converse(client, inside))
+        self._start(self._serve_connection(client, inside))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.create_task(_alone(work), name="dns")
+        self._tasks.create_task(_contain_errors(work), name="dns")
 
     def _directory(self, caller: Resident | None) -> Directory:
         """The names that exist for a caller. Other namespaces' names do not, so nothing can be probed."""
@@ -139,12 +143,12 @@ class NameServer:
             api = Place(address if usable else came_to, port)
         virtual = {}
         if owner is not None and owner.transparent and "virtual" in labels:
-            found = virtual_addresses(table.services, owner.namespace)
-            virtual = {name.lower(): address for name, address in found.items()}
+            addresses = virtual_addresses(table.services, owner.namespace)
+            virtual = {name.lower(): address for name, address in addresses.items()}
         return self._consul[reader].find(labels, api, virtual)
 
     def _answer(self, data: bytes, origin: _Origin, *, stream: bool) -> bytes | None:
-        """The answer, "" for none; None where another server is to be asked."""
+        """Return the response, b"" to drop the query, or None to forward it."""
         question = answers.read(data)
         if isinstance(question, bytes):
             return question
@@ -164,11 +168,13 @@ class NameServer:
 
     # -- datagrams --------------------------------------------------------------------------------
 
-    def _take(self, inside: str, sock: socket.socket, data: bytes, client: Any) -> None:
-        answer = self._answer(data, _Origin(inside, sock.getsockname()[0], client[0]), stream=False)
-        if answer is not None:
-            if answer:
-                _send(sock, answer, client)
+    def _handle_datagram(self, netns: str, sock: socket.socket, data: bytes, client: Any) -> None:
+        response = self._answer(
+            data, _Origin(netns, sock.getsockname()[0], client[0]), stream=False
+        )
+        if response is not None:
+            if response:
+                _send(sock, response, client)
         elif self._forwarded < MAX_FORWARDED:
             self._forwarded += 1
             self._start(self._forward(sock, data, client))
@@ -177,16 +183,16 @@ class NameServer:
 
     async def _forward(self, sock: socket.socket, data: bytes, client: Any) -> None:
         try:
-            found = await self._forwarder.ask(data, stream=False)
+            response = await self._forwarder.ask(data, stream=False)
         finally:
             self._forwarded -= 1
-        _send(sock, found or refusal(data, SERVER_FAILURE), client)
+        _send(sock, response or refusal(data, SERVER_FAILURE), client)
 
     # -- connections ------------------------------------------------------------------------------
 
-    async def _converse(self, client: socket.socket, inside: str) -> None:
+    async def _serve_connection(self, client: socket.socket, netns: str) -> None:
         try:
-            origin = _Origin(inside, client.getsockname()[0], client.getpeername()[0])
+            origin = _Origin(netns, client.getsockname()[0], client.getpeername()[0])
             client.setblocking(False)
             reader, writer = await asyncio.open_connection(sock=client)
             try:
@@ -194,10 +200,10 @@ class NameServer:
                     async with asyncio.timeout(IDLE_S):
                         size = int.from_bytes(await reader.readexactly(2), "big")
                         data = await reader.readexactly(size)
-                    answer = await self._whole(data, origin)
-                    if not answer:
+                    response = await self._whole(data, origin)
+                    if not response:
                         return
-                    writer.write(len(answer).to_bytes(2, "big") + answer)
+                    writer.write(len(response).to_bytes(2, "big") + response)
                     async with asyncio.timeout(IDLE_S):
                         await writer.drain()
             finally:
@@ -209,10 +215,10 @@ class NameServer:
             self._streams -= 1
 
     async def _whole(self, data: bytes, origin: _Origin) -> bytes:
-        answer = self._answer(data, origin, stream=True)
-        if answer is None:
-            answer = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)
-        return answer
+        response = self._answer(data, origin, stream=True)
+        if response is None:
+            response = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)
+        return response
 
 
 class Datagrams:
@@ -226,7 +232,7 @@ class Datagrams:
     ) -> None:
         self._loop = loop
         self._sock = sock
-        self._take = take
+        self._handle_datagram = take
         loop.add_reader(sock, self._read)
 
     def close(self) -> None:
@@ -242,7 +248,7 @@ class Datagrams:
             except OSError:
                 # A client that did not accept a response.
                 continue
-            self._take(self._sock, data, client)
+            self._handle_datagram(self._sock, data, client)
 
 
 def _send(sock: socket.socket, data: bytes, client: Any) -> None:
@@ -253,7 +259,7 @@ def _send(sock: socket.socket, data: bytes, client: Any) -> None:
         return
 
 
-async def _alone(work: Coroutine[Any, Any, None]) -> None:
+async def _contain_errors(work: Coroutine[Any, Any, None]) -> None:
     """Contain errors, so that a bug in one query does not kill the process and its connections."""
     try:
         await work

@@ -54,7 +54,9 @@ def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettin
 
 def with_gateways(settings: DnsSettings, addresses: Collection[str]) -> DnsSettings:
     """Add listeners on the node addresses that are reachable from allocation networks."""
-    gateways = [(one, PORT) for one in addresses if not ipaddress.ip_address(one).is_loopback]
+    gateways = [
+        (address, PORT) for address in addresses if not ipaddress.ip_address(address).is_loopback
+    ]
     listen = tuple(dict.fromkeys((*gateways, *settings.listen)))
     return msgspec.structs.replace(settings, listen=listen)
 

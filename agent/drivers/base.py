@@ -245,7 +245,7 @@ class Driver(Protocol):
         ...
 
     async def signal(self, task_id: str, signal: str) -> None:
-        """Send a signal by name. Raises DriverError for one the runtime refuses."""
+        """Send a signal by name. Raises DriverError if the runtime rejects it."""
         ...
 
     async def destroy(self, task_id: str) -> None:
@@ -277,7 +277,7 @@ class HasOwnFiles(Protocol):
     host_keys: frozenset[str]
 
     def seen(self, paths: TaskPaths) -> TaskPaths:
-        """The task's folders as the task itself sees them."""
+        """Return the task's directories as the task sees them."""
         ...
 
 
@@ -323,7 +323,7 @@ class Preparing(Protocol):
     """Services available to a driver while it prepares a task."""
 
     def tell(self, message: str) -> None:
-        """Add an event for the task's users."""
+        """Emit a task event."""
         ...
 
     async def variable(self, path: str) -> dict[str, str]:

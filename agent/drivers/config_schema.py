@@ -22,18 +22,18 @@ T = TypeVar("T", bound=msgspec.Struct)
 def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
     """Return a message for each unknown, missing or mistyped key in `config`; [] if `decode` will succeed."""
     hints = _hints(schema)
-    found = [f"unknown key {key!r}" for key in sorted(config) if key not in hints]
+    errors = [f"unknown key {key!r}" for key in sorted(config) if key not in hints]
     for field in _fields(schema):
         value = config.get(field.encode_name)
         if value is None:
             if field.required:
-                found.append(f"{field.encode_name} is required")
+                errors.append(f"{field.encode_name} is required")
             continue
         try:
             _convert(value, hints[field.encode_name])
         except msgspec.ValidationError as error:
-            found.append(f"{field.encode_name}: {_sentence(str(error))}")
-    return found
+            errors.append(f"{field.encode_name}: {_sentence(str(error))}")
+    return errors
 
 
 faults = problems
@@ -42,15 +42,15 @@ faults = problems
 
 def decode(config: dict[str, Any], schema: type[T]) -> T:
     """Return the typed config, treating None as unset. Raises ValueError listing every error."""
-    if found := problems(config, schema):
-        raise ValueError("; ".join(found))
+    if errors := problems(config, schema):
+        raise ValueError("; ".join(errors))
     hints = _hints(schema)
     names = {field.encode_name: field.name for field in _fields(schema)}
     return schema(**{names[k]: _convert(v, hints[k]) for k, v in config.items() if v is not None})
 
 
 def seconds(duration: str | float, what: str) -> float:
-    """A Go duration text, or plain seconds, as seconds. Raises ValueError that names `what`."""
+    """Parse a Go duration string or a number of seconds. Raises ValueError, naming `what`."""
     if not isinstance(duration, str):
         return float(duration)
     try:
@@ -72,16 +72,16 @@ def _fields(schema: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ..
 
 
 def _convert(value: Any, kind: Any) -> Any:
-    return msgspec.convert(_shaped(value, kind), kind, strict=False)
+    return msgspec.convert(_coerce(value, kind), kind, strict=False)
 
 
-def _shaped(value: Any, kind: Any) -> Any:
-    """Bring blocks into the shape of `kind`: one map out of a list of them, or a list out of one."""
+def _coerce(value: Any, kind: Any) -> Any:
+    """Reshape blocks to match `kind`: merge a list of maps, or wrap a map in a list."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         merged = _merged(value)
         if isinstance(merged, dict):
             hints = _hints(kind)
-            return {k: _shaped(v, hints.get(k)) for k, v in merged.items() if v is not None}
+            return {k: _coerce(v, hints.get(k)) for k, v in merged.items() if v is not None}
         return merged
     if kind is str:
         return _text(value)
@@ -91,19 +91,19 @@ def _shaped(value: Any, kind: Any) -> Any:
         inner = get_args(kind)[1]
         if not isinstance(merged, dict):
             return merged
-        return {key: _shaped(item, inner) for key, item in merged.items()}
+        return {key: _coerce(item, inner) for key, item in merged.items()}
     if origin is list:
         (inner,) = get_args(kind)
         items = value if isinstance(value, list) else [value]
-        return [_shaped(item, inner) for item in items]
+        return [_coerce(item, inner) for item in items]
     if origin in (Union, types.UnionType):
         choices = [choice for choice in get_args(kind) if choice is not type(None)]
-        return _shaped(value, choices[0]) if len(choices) == 1 else value
+        return _coerce(value, choices[0]) if len(choices) == 1 else value
     return value
 
 
 def _text(value: Any) -> Any:
-    """A scalar as text, spelled as Nomad does: 5, 1.5, true. Null is empty text. Lists and maps stay as they are."""
+    """Format a scalar as Nomad does: 5, 1.5, true. Null becomes "". Lists and maps are unchanged."""
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -111,8 +111,8 @@ def _text(value: Any) -> Any:
     if isinstance(value, int):
         return str(value)
     if isinstance(value, float) and math.isfinite(value):
-        shown = format(Decimal(repr(value)), "f")
-        return shown.rstrip("0").rstrip(".") if "." in shown else shown
+        formatted = format(Decimal(repr(value)), "f")
+        return formatted.rstrip("0").rstrip(".") if "." in formatted else formatted
     return value
 
 

@@ -84,13 +84,13 @@ class ExecDriver(SupervisedDriver):
         """more: see SupervisedDriver. Raises ValueError for an invalid policy."""
         super().__init__(clock, policy, **more)
         for name in ("default_pid_mode", "default_ipc_mode"):
-            if found := _mode_errors(name, getattr(policy, name)):
-                raise ValueError(found[0])
+            if errors := _mode_errors(name, getattr(policy, name)):
+                raise ValueError(errors[0])
         grant(policy.allow_caps, [], [])
         modes = policy.allowed_modes or ExecModes()
         for mode in (*modes.pid, *modes.ipc):
-            if found := _mode_errors("allowed_modes", mode):
-                raise ValueError(found[0])
+            if errors := _mode_errors("allowed_modes", mode):
+                raise ValueError(errors[0])
         self._policy = policy
         self._private = private or PrivatePaths()
         self._denied = DeniedIds(self.name, policy.denied_host_uids, policy.denied_host_gids)
@@ -126,8 +126,8 @@ class ExecDriver(SupervisedDriver):
         if not (user.isdecimal() and int(user) in self._users.ids):
             return super().inherited(user)
         name = dynamic_users.user_name(int(user))
-        own = {"HOME": dynamic_users.HOME, "USER": name, "LOGNAME": name}
-        return super().inherited(self.default_user) | own
+        user_env = {"HOME": dynamic_users.HOME, "USER": name, "LOGNAME": name}
+        return super().inherited(self.default_user) | user_env
 
     async def fingerprint(self) -> DriverFingerprint:
         """Report the driver as detected once a runtime has run a test container. Retries until then."""
@@ -148,31 +148,31 @@ class ExecDriver(SupervisedDriver):
         return self._exec_errors(config)
 
     def _exec_errors(self, config: dict[str, Any]) -> list[str]:
-        found = problems(config, ExecTaskConfig)
-        if found:
-            return found
+        errors = problems(config, ExecTaskConfig)
+        if errors:
+            return errors
         parsed = decode(config, ExecTaskConfig)
         if not parsed.command:
-            found.append("command must not be empty")
+            errors.append("command must not be empty")
         if parsed.work_dir and not os.path.isabs(parsed.work_dir):
-            found.append(f"work_dir must be an absolute path, not {parsed.work_dir!r}")
+            errors.append(f"work_dir must be an absolute path, not {parsed.work_dir!r}")
         if not 0 <= parsed.pids_limit <= self._policy.pids_limit:
-            found.append(
+            errors.append(
                 f"pids_limit must be between 1 and {self._policy.pids_limit}, not {parsed.pids_limit}"
             )
         for kind in ("pid", "ipc"):
             mode = getattr(parsed, f"{kind}_mode") or "private"
-            found += _mode_errors(f"{kind}_mode", mode) or self._denied_mode(kind, mode)
+            errors += _mode_errors(f"{kind}_mode", mode) or self._denied_mode(kind, mode)
         try:
             grant(self._policy.allow_caps, parsed.cap_add, parsed.cap_drop)
         except ValueError as error:
-            found.append(str(error))
-        return found
+            errors.append(str(error))
+        return errors
 
     async def start(self, task: TaskConfig) -> Started:
         """Start the container under the allocation's supervisor. Raises DriverError."""
-        if found := self._exec_errors(task.config):
-            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        if errors := self._exec_errors(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(errors)}")
         try:
             runtime = await self.found_runtime()
         except oci_runtime.NoRuntimeError as cause:
@@ -191,14 +191,14 @@ class ExecDriver(SupervisedDriver):
         await asyncio.to_thread(MountStage(task.paths.task).try_release)
 
     async def notices(self, task_id: str) -> AsyncIterator[str]:
-        """See GivesNotice: what the kernel counts of the task's groups."""
+        """See GivesNotice: reports the limit counters of the task's cgroups."""
         task = self._find(task_id).config
-        folders = cgroups.container_folders(self._hierarchies, self._cgroup(task))
+        cgroup_dirs = cgroups.container_folders(self._hierarchies, self._cgroup(task))
         messages: list[str] = []
         while True:
             await asyncio.sleep(_LOOK_EVERY_S)
-            facts = await asyncio.to_thread(process.limit_facts, folders)
-            for kind, message in self._limits_met(task, facts).items():
+            facts = await asyncio.to_thread(process.limit_facts, cgroup_dirs)
+            for kind, message in self._limits_reached(task, facts).items():
                 if kind not in messages:
                     messages.append(kind)
                     yield message
@@ -228,7 +228,7 @@ class ExecDriver(SupervisedDriver):
                 )
             return self._runtime
 
-    # -- inside --------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _host_directories(self, task: TaskConfig) -> Mapping[str, str]:  # noqa: ARG002
         """The host paths in the task's root, each with its path there. May block."""
@@ -374,32 +374,32 @@ class ExecDriver(SupervisedDriver):
 
     def _pids_limit(self, task: TaskConfig) -> int:
         # A recovered task of a driver that is built on this one has that driver's config.
-        own = {"command": "", "pids_limit": task.config.get("pids_limit")}
-        return decode(own, ExecTaskConfig).pids_limit or self._policy.pids_limit
+        exec_config = {"command": "", "pids_limit": task.config.get("pids_limit")}
+        return decode(exec_config, ExecTaskConfig).pids_limit or self._policy.pids_limit
 
     def _result(self, task: SupervisedTask, record: dict[str, Any]) -> ExitResult:
         result = super()._result(task, record)
         if result.successful:
             return result
-        met = " ".join(self._limits_met(task.config, record).values())
-        return msgspec.structs.replace(result, limits_met=met)
+        limit_messages = " ".join(self._limits_reached(task.config, record).values())
+        return msgspec.structs.replace(result, limits_met=limit_messages)
 
-    def _limits_met(self, task: TaskConfig, facts: Mapping[str, Any]) -> dict[str, str]:
-        """Kind of limit to a sentence, for those that were reached; facts: see process.limit_facts."""
-        met = {}
-        if facts.get("oom_kills"):
+    def _limits_reached(self, task: TaskConfig, counters: Mapping[str, Any]) -> dict[str, str]:
+        """Map each limit that was reached to a message. counters: see process.limit_facts."""
+        messages = {}
+        if counters.get("oom_kills"):
             limit_mb = _limits(task, 0).memory_mb
-            peak_mb = round(facts["memory_peak"] / _MIB)
-            met["memory"] = (
+            peak_mb = round(counters["memory_peak"] / _MIB)
+            messages["memory"] = (
                 f"The task reached its memory limit of {limit_mb} MiB (peak: {peak_mb} MiB):"
                 f" {_ADVICE_MEMORY}."
             )
-        if facts.get("forks_refused"):
-            met["pids"] = (
+        if counters.get("forks_refused"):
+            messages["pids"] = (
                 f"The task reached its limit of {self._pids_limit(task)} processes and threads "
-                f"({facts['forks_refused']} forks were rejected): {_ADVICE_PIDS}."
+                f"({counters['forks_refused']} forks were rejected): {_ADVICE_PIDS}."
             )
-        return met
+        return messages
 
 
 def _bundle_of(task: TaskConfig) -> str:
@@ -432,7 +432,7 @@ def _binds(
     task: TaskConfig, stage: MountStage, private: ResolvedPaths
 ) -> list[container_spec.Bind]:
     """The task's own mounts: the shared directory, plus those from volumes and plugins."""
-    given = [
+    binds = [
         container_spec.Bind(
             source=stage.pin(mount.host_path)
             if mount.host_path == task.paths.logs
@@ -449,7 +449,7 @@ def _binds(
             raise DriverError(
                 f"volume {volume.name!r} cannot be mounted at the task's root directory"
             )
-        given.append(
+        binds.append(
             container_spec.Bind(
                 source=volume_source(volume, stage, private),
                 target=target,
@@ -457,7 +457,7 @@ def _binds(
                 propagation=volume.propagation,
             )
         )
-    return [container_spec.Bind(source=task.paths.alloc, target=SEEN.alloc), *given]
+    return [container_spec.Bind(source=task.paths.alloc, target=SEEN.alloc), *binds]
 
 
 def _command(command: str, task: TaskConfig) -> str:
@@ -474,16 +474,16 @@ def _command(command: str, task: TaskConfig) -> str:
 
 
 def _make_executable(top: str, relative: str) -> bool:
-    """Whether there is such a file; follows no link, which a task could have put there."""
+    """Return whether the file exists. Never follows symlinks, which a task could have created."""
     *parents, name = relative.split("/")
     with contextlib.ExitStack() as opened:
         try:
-            folder = os.open(top, os.O_RDONLY | os.O_DIRECTORY)
-            opened.callback(os.close, folder)
+            dir_fd = os.open(top, os.O_RDONLY | os.O_DIRECTORY)
+            opened.callback(os.close, dir_fd)
             for part in parents:
-                folder = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-                opened.callback(os.close, folder)
-            file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+                dir_fd = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=dir_fd)
+                opened.callback(os.close, dir_fd)
+            file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=dir_fd)
             opened.callback(os.close, file)
         except OSError:
             return False

@@ -53,8 +53,8 @@ class ExecLayer(ExecDriver, abc.ABC):
 
     async def start(self, task: TaskConfig) -> Started:
         """Start the program in a container. Raises DriverError."""
-        if found := self.validate(task.config):
-            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        if errors := self.validate(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(errors)}")
         return await super().start(await asyncio.to_thread(self._as_exec, task))
 
     def _host_directories(self, task: TaskConfig) -> Mapping[str, str]:

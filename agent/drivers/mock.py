@@ -99,20 +99,20 @@ class MockDriver:
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        found = problems(config, MockTaskConfig)
-        if not found:
+        errors = problems(config, MockTaskConfig)
+        if not errors:
             parsed = decode(config, MockTaskConfig)
             for name in ("start_block_for", "run_for", "kill_after"):
                 try:
                     seconds(getattr(parsed, name) or 0, name)
                 except ValueError as error:
-                    found.append(str(error))
-        return found
+                    errors.append(str(error))
+        return errors
 
     async def start(self, task: TaskConfig) -> Started:
         """Wait start_block_for, then fail with start_error or run."""
-        if found := self.validate(task.config):
-            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        if errors := self.validate(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(errors)}")
         config = decode(task.config, MockTaskConfig)
         if block_s := seconds(config.start_block_for or 0, "start_block_for"):
             await asyncio.sleep(block_s)
@@ -143,7 +143,7 @@ class MockDriver:
         return task.result
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
-        """Die after kill_after, or at timeout_s by SIGKILL."""
+        """Exit after kill_after, or by SIGKILL after timeout_s."""
         task = self._find(task_id)
         task.signals.append(signal)
         dies_s = seconds(task.config.kill_after or 0, "kill_after")
@@ -164,7 +164,7 @@ class MockDriver:
         task.signals.append(signal)
 
     async def destroy(self, task_id: str) -> None:
-        """Forget it."""
+        """Remove the simulated task."""
         task = self._tasks.pop(task_id, None)
         if task is not None:
             task.end(ExitResult(exit_code=137, signal=9))
@@ -185,11 +185,11 @@ class MockDriver:
         inputs: AsyncIterator[ExecInput],  # noqa: ARG002
     ) -> AsyncIterator[ExecOutput]:
         """Return the output configured in `exec_command`: stdout_string, stderr_string and exit_code."""
-        answer = self._find(task_id).config.exec_command
+        scripted = self._find(task_id).config.exec_command
         for channel in ("stdout", "stderr"):
-            if text := str(answer.get(f"{channel}_string", "")):
+            if text := str(scripted.get(f"{channel}_string", "")):
                 yield ExecOutput(channel=channel, data=text.encode())
-        yield ExecOutput(channel="exit", exit_code=int(answer.get("exit_code", 0)))
+        yield ExecOutput(channel="exit", exit_code=int(scripted.get("exit_code", 0)))
 
     async def close(self) -> None:
         """Cancel this process's timers. Simulated tasks can still be recovered."""

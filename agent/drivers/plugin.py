@@ -35,9 +35,9 @@ class TaskDriver(abc.ABC):
 
     @abc.abstractmethod
     async def start(self, task: TaskConfig) -> Started:
-        """Start a task. `Started.handle.state` is stored: JSON values by which `recover` finds the task.
+        """Start a task. `Started.handle.state` is persisted, and holds the JSON values that `recover` needs.
 
-        Raise DriverError when it cannot be started, with `recoverable=True` when another try may help; leave nothing behind.
+        On failure, leave nothing behind and raise DriverError, with `recoverable=True` if a retry may succeed.
         """
 
     @abc.abstractmethod

@@ -54,34 +54,34 @@ class RawExecDriver(SupervisedDriver):
         self._denied = DeniedIds(self.name, policy.denied_host_uids, policy.denied_host_gids)
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Detected exactly when the operator turned it on."""
+        """Report the driver as detected only if the operator enabled it."""
         if not self._policy.enabled:
             return DriverFingerprint(detected=False, healthy=False, description="disabled")
         return DriverFingerprint(detected=True, healthy=True, description="Healthy")
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        found = problems(config, RawExecTaskConfig)
-        if not found:
+        errors = problems(config, RawExecTaskConfig)
+        if not errors:
             parsed = decode(config, RawExecTaskConfig)
             if not parsed.command:
-                found.append("command must not be empty")
+                errors.append("command must not be empty")
             if parsed.work_dir and not os.path.isabs(parsed.work_dir):
-                found.append(f"work_dir must be an absolute path, not {parsed.work_dir!r}")
+                errors.append(f"work_dir must be an absolute path, not {parsed.work_dir!r}")
             if not -1000 <= parsed.oom_score_adj <= 1000:
-                found.append(
+                errors.append(
                     f"oom_score_adj must be between -1000 and 1000, not {parsed.oom_score_adj}"
                 )
             if parsed.cgroup_v2_override and parsed.cgroup_v1_override:
-                found.append("only one of cgroup_v1_override and cgroup_v2_override may be set")
-        return found
+                errors.append("only one of cgroup_v1_override and cgroup_v2_override may be set")
+        return errors
 
     async def start(self, task: TaskConfig) -> Started:
         """Start the process under the allocation's supervisor. Raises DriverError."""
         if not self._policy.enabled:
             raise DriverError("raw_exec is disabled on this node")
-        if found := self.validate(task.config):
-            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        if errors := self.validate(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(errors)}")
         request = await asyncio.to_thread(self._request, task)
         if task.volumes:
             await asyncio.to_thread(link_volumes, task)
@@ -99,7 +99,7 @@ class RawExecDriver(SupervisedDriver):
         path = _lookup(command[0], task.config, self._env(task.config, []))
         return self._beside(task, command, path, env, tty=tty, inputs=inputs)
 
-    # -- inside --------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _request(self, task: TaskConfig) -> dict[str, Any]:
         """Build the supervisor request. Blocks briefly to look up users and files."""
@@ -114,9 +114,9 @@ class RawExecDriver(SupervisedDriver):
         v1 = config.cgroup_v1_override
         pairs = [p for m in (v1 if isinstance(v1, list) else [v1]) for p in m.items()]
         join = cgroups.overrides(self._hierarchies, config.cgroup_v2_override, pairs)
-        own: list[str] = []
+        task_cgroups: list[str] = []
         if not join:
-            own = cgroups.task_folders(self._hierarchies, self._cgroup_parent, name)
+            task_cgroups = cgroups.task_folders(self._hierarchies, self._cgroup_parent, name)
             cgroups.enable_controllers(self._hierarchies, self._cgroup_parent)
         path = _lookup(config.command, task, env)
         return {
@@ -128,7 +128,7 @@ class RawExecDriver(SupervisedDriver):
             "uid": uid,
             "gid": gid,
             "groups": groups,
-            "cgroups": own,
+            "cgroups": task_cgroups,
             "join": join,
             "mark": f"{task.id}/{task.attempt}",
             "oom_score_adj": config.oom_score_adj,
@@ -138,7 +138,7 @@ class RawExecDriver(SupervisedDriver):
 
 
 def _network(task: TaskConfig) -> dict[str, Any] | None:
-    """The network that the task joins. Of its mounts only those of files in /etc count, which belong to the network."""
+    """Describe the network that the task joins. Only mounts of files in /etc apply, since they belong to the network."""
     if not task.network_namespace:
         return None
     files = {m.host_path: m.task_path for m in task.mounts if m.task_path.startswith("/etc/")}
@@ -146,21 +146,21 @@ def _network(task: TaskConfig) -> dict[str, Any] | None:
 
 
 def _lookup(command: str, task: TaskConfig, env: Mapping[str, str]) -> str:
-    """The file of a command. Raises DriverError when there is none that can be run."""
-    folder = task.paths.task
+    """Resolve a command to an executable path. Raises DriverError if there is none."""
+    task_dir = task.paths.task
     if "/" in command:
-        candidates = [os.path.normpath(os.path.join(folder, command))]
+        candidates = [os.path.normpath(os.path.join(task_dir, command))]
     else:
-        candidates = [os.path.join(task.paths.local, command), os.path.join(folder, command)]
+        candidates = [os.path.join(task.paths.local, command), os.path.join(task_dir, command)]
     for path in candidates:
         if os.path.isfile(path):
             if not os.access(path, os.X_OK):
                 raise DriverError(f"failed to launch command: {path} is not executable")
             return path
-    found = None if "/" in command else shutil.which(command, path=env.get("PATH", DEFAULT_PATH))
-    if found is None:
+    on_path = None if "/" in command else shutil.which(command, path=env.get("PATH", DEFAULT_PATH))
+    if on_path is None:
         raise DriverError(f"failed to launch command: executable file {command!r} not found")
-    return found
+    return on_path
 
 
 keep_former_attributes(__name__)

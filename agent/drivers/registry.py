@@ -54,8 +54,10 @@ class Drivers(Mapping[str, Driver]):
         """Fingerprint all drivers concurrently. One that fails or hangs is reported as undetected, with the reason."""
         names = list(self._drivers)
         timeout_s, self._timeout_s = self._timeout_s, LATER_FINGERPRINT_TIMEOUT_S
-        found = await asyncio.gather(*(_fingerprint(self._drivers[n], timeout_s) for n in names))
-        return dict(zip(names, found, strict=True))
+        fingerprints = await asyncio.gather(
+            *(_fingerprint(self._drivers[n], timeout_s) for n in names)
+        )
+        return dict(zip(names, fingerprints, strict=True))
 
     async def close(self) -> None:
         """Close every driver. Tasks keep running."""
@@ -77,14 +79,15 @@ def build(
     dynamic_ids: range = DEFAULT_IDS,
     private: PrivatePaths | None = None,
 ) -> Drivers:
-    """Build the drivers.
+    """Build the drivers. Raises ConfigError for an invalid plugin block.
 
-    plugins: driver name to the `config` of its plugin block. options: the client's old option map, of which
-    `driver.raw_exec.enable`, `docker.privileged.enabled`, `docker.volumes.enabled`, `driver.allowlist` and `driver.denylist` are heard. mock: whether
-    the mock driver exists. state_dir: for what drivers must know after a restart of the agent, "" for nowhere.
-    alloc_dir: where allocations are kept. chroot: host path to path in the containers of `exec`; empty for the usual ones.
-    dynamic_ids: the UIDs of dynamic users. private: what isolated tasks must not see.
-    Raises ConfigError for a block that cannot be understood.
+    plugins: maps each driver name to the `config` of its plugin block. options: the client's legacy options, of which
+    `driver.raw_exec.enable`, `docker.privileged.enabled`, `docker.volumes.enabled`, `driver.allowlist` and
+    `driver.denylist` apply. mock: include the mock driver.
+
+    state_dir: for state that survives agent restarts; "" disables it. alloc_dir: the parent of allocation directories.
+    chroot: maps host paths to paths in `exec` containers; empty for the defaults. dynamic_ids: the UIDs of dynamic
+    users. private: the paths hidden from isolated tasks.
     """
     old = options or {}
     raw_exec = dict(plugins.get("raw_exec", {}))

@@ -9,13 +9,13 @@ from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 
 Put = Callable[[ExecOutput], Awaitable[None]]
 _BUFFERED = 64
-_MAX_CELLS = 0xFFFF  # of a terminal's rows and columns
+_MAX_CELLS = 0xFFFF  # the limit on a terminal's rows and columns
 
 
 async def merge(produce: Callable[[Put], Awaitable[None]]) -> AsyncIterator[ExecOutput]:
-    """Yield what `produce` puts until it puts an exit or fails; an early end of the reader cancels it.
+    """Yield events from `produce` until it emits an exit or fails. It is canceled if the reader stops early.
 
-    A slow reader slows `put` down, and so the program. An error of `produce` is raised to the reader as itself.
+    A slow reader applies backpressure to the command. Errors from `produce` are raised unwrapped.
     """
     queue: asyncio.Queue[ExecOutput | BaseException] = asyncio.Queue(_BUFFERED)
 

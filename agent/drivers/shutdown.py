@@ -100,8 +100,8 @@ def running_tasks(alloc_dir: str, alloc_id: str = "*") -> list[tuple[TaskNotes, 
     paths = glob.glob(
         f"{glob.escape(alloc_dir)}/{alloc_id}/{_STATE_DIR}/*{_NOTE}", include_hidden=True
     )
-    found = [TaskNotes(path.removesuffix(_NOTE)) for path in sorted(paths)]
-    return [(notes, note) for notes in found if (note := notes.read()) and note.lives()]
+    all_notes = [TaskNotes(path.removesuffix(_NOTE)) for path in sorted(paths)]
+    return [(notes, note) for notes in all_notes if (note := notes.read()) and note.lives()]
 
 
 def stop_tasks(alloc_dir: str) -> int:
@@ -121,10 +121,10 @@ def stop_tasks(alloc_dir: str) -> int:
         else:
             _send(note, note.signal)
         stopping.append(note)
-    count, begun = len(stopping), time.monotonic()  # noqa: TID251 - its own process, no Clock
+    count, started_s = len(stopping), time.monotonic()  # noqa: TID251 - its own process, no Clock
     while stopping:
         time.sleep(_POLL_S)  # noqa: TID251
-        waited_s = time.monotonic() - begun  # noqa: TID251
+        waited_s = time.monotonic() - started_s  # noqa: TID251
         stopping = [n for n in stopping if n.lives() and waited_s < n.timeout_s + _KILL_WAIT_S]
         for note in stopping:
             if waited_s >= note.timeout_s:

@@ -119,7 +119,7 @@ class SupervisedDriver:
         fork_server: ForkServer | None = None,
         cpu: CpuControl | None = None,
     ) -> None:
-        """fork_server, cpu: shared with other drivers; None for its own."""
+        """fork_server, cpu: shared with other drivers; None creates new ones."""
         self._cpu = cpu or CpuControl()
         self._clock = clock
         self._fork_server = fork_server or ForkServer()
@@ -144,19 +144,19 @@ class SupervisedDriver:
             await asyncio.to_thread(client.forget, key)
             await asyncio.to_thread(notes_of(task).remove)
             raise TaskNotFoundError(f"task {handle.task_id} was terminated by a host reboot")
-        found = self._tasks[handle.task_id] = SupervisedTask(client, key, task, self._sampler())
+        recovered = self._tasks[handle.task_id] = SupervisedTask(client, key, task, self._sampler())
         if record["exit"] is None:
             await self._leave_service(client, key)
-            await self._track(found, record["pid"], record["start_ticks"], record["cgroups"])
+            await self._track(recovered, record["pid"], record["start_ticks"], record["cgroups"])
 
     async def wait(self, task_id: str) -> ExitResult:
         """Wait for the task's result, even if it exited while the agent was down."""
         task = self._find(task_id)
         try:
-            answer = await task.client.request("wait", key=task.key)
+            reply = await task.client.request("wait", key=task.key)
         except SupervisorGoneError:
-            answer = {}
-        record = answer.get("exit") or (task.client.record(task.key) or {}).get("exit")
+            reply = {}
+        record = reply.get("exit") or (task.client.record(task.key) or {}).get("exit")
         result = await self._lost(task) if record is None else self._result(task, record)
         if (record or {}).get("interrupted") or notes_of(task.config).was_interrupted():
             return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
@@ -176,10 +176,10 @@ class SupervisedDriver:
                 await self.wait(task_id)
 
     async def signal(self, task_id: str, signal: str) -> None:
-        """Signal the main process alone. Raises DriverError for an unknown name or an ended task."""
+        """Signal only the main process. Raises DriverError for an unknown signal or an exited task."""
         task = self._find(task_id)
-        answer = await self._send_command(task, "signal", signal=signal_number(signal))
-        if answer.get("ended"):
+        reply = await self._send_command(task, "signal", signal=signal_number(signal))
+        if reply.get("ended"):
             raise DriverError(f"task {task_id} has exited")
 
     async def destroy(self, task_id: str) -> None:
@@ -202,9 +202,9 @@ class SupervisedDriver:
         scopes = await asyncio.to_thread(
             _attempts.attempt_cgroups, self._hierarchies, self._cgroup_parent, f"{alloc_id}."
         )
-        for attempt, folders in scopes.items():
+        for attempt, cgroup_dirs in scopes.items():
             if attempt.task == name:
-                await _attempts.destroy_cgroups(folders)
+                await _attempts.destroy_cgroups(cgroup_dirs)
         await asyncio.to_thread(MountStage(paths.task).release)
 
     async def stats(self, task_id: str) -> ResourceUsage:
@@ -217,10 +217,10 @@ class SupervisedDriver:
         """Like `stats`, with a per-process breakdown."""
         task = self._find(task_id)
         try:
-            answer = await task.client.request("pids", key=task.key)
+            reply = await task.client.request("pids", key=task.key)
         except SupervisorGoneError:
-            answer = {}
-        return await asyncio.to_thread(_sample, task, answer.get("pids", []))
+            reply = {}
+        return await asyncio.to_thread(_sample, task, reply.get("pids", []))
 
     def cgroups_of(self, task_id: str) -> list[str]:
         """See UsesCgroups."""
@@ -233,7 +233,7 @@ class SupervisedDriver:
         self._fork_server.close()
 
     async def end_strays(self, alloc_id: str, root: str) -> int:  # noqa: ARG002
-        """See EndsStrays: whatever the allocation's supervisor wrote down."""
+        """See EndsStrays. Tasks are found through the supervisor's records."""
         client = self._client_of(os.path.join(root, STATE_DIR))
         ended = 0
         for key, running in await asyncio.to_thread(client.records):
@@ -241,31 +241,31 @@ class SupervisedDriver:
             ended += running
         return ended
 
-    # -- for the drivers -----------------------------------------------------------------------
+    # -- for subclasses ----------------------------------------------------------------------------
 
     async def _launch(self, task: TaskConfig, request: dict[str, Any]) -> Started:
-        """Have the supervisor start what `request` says. Raises DriverError."""
+        """Start the task through its supervisor. Raises DriverError."""
         client, key = self._client(task), request["key"]
         await _attempts.clear(client, key)
         try:
             async with asyncio.timeout(_START_TIMEOUT_S):
-                answer = await self._start(client, request)
+                reply = await self._start(client, request)
         except TimeoutError as error:
             message = f"the task did not start within {_START_TIMEOUT_S:g}s: check the node's load and disks"
             raise DriverError(message, recoverable=True) from error
-        if "error" in answer:
-            raise DriverError(f"failed to start task: {answer['error']}", recoverable=False)
+        if "error" in reply:
+            raise DriverError(f"failed to start task: {reply['error']}", recoverable=False)
         started = self._tasks[task.id] = SupervisedTask(client, key, task, self._sampler())
-        await self._track(started, answer["pid"], answer["start_ticks"], request["cgroups"])
-        state = {"key": key, "pid": answer["pid"], "start_ticks": answer["start_ticks"]}
+        await self._track(started, reply["pid"], reply["start_ticks"], request["cgroups"])
+        state = {"key": key, "pid": reply["pid"], "start_ticks": reply["start_ticks"]}
         return Started(handle=TaskHandle(driver=self.name, task_id=task.id, state=state))
 
     async def _track(
-        self, task: SupervisedTask, pid: int, start_ticks: int, folders: list[str]
+        self, task: SupervisedTask, pid: int, start_ticks: int, cgroup_dirs: list[str]
     ) -> None:
         """Apply a running task's CPU claim, and record its process for a host shutdown."""
-        task.cgroups = folders
-        await self._cpu.add(task.config, folders)
+        task.cgroups = cgroup_dirs
+        await self._cpu.add(task.config, cgroup_dirs)
         await note_process(task.config, pid, start_ticks, task.config.kill_signal)
 
     def _beside(
@@ -278,15 +278,15 @@ class SupervisedDriver:
         tty: bool,
         inputs: AsyncIterator[ExecInput],
     ) -> AsyncIterator[ExecOutput]:
-        """Have the supervisor run one more program, with the input and output of an exec session."""
+        """Run an exec session's command through the supervisor."""
 
         async def run(fds: list[int]) -> int:
-            answer = await task.client.request(
+            reply = await task.client.request(
                 "exec", fds, key=task.key, argv=argv, path=path, env=env, tty=tty
             )
-            if "error" in answer:
-                raise DriverError(f"failed to execute command: {answer['error']}")
-            return int(answer["exit_code"])
+            if "error" in reply:
+                raise DriverError(f"failed to execute command: {reply['error']}")
+            return int(reply["exit_code"])
 
         return terminal.run(run, tty=tty, inputs=inputs)
 
@@ -313,7 +313,7 @@ class SupervisedDriver:
         await asyncio.to_thread(cgroups.leave_service, self._hierarchies, self._cgroup_parent, pids)
 
     def _result(self, task: SupervisedTask, record: dict[str, Any]) -> ExitResult:  # noqa: ARG002
-        """What the supervisor wrote down of the task's end."""
+        """Build the exit result from the supervisor's record."""
         return ExitResult(
             exit_code=record["exit_code"], signal=record["signal"], oom_killed=record["oom_killed"]
         )
@@ -336,12 +336,12 @@ class SupervisedDriver:
         self, task: SupervisedTask, operation: str, **fields: Any
     ) -> dict[str, Any]:
         try:
-            answer = await task.client.request(operation, key=task.key, **fields)
+            reply = await task.client.request(operation, key=task.key, **fields)
         except SupervisorGoneError:
             return {"ended": True}
-        if "error" in answer and not answer.get("missing"):
-            raise DriverError(f"{operation}: {answer['error']}")
-        return answer
+        if "error" in reply and not reply.get("missing"):
+            raise DriverError(f"{operation}: {reply['error']}")
+        return reply
 
     def _find(self, task_id: str) -> SupervisedTask:
         task = self._tasks.get(task_id)
@@ -357,11 +357,11 @@ class SupervisedDriver:
     def _client_of(self, directory: str) -> SupervisorClient:
         client = self._clients.get(directory)
         if client is None:
-            folders = cgroups.supervisor_folders(self._hierarchies, self._cgroup_parent)
-            if not folders and cgroups.is_in_service(self._hierarchies):
+            cgroup_dirs = cgroups.supervisor_folders(self._hierarchies, self._cgroup_parent)
+            if not cgroup_dirs and cgroups.is_in_service(self._hierarchies):
                 log.warning("tasks remain in the cgroup of the agent's service")
             client = self._clients[directory] = SupervisorClient(
-                directory, self._fork_server, cgroups=folders
+                directory, self._fork_server, cgroups=cgroup_dirs
             )
         return client
 
@@ -405,20 +405,20 @@ def _sample(task: SupervisedTask, pids: list[int]) -> TaskResourceUsage:
     """Measure the task's processes, and add what its cgroup reports. Blocking."""
     sample = task.sampler.sample(pids)
     usage, peak = cgroups.memory_use(task.cgroups)
-    whole = sample.resource_usage
-    if not usage or whole is None or whole.memory_stats is None:
+    total = sample.resource_usage
+    if not usage or total is None or total.memory_stats is None:
         return sample
     # cgroup v2 reports the peak since Linux 5.19.
     task.peak_memory = max(task.peak_memory, usage, peak)
     memory = msgspec.structs.replace(
-        whole.memory_stats,
+        total.memory_stats,
         usage=usage,
         cache=page_cache_bytes(task.cgroups),
         max_usage=task.peak_memory,
-        measured=[*(whole.memory_stats.measured or ()), "Cache", "Usage", "Max Usage"],
+        measured=[*(total.memory_stats.measured or ()), "Cache", "Usage", "Max Usage"],
     )
-    whole = msgspec.structs.replace(whole, memory_stats=memory)
-    return msgspec.structs.replace(sample, resource_usage=whole)
+    total = msgspec.structs.replace(total, memory_stats=memory)
+    return msgspec.structs.replace(sample, resource_usage=total)
 
 
 def signal_number(name: str) -> int:
@@ -436,12 +436,12 @@ def _entry(user: str) -> pwd.struct_passwd:
 
 
 def key_of(task: TaskConfig) -> str:
-    """The name of one start within the allocation."""
+    """Return the key of this attempt, which is unique within the allocation."""
     return f"{task.task}.{task.attempt}"
 
 
 def logs_of(task: TaskConfig) -> dict[str, Any] | None:
-    """Where the supervisor writes the task's output; None for nowhere."""
+    """Return the supervisor's log settings for the task, or None if logging is disabled."""
     if task.log_disabled:
         return None
     return {

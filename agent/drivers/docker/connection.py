@@ -41,25 +41,25 @@ class Connection:
                 return
 
     async def read(self) -> bytes:
-        """The next bytes; b"" at the end."""
+        """Return the next bytes, or b"" at EOF."""
         while not self._buffer and not self._output_ended:
             await self._receive()
-        return self._take(len(self._buffer))
+        return self._consume(len(self._buffer))
 
     async def read_exactly(self, size: int) -> bytes:
-        """Raises asyncio.IncompleteReadError when fewer bytes come."""
+        """Raises asyncio.IncompleteReadError at an early EOF."""
         while len(self._buffer) < size:
             await self._receive_more()
-        return self._take(size)
+        return self._consume(size)
 
     async def read_until(self, separator: bytes) -> bytes:
-        """The bytes up to and with the separator. Raises asyncio.IncompleteReadError when it does not come."""
+        """Read up to and including the separator. Raises asyncio.IncompleteReadError at an early EOF."""
         while (at := self._buffer.find(separator)) < 0:
             await self._receive_more()
-        return self._take(at + len(separator))
+        return self._consume(at + len(separator))
 
     async def write(self, data: bytes) -> None:
-        """Send bytes; waits while the daemon reads slower."""
+        """Send bytes, with backpressure."""
         if self._input_ended:
             raise BrokenPipeError("stdin is closed")
         if self._tls is None:
@@ -114,7 +114,7 @@ class Connection:
         if self._outgoing.pending:
             self._writer.write(self._outgoing.read())
 
-    def _take(self, size: int) -> bytes:
+    def _consume(self, size: int) -> bytes:
         data = bytes(self._buffer[:size])
         del self._buffer[:size]
         return data

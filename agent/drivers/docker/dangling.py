@@ -114,9 +114,10 @@ def dangling(
     created_before_s: float,
     exists: Callable[[str], bool],
 ) -> list[dict[str, Any]]:
-    """The containers with a mount of their allocation's folder below `alloc_dir`, which does not exist any more.
+    """Return the containers that mount a deleted allocation directory below `alloc_dir`.
 
-    Other agents may use the same daemon, so the label alone says nothing."""
+    Other agents may use the same daemon, so the label alone does not prove ownership.
+    """
     root = f"{alloc_dir.rstrip('/')}/"
     return [
         container

@@ -139,8 +139,8 @@ class DockerDriver:
     ) -> None:
         """Raises ValueError for an invalid policy.
 
-        state_dir: for what must outlive the agent, "" for nowhere. alloc_dir: where allocations are kept.
-        cgroup_parent, cpu: shared with the other drivers. engine: None for the policy's endpoint.
+        state_dir: for persistent state; "" disables it. alloc_dir: the parent of allocation directories. cgroup_parent,
+        cpu: shared with the other drivers. engine: None uses the policy's endpoint.
         """
         self._cgroup_parent = cgroup_parent
         self._cpu = cpu or CpuControl()
@@ -176,7 +176,7 @@ class DockerDriver:
         return port_map(config)
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Ask the daemon, for at most FINGERPRINT_TIMEOUT_S."""
+        """Query the daemon, with a timeout of FINGERPRINT_TIMEOUT_S."""
         try:
             async with asyncio.timeout(FINGERPRINT_TIMEOUT_S):
                 version, info = await asyncio.gather(self._engine.version(), self._engine.info())
@@ -236,8 +236,8 @@ class DockerDriver:
         image = await self._images.take(fetched) if fetched else ""
         warning = task.fetched.get("warning", "")
         if not image:
-            found = await self._images.have(task, config, _Alone())
-            image, warning = found.id, found.warning
+            acquired = await self._images.have(task, config, _FallbackPreparing())
+            image, warning = acquired.id, acquired.warning
         try:
             started = await self._start(task, config, image)
         except BaseException:
@@ -247,9 +247,9 @@ class DockerDriver:
         return msgspec.structs.replace(started, warnings=[warning]) if warning else started
 
     async def _checked(self, task: TaskConfig) -> tuple[TaskConfig, DockerTaskConfig]:
-        """The task and its config. Raises DriverError for what is not allowed, before anything is pulled."""
-        if found := self.validate(task.config):
-            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        """Validate the task and decode its config. Raises DriverError for a forbidden option, before any pull."""
+        if errors := self.validate(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(errors)}")
         task = await asyncio.to_thread(with_profiles, task, self._policy)
         try:
             task = await asyncio.to_thread(with_group_names, task)
@@ -304,7 +304,7 @@ class DockerDriver:
             label = self._policy.volumes.selinuxlabel
             await asyncio.to_thread(add_image_binds, body, task, config, label)
         container = await self._create(task, config, body)
-        follows = self._collects(task)
+        follows = self._collects_logs(task)
 
         async def launch() -> dict[str, Any]:
             await self._engine.start(container)
@@ -341,9 +341,9 @@ class DockerDriver:
         )
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
-        """Find the container by id, or by name and labels when no id was kept.
+        """Find the container by ID, or by name and labels if no ID was saved. Raises TaskNotFoundError.
 
-        A daemon that does not answer now is waited for by `wait`. Raises TaskNotFoundError.
+        If the daemon is unreachable, `wait` waits for it.
         """
         container = str(handle.state.get("container_id", ""))
         try:
@@ -375,7 +375,7 @@ class DockerDriver:
             image,
             health_of(facts),
             tty=bool(handle.state.get("tty", facts["Config"].get("Tty", False))),
-            follows=self._collects(task),
+            follows=self._collects_logs(task),
         )
         if task.config.get("attach"):
             self._tasks[task.id].attachment = Attachment(self._engine, str(facts["Id"]), None)
@@ -424,14 +424,14 @@ class DockerDriver:
                 await self.wait(task_id)
 
     async def signal(self, task_id: str, signal: str) -> None:
-        """Signal the first process. Raises DriverError with the daemon's reason."""
+        """Signal the container's init process. Raises DriverError with the daemon's message."""
         task = self._find(task_id)
         task.signalled = task.signalled or is_stop_signal(signal)
         if not await self._kill(task, signal):
             raise DriverError(f"task {task_id} has exited")
 
     async def destroy(self, task_id: str) -> None:
-        """Remove the container and our notes of its log."""
+        """Remove the container and its log position file."""
         task = self._tasks.pop(task_id, None)
         if task is None:
             # An earlier agent process may have died in the middle of this.
@@ -499,17 +499,17 @@ class DockerDriver:
         while task.health is not None:
             await asyncio.sleep(HEALTH_LATER_S if task.health.status == "healthy" else HEALTH_S)
             try:
-                found = health_of(await self._engine.inspect(task.container))
+                current = health_of(await self._engine.inspect(task.container))
             except DriverError as error:
                 log.debug("failed to read container health", task=task_id, reason=error.message)
                 continue
-            task.health = found
-            if found is None or found.status in (status, "starting"):
+            task.health = current
+            if current is None or current.status in (status, "starting"):
                 continue
             now_s = self._clock.monotonic()
             if reported < HEALTH_NOTICES or now_s - reported_s >= HEALTH_QUIET_S:
-                reported, reported_s, status = reported + 1, now_s, found.status
-                yield found.sentence
+                reported, reported_s, status = reported + 1, now_s, current.status
+                yield current.sentence
 
     def exec(
         self, task_id: str, command: list[str], *, tty: bool, inputs: AsyncIterator[ExecInput]
@@ -548,7 +548,7 @@ class DockerDriver:
 
         Returns whether the task's container was running.
         """
-        ran = False
+        was_running = False
         name = f"{task}-{alloc_id}"
         for container in (name, f"{name}{docker_join.SUFFIX}"):
             try:
@@ -558,10 +558,12 @@ class DockerDriver:
                     continue
                 raise
             if is_of(facts["Config"]["Labels"], alloc_id):
-                ran = ran or (container == name and bool(facts["State"].get("Running")))
-                if container != name or task_too or ran:
+                was_running = was_running or (
+                    container == name and bool(facts["State"].get("Running"))
+                )
+                if container != name or task_too or was_running:
                     await self._engine.remove(str(facts["Id"]))
-        return ran
+        return was_running
 
     # -- containers ----------------------------------------------------------------------------
 
@@ -573,9 +575,9 @@ class DockerDriver:
             self._info = await self._engine.info()
         return docker_host.cgroup_parent(self._info, self._cgroup_parent)
 
-    async def _track(self, task: _Task, facts: dict[str, Any]) -> None:
+    async def _track(self, task: _Task, details: dict[str, Any]) -> None:
         """Apply a running container's CPU claim, and record its process for a host shutdown."""
-        config, state = task.config, facts["State"]
+        config, state = task.config, details["State"]
         pid = int(state.get("Pid") or 0)
         if "Running" not in state:
             # The daemon is unreachable, but an earlier agent may have recorded the process.
@@ -589,7 +591,7 @@ class DockerDriver:
         pinned = parse_ids(str(config.config.get("cpuset_cpus") or ""))
         await self._cpu.add(config, task.cgroups, pinned)
         if task.cgroups and "Running" in state and (stat := process.read_stat(pid)):
-            signal = config.kill_signal or str(facts["Config"].get("StopSignal") or "")
+            signal = config.kill_signal or str(details["Config"].get("StopSignal") or "")
             await note_process(config, pid, stat.start_ticks, signal)
 
     async def _create(
@@ -625,7 +627,7 @@ class DockerDriver:
         await self._engine.remove(str(facts["Id"]))
 
     async def _remove_quietly(self, container: str) -> None:
-        """After a failed start; what cannot be removed now is removed when its name is needed."""
+        """Clean up after a failed start. If that fails, the container is removed when its name is next needed."""
         try:
             async with asyncio.timeout(KILL_GRACE_S):
                 await self._engine.remove(container)
@@ -634,7 +636,7 @@ class DockerDriver:
             log.warning("failed to remove container", container=container[:12], reason=reason)
 
     async def _stop_signal(self, task: _Task) -> str:
-        """What the image's STOPSIGNAL says, else what Docker itself would send."""
+        """Return the image's STOPSIGNAL, or Docker's default."""
         try:
             facts = await self._engine.inspect(task.container)
         except EngineError:
@@ -642,7 +644,7 @@ class DockerDriver:
         return str(facts["Config"].get("StopSignal") or "SIGTERM")
 
     async def _kill(self, task: _Task, signal: str) -> bool:
-        """Send a signal; False when the container does not run."""
+        """Send a signal. Returns False if the container is not running."""
         try:
             await self._engine.kill(task.container, signal)
         except EngineError as error:
@@ -681,12 +683,12 @@ class DockerDriver:
             )
             # This task lives as long as the driver, so no call's task group can own it; close() and destroy() cancel it.
             entry.follower = asyncio.get_running_loop().create_task(
-                _guarded(follower, task.id), name=f"docker-logs-{task.id}"
+                _run_follower(follower, task.id), name=f"docker-logs-{task.id}"
             )
         self._tasks[task.id] = entry
 
-    def _collects(self, task: TaskConfig) -> bool:
-        # Docker can read back what most log drivers sent away; the follower finds out.
+    def _collects_logs(self, task: TaskConfig) -> bool:
+        # Docker can read back logs from most log drivers; the follower detects the exceptions.
         return not (
             task.log_disabled or self._policy.disable_log_collection or task.config.get("attach")
         )
@@ -706,7 +708,7 @@ class DockerDriver:
         return str(configs[0].get("Gateway", ""))
 
 
-class _Alone:
+class _FallbackPreparing:
     """Used to pull an image again if it was removed before the task started."""
 
     def tell(self, message: str) -> None:
@@ -724,7 +726,7 @@ class _Alone:
         raise DriverError(f"{reference} was removed before the task started", recoverable=True)
 
 
-async def _guarded(follower: LogFollower, task_id: str) -> None:
+async def _run_follower(follower: LogFollower, task_id: str) -> None:
     try:
         await follower.run()
     except Exception:

@@ -100,11 +100,11 @@ class DockerEngine:
         return await self._json("GET", "/info")
 
     async def network(self, name: str) -> dict[str, Any]:
-        """One network. Raises EngineError 404."""
+        """Inspect a network. Raises EngineError 404."""
         return await self._json("GET", f"/networks/{quote(name)}")
 
     async def image(self, name: str) -> dict[str, Any] | None:
-        """A local image by name or id, None when it is not here."""
+        """Inspect a local image by name or ID. Returns None if it does not exist."""
         try:
             return await self._json("GET", f"/images/{quote(name, safe='/:@')}/json")
         except EngineError as error:
@@ -113,7 +113,7 @@ class DockerEngine:
             raise
 
     async def images(self) -> list[dict[str, Any]]:
-        """All local images, those without a name too."""
+        """List local images, including untagged ones."""
         return await self._list("/images/json", {"all": "1"})
 
     async def remove_image(self, name: str) -> None:
@@ -137,47 +137,47 @@ class DockerEngine:
     async def create(
         self, name: str, body: dict[str, Any], *, timeout_s: float = CALL_TIMEOUT_S
     ) -> str:
-        """Create a container and return its id."""
-        answer = await self._json(
+        """Create a container and return its ID."""
+        response = await self._json(
             "POST", "/containers/create", {"name": name}, body, timeout_s=timeout_s
         )
-        return str(answer["Id"])
+        return str(response["Id"])
 
     async def start(self, container: str) -> None:
-        """Start it; one that runs already is fine."""
+        """Start a container, unless it is already running."""
         await self._json("POST", f"/containers/{container}/start")
 
     async def kill(self, container: str, signal: str) -> None:
-        """Send a signal to its first process. Raises EngineError 409 when it does not run."""
+        """Signal a container's init process. Raises EngineError 409 if it is not running."""
         await self._json("POST", f"/containers/{container}/kill", {"signal": signal})
 
     async def inspect(self, container: str) -> dict[str, Any]:
-        """All the daemon knows of it, by id or name. Raises EngineError 404."""
+        """Inspect a container by ID or name. Raises EngineError 404."""
         return await self._json("GET", f"/containers/{quote(container)}/json")
 
     async def archive(self, container: str, path: str, most_bytes: int) -> bytes:
-        """A file of the container as a tar archive, cut off after most_bytes. Raises EngineError 404."""
+        """Return a container's file as a tar archive, truncated at most_bytes. Raises EngineError 404."""
         async with self._answer(
             "GET", f"/containers/{container}/archive", {"path": path}
-        ) as answer:
+        ) as response:
             try:
-                return await answer.content.readexactly(most_bytes)
+                return await response.content.readexactly(most_bytes)
             except asyncio.IncompleteReadError as shorter:
                 return shorter.partial
 
     async def remove(self, container: str) -> None:
-        """Remove it with its anonymous volumes, also when it runs; one that is gone is fine."""
+        """Force-remove a container and its anonymous volumes. A missing container is not an error."""
         try:
             await self._json("DELETE", f"/containers/{container}", {"force": "1", "v": "1"})
         except EngineError as error:
-            # 409: somebody removes it at this moment.
+            # 409: removal is already in progress.
             if error.answer_status not in (404, 409):
                 raise
 
     async def wait(self, container: str) -> int:
         """Wait for the container to exit, with no timeout, and return its exit code."""
-        answer = await self._json("POST", f"/containers/{container}/wait", timeout_s=None)
-        return int(answer["StatusCode"])
+        response = await self._json("POST", f"/containers/{container}/wait", timeout_s=None)
+        return int(response["StatusCode"])
 
     async def signals_sent(self, container: str, since_ns: int, until_ns: int) -> set[str]:
         """Return the signal numbers sent to the container between two times. The daemon keeps only its last 256 events."""
@@ -187,32 +187,32 @@ class DockerEngine:
             "until": f"{until_ns // 10**9}.{until_ns % 10**9:09d}",
             "filters": json.dumps(filters),
         }
-        async with self._answer("GET", "/events", params) as answer:
+        async with self._answer("GET", "/events", params) as response:
             return {
                 str(event["Actor"]["Attributes"].get("signal"))
-                async for event in _json_lines(answer)
+                async for event in _json_lines(response)
             }
 
     async def stats(self, container: str) -> dict[str, Any]:
-        """One sample, without the second that the daemon would wait for another."""
+        """Return one stats sample, skipping the daemon's one-second wait for a second sample."""
         params = {"stream": "0", "one-shot": "1"}
         return await self._json("GET", f"/containers/{container}/stats", params)
 
     async def exec_create(self, container: str, body: dict[str, Any]) -> str:
-        """Prepare a program to run inside; returns its id."""
+        """Create an exec instance and return its ID."""
         return str((await self._json("POST", f"/containers/{container}/exec", None, body))["Id"])
 
     async def exec_inspect(self, exec_id: str) -> dict[str, Any]:
-        """Running, ExitCode."""
+        """Return an exec instance's state, including Running and ExitCode."""
         return await self._json("GET", f"/exec/{exec_id}/json")
 
     async def exec_resize(self, exec_id: str, height: int, width: int) -> None:
-        """Tell its terminal a new size."""
+        """Resize an exec instance's terminal."""
         params = {"h": str(height), "w": str(width)}
         await self._json("POST", f"/exec/{exec_id}/resize", params)
 
     async def load(self, path: str) -> None:
-        """Load images from a tar file of the host."""
+        """Load images from a tar file on the host."""
         file = await asyncio.to_thread(open, path, "rb")
         with file:
             await self.load_archive(file)
@@ -221,8 +221,8 @@ class DockerEngine:
         """Load images from a tar stream."""
         async with self._answer(
             "POST", "/images/load", {"quiet": "1"}, data=data, timeout_s=None
-        ) as answer:
-            async for message in _json_lines(answer):
+        ) as response:
+            async for message in _json_lines(response):
                 if reason := _failure(message):
                     raise EngineError(reason)
 
@@ -234,8 +234,8 @@ class DockerEngine:
         params = {"fromImage": image}
         async with self._answer(
             "POST", "/images/create", params, headers=headers, timeout_s=None
-        ) as answer:
-            async for message in _json_lines(answer):
+        ) as response:
+            async for message in _json_lines(response):
                 if reason := _failure(message):
                     raise EngineError(reason, recoverable=True)
                 yield message
@@ -243,24 +243,24 @@ class DockerEngine:
     async def logs(
         self, container: str, *, since_ns: int, tty: bool
     ) -> AsyncIterator[list[LogFrame]]:
-        """Follow the log from `since_ns` on (inclusive), in batches as they come, until the container ends."""
+        """Stream log batches from `since_ns` (inclusive) until the container exits."""
         params = {"follow": "1", "stdout": "1", "stderr": "1", "timestamps": "1"}
         if since_ns:
             params["since"] = f"{since_ns // 10**9}.{since_ns % 10**9:09d}"
         parser = _TerminalLog() if tty else _FramedLog()
         async with self._answer(
             "GET", f"/containers/{container}/logs", params, timeout_s=None
-        ) as answer:
-            async for chunk in answer.content.iter_any():
+        ) as response:
+            async for chunk in response.content.iter_any():
                 if frames := parser.feed(chunk):
                     yield frames
         if frames := parser.end():
             yield frames
 
     async def exec_attach(self, exec_id: str, *, tty: bool) -> Connection:
-        """Start the prepared program; the connection becomes its input and output.
+        """Start an exec instance and return the connection for its input and output.
 
-        With a terminal the output is raw, else it is framed: see `read_frame`.
+        Output is raw with a terminal, and framed otherwise; see `read_frame`.
         """
         body = json.dumps({"Detach": False, "Tty": tty}).encode()
         return await self._upgrade(f"/exec/{exec_id}/start", body)
@@ -285,8 +285,8 @@ class DockerEngine:
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 await connection.write(head.encode() + body)
-                answer = (await connection.read_until(b"\r\n\r\n")).decode("latin-1")
-                status = int(answer.split(" ", 2)[1])
+                response = (await connection.read_until(b"\r\n\r\n")).decode("latin-1")
+                status = int(response.split(" ", 2)[1])
                 if status not in (101, 200):
                     text = (await connection.read()).decode("utf-8", "replace")
                     raise EngineError(_message(text), answer_status=status)
@@ -298,12 +298,12 @@ class DockerEngine:
             raise
         return connection
 
-    # -- inside --------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     async def _list(self, path: str, params: Mapping[str, str]) -> list[dict[str, Any]]:
-        async with self._answer("GET", path, params) as answer:
-            found: list[dict[str, Any]] = json.loads(await answer.read())
-        return found
+        async with self._answer("GET", path, params) as response:
+            items: list[dict[str, Any]] = json.loads(await response.read())
+        return items
 
     async def _json(
         self,
@@ -318,12 +318,12 @@ class DockerEngine:
         headers = {"Content-Type": "application/json"}
         async with self._answer(
             method, path, params, data=data, headers=headers, timeout_s=timeout_s
-        ) as answer:
-            raw = await answer.read()
+        ) as response:
+            raw = await response.read()
         if not raw.strip():
             return {}
-        found: dict[str, Any] = json.loads(raw)
-        return found
+        decoded: dict[str, Any] = json.loads(raw)
+        return decoded
 
     @asynccontextmanager
     async def _answer(
@@ -350,16 +350,16 @@ class DockerEngine:
                 data=data,
                 headers=headers,
                 timeout=timeout,
-            ) as answer:
-                if answer.status >= 400:
-                    message = _message(await answer.text())
-                    if answer.status == 400 and message.startswith("client version "):
+            ) as response:
+                if response.status >= 400:
+                    message = _message(await response.text())
+                    if response.status == 400 and message.startswith("client version "):
                         # Docker was upgraded or downgraded; the caller's retry negotiates again.
                         raise self._unreachable(ValueError(message))
                     raise EngineError(
-                        message, answer_status=answer.status, recoverable=answer.status >= 500
+                        message, answer_status=response.status, recoverable=response.status >= 500
                     )
-                yield answer
+                yield response
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             raise self._unreachable(error) from error
 
@@ -375,13 +375,13 @@ class DockerEngine:
         return self._prefix
 
     async def _negotiate(self) -> tuple[int, int]:
-        async with self._answer("GET", "/_ping", versioned=False) as answer:
-            await answer.read()
-            newest = _api_version(answer.headers.get("Api-Version")) or _FALLBACK_API_VERSION
+        async with self._answer("GET", "/_ping", versioned=False) as response:
+            await response.read()
+            newest = _api_version(response.headers.get("Api-Version")) or _FALLBACK_API_VERSION
         if newest <= API_VERSION:
             return newest
-        async with self._answer("GET", "/version", versioned=False) as answer:
-            oldest = _api_version(json.loads(await answer.read()).get("MinAPIVersion"))
+        async with self._answer("GET", "/version", versioned=False) as response:
+            oldest = _api_version(json.loads(await response.read()).get("MinAPIVersion"))
         return max(API_VERSION, oldest or API_VERSION)
 
     def _unreachable(self, error: Exception) -> EngineUnreachableError:
@@ -420,7 +420,7 @@ class DockerEngine:
             raise self._unreachable(error) from error
 
     def is_absent(self) -> bool:
-        """Whether there is no daemon on this host at all, not even one that is down for a while."""
+        """Whether this host has no daemon, as opposed to one that is temporarily down."""
         return self._is_unix() and not os.path.exists(self._path())
 
     def is_local(self) -> bool:
@@ -465,7 +465,7 @@ class DockerEngine:
 
 
 async def read_frame(connection: Connection) -> tuple[str, bytes] | None:
-    """One frame of a connection without a terminal: (stream, bytes); None at its end."""
+    """Read one (stream, bytes) frame from a connection without a terminal. Returns None at EOF."""
     try:
         header = await connection.read_exactly(_FRAME_HEADER)
         data = await connection.read_exactly(int.from_bytes(header[4:], "big"))
@@ -475,16 +475,16 @@ async def read_frame(connection: Connection) -> tuple[str, bytes] | None:
 
 
 def parse_timestamp(text: str) -> int:
-    """Nanoseconds of `2026-11-23T06:40:45.488790819Z`, exactly. Raises ValueError.
+    """Parse `2026-11-23T06:40:45.488790819Z` to exact nanoseconds. Raises ValueError.
 
-    Some log drivers tell the daemon's local time, which ends with its distance from UTC: `+02:00`.
+    Some log drivers report the daemon's local time, with a UTC offset such as `+02:00`.
     """
-    found = _STAMP.fullmatch(text)
-    if found is None:
+    match = _STAMP.fullmatch(text)
+    if match is None:
         raise ValueError(f"invalid timestamp {text!r}")
-    whole, fraction, zone = found.groups()
-    moment = datetime.fromisoformat(whole + zone.replace("Z", "+00:00"))
-    return int(moment.timestamp()) * 10**9 + int((fraction or "0").ljust(9, "0")[:9])
+    date_time, fraction, zone = match.groups()
+    parsed = datetime.fromisoformat(date_time + zone.replace("Z", "+00:00"))
+    return int(parsed.timestamp()) * 10**9 + int((fraction or "0").ljust(9, "0")[:9])
 
 
 class _FramedLog:
@@ -494,7 +494,7 @@ class _FramedLog:
         self._buffer = bytearray()
 
     def feed(self, chunk: bytes) -> list[LogFrame]:
-        """Take bytes, give the messages that are complete."""
+        """Buffer a chunk and return the complete messages."""
         self._buffer += chunk
         frames = []
         while len(self._buffer) >= _FRAME_HEADER:
@@ -502,12 +502,12 @@ class _FramedLog:
             if len(self._buffer) < end:
                 break
             stream = _STREAM_NAMES.get(self._buffer[0], "stdout")
-            frames.append(_stamped(stream, bytes(self._buffer[_FRAME_HEADER:end])))
+            frames.append(_parse_frame(stream, bytes(self._buffer[_FRAME_HEADER:end])))
             del self._buffer[:end]
         return frames
 
     def end(self) -> list[LogFrame]:
-        """A message cut off by the end comes again with the next connection."""
+        """Drop a truncated message, which the next connection replays."""
         return []
 
 
@@ -522,46 +522,46 @@ class _TerminalLog:
         self._buffer = bytearray()
 
     def feed(self, chunk: bytes) -> list[LogFrame]:
-        """Take bytes, give the lines that are complete."""
+        """Buffer a chunk and return the complete lines."""
         self._buffer += chunk
         frames = []
         while (end := self._end_of_first()) > 0:
-            frames.append(_stamped("stdout", bytes(self._buffer[:end])))
+            frames.append(_parse_frame("stdout", bytes(self._buffer[:end])))
             del self._buffer[:end]
         return frames
 
     def _end_of_first(self) -> int:
-        """Where the first message ends; 0 when that has not come yet."""
+        """Return the end offset of the first message, or 0 if it is incomplete."""
         line = self._buffer.find(b"\n") + 1
         stamp = bytes(self._buffer[: self._buffer.find(b" ", 0, _LONGEST_STAMP) + 1])
-        again = self._buffer.find(stamp, len(stamp), line or None) if stamp else -1
-        return again if again > 0 else line
+        next_stamp = self._buffer.find(stamp, len(stamp), line or None) if stamp else -1
+        return next_stamp if next_stamp > 0 else line
 
     def end(self) -> list[LogFrame]:
-        """What came without a newline."""
+        """Flush output that has no trailing newline."""
         rest = bytes(self._buffer)
         self._buffer.clear()
-        return [_stamped("stdout", rest)] if b" " in rest else []
+        return [_parse_frame("stdout", rest)] if b" " in rest else []
 
 
 _LONGEST_STAMP = 40
 
 
-def _stamped(stream: str, message: bytes) -> LogFrame:
-    # A terminal's log has no streams, so the text decides. Output of the container begins with its time.
+def _parse_frame(stream: str, message: bytes) -> LogFrame:
+    # A terminal's log has no stream IDs, so check the text: container output starts with a timestamp.
     if message.startswith(_LOG_ERROR):
         return LogFrame(DAEMON_ERROR, 0, message)
     stamp, _, data = message.partition(b" ")
     try:
         return LogFrame(stream, parse_timestamp(stamp.decode("ascii")), data)
     except (ValueError, UnicodeDecodeError):
-        # Some log drivers give no time; 0 is before everything and never skips a line.
+        # Some log drivers omit the timestamp. 0 sorts first and never causes a line to be skipped.
         return LogFrame(stream, 0, message)
 
 
-async def _json_lines(answer: aiohttp.ClientResponse) -> AsyncIterator[dict[str, Any]]:
+async def _json_lines(response: aiohttp.ClientResponse) -> AsyncIterator[dict[str, Any]]:
     buffer = b""
-    async for chunk in answer.content.iter_any():
+    async for chunk in response.content.iter_any():
         *lines, buffer = (buffer + chunk).split(b"\n")
         for line in lines:
             if line.strip():
@@ -571,8 +571,8 @@ async def _json_lines(answer: aiohttp.ClientResponse) -> AsyncIterator[dict[str,
 
 
 def _api_version(text: str | None) -> tuple[int, int] | None:
-    found = re.fullmatch(r"(\d+)\.(\d+)", text or "")
-    return (int(found[1]), int(found[2])) if found else None
+    match = re.fullmatch(r"(\d+)\.(\d+)", text or "")
+    return (int(match[1]), int(match[2])) if match else None
 
 
 def _failure(message: dict[str, Any]) -> str:

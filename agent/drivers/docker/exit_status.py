@@ -50,19 +50,19 @@ class Ending(Protocol):
 
 
 def is_stop_signal(signal: str) -> bool:
-    """Whether a signal, by number or name as the daemon takes it, asks a program to end."""
+    """Whether a signal, given as a name or number in the daemon's format, requests termination."""
     return signal in STOP_SIGNALS or signal.upper().removeprefix("SIG") in _STOP_SIGNAL_NAMES
 
 
 async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
     """Wait for the container's final exit, however long the daemon is down."""
     delay_s = RETRY_FIRST_S
-    away = False
+    was_unreachable = False
     while True:
         try:
-            if away and (await engine.inspect(task.container))["State"].get("Running"):
+            if was_unreachable and (await engine.inspect(task.container))["State"].get("Running"):
                 # It survived the outage, so a later exit has another cause.
-                away = False
+                was_unreachable = False
             code = await engine.wait(task.container)
             facts = await engine.inspect(task.container)
             state = facts["State"]
@@ -73,13 +73,13 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
                         host.was_oom_killed, task.container
                     )
                 result = _exit_result(code, state, limit)
-                return await _explained(engine, task, result, state, away=away)
+                return await _correct_result(engine, task, result, state, away=was_unreachable)
             delay_s = RETRY_FIRST_S
-            away = False
+            was_unreachable = False
         except EngineUnreachableError as error:
             # A slow daemon has not stopped, and a container that no agent watched may have finished long before.
             is_slow = isinstance(error.__cause__, TimeoutError)
-            away = away or (task.seen_running and not is_slow)
+            was_unreachable = was_unreachable or (task.seen_running and not is_slow)
             log.info("waiting for docker", task=task.config.id, reason=error.message)
         except EngineError as error:
             if error.answer_status == 404:
@@ -89,7 +89,7 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
         delay_s = min(delay_s * 2, RETRY_MOST_S)
 
 
-async def _explained(
+async def _correct_result(
     engine: DockerEngine, task: Ending, result: ExitResult, state: dict[str, Any], *, away: bool
 ) -> ExitResult:
     """The result, corrected if the container did not exit on its own. away: the daemon was unreachable as it ran."""

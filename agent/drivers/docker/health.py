@@ -33,12 +33,12 @@ class Health(msgspec.Struct, frozen=True):
 
 
 def health_of(facts: dict[str, Any]) -> Health | None:
-    """The health in what the daemon says of a container; None without a check."""
-    found = (facts.get("State") or {}).get("Health") or {}
-    status = str(found.get("Status") or "none")
+    """Read the health from a container's inspect output. Returns None if it has no check."""
+    health = (facts.get("State") or {}).get("Health") or {}
+    status = str(health.get("Status") or "none")
     if status == "none":
         return None
-    runs = found.get("Log") or []
+    runs = health.get("Log") or []
     last = runs[-1] if runs else {}
     if not last.get("ExitCode"):
         return Health(status)

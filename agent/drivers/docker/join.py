@@ -50,7 +50,7 @@ _CODE = {
         "b802000000488d3d2a00000031f60f0589c7be00000040b8340100000f0585c0740bf7d889c7b83c0000000f05"
         "b8220000000f05ebf7",
     ),
-    # The same with openat and ppoll, as this machine has no open and no pause.
+    # The same with openat and ppoll, because this architecture lacks open and pause.
     "aarch64": (
         183,
         "600c809241020010020080d2080780d2010000d40100a8d2882180d2010000d4800000b4e00300cba80b80d2010000d4"
@@ -65,7 +65,7 @@ def helper_name(task: TaskConfig) -> str:
 
 
 def program(machine: str) -> bytes:
-    """The helper's program, an ELF file for this kind of machine. Raises DriverError for an unknown kind."""
+    """Return the helper's ELF executable. Raises DriverError for an unsupported architecture."""
     if machine not in _CODE:
         raise DriverError(
             f"containers cannot join a group network on {machine}: supported architectures are "
@@ -89,16 +89,16 @@ def program(machine: str) -> bytes:
 async def open_network(
     engine: DockerEngine, task: TaskConfig, config: DockerTaskConfig, image: str
 ) -> str:
-    """Start the helper in `task.network_namespace`; returns its id. Raises DriverError; then there is none."""
+    """Start the helper in `task.network_namespace` and return its ID. Raises DriverError, leaving no helper behind."""
     name = helper_name(task)
     await close_network(engine, task)
-    # A mount, as Docker's call that puts files into a container mounts the namespace on the host for a moment.
+    # Use a mount, because Docker's file copy API briefly mounts the namespace on the host.
     path = await asyncio.to_thread(_write_program, task)
     container = await engine.create(name, _body(task, config, image, path))
     try:
         await engine.start(container)
         async with asyncio.timeout(ENTER_TIMEOUT_S):
-            await _entered(engine, container, task.network_namespace)
+            await _wait_until_joined(engine, container, task.network_namespace)
     except BaseException as error:
         await engine.remove(container)
         if isinstance(error, TimeoutError):
@@ -111,7 +111,7 @@ async def open_network(
 
 
 async def close_network(engine: DockerEngine, task: TaskConfig) -> None:
-    """Remove the helper of a task; one that is not there is fine."""
+    """Remove a task's helper, if it exists."""
     try:
         facts = await engine.inspect(helper_name(task))
     except EngineError as error:
@@ -125,7 +125,7 @@ async def close_network(engine: DockerEngine, task: TaskConfig) -> None:
     await engine.remove(str(facts["Id"]))
 
 
-async def _entered(engine: DockerEngine, container: str, namespace: str) -> None:
+async def _wait_until_joined(engine: DockerEngine, container: str, namespace: str) -> None:
     """Return when the helper's process is in the namespace."""
     wanted = await asyncio.to_thread(os.stat, namespace)
     while True:
@@ -134,10 +134,10 @@ async def _entered(engine: DockerEngine, container: str, namespace: str) -> None
             reason = state.get("Error") or os.strerror(int(state.get("ExitCode", 0)))
             raise DriverError(f"the container cannot join the group network: {reason}")
         try:
-            found = await asyncio.to_thread(os.stat, f"/proc/{state['Pid']}/ns/net")
+            actual = await asyncio.to_thread(os.stat, f"/proc/{state['Pid']}/ns/net")
         except FileNotFoundError:
-            found = None
-        if found is not None and found.st_ino == wanted.st_ino:
+            actual = None
+        if actual is not None and actual.st_ino == wanted.st_ino:
             return
         await asyncio.sleep(_POLL_S)
 
@@ -177,10 +177,10 @@ def _body(task: TaskConfig, config: DockerTaskConfig, image: str, path: str) -> 
 
 def _write_program(task: TaskConfig) -> str:
     """Write the helper program to the allocation directory, once per task, and return its path."""
-    folder = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), STATE_DIR)
-    os.makedirs(folder, exist_ok=True)
-    path = os.path.join(folder, f"{task.task}.join")
-    if is_noexec(folder):
+    directory = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), STATE_DIR)
+    os.makedirs(directory, exist_ok=True)
+    path = os.path.join(directory, f"{task.task}.join")
+    if is_noexec(directory):
         path = MountStage(task.paths.task, NETWORK_HELPER).new_path()
     if not os.path.exists(path):
         with open(f"{path}.new", "wb") as file:

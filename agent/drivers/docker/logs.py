@@ -56,7 +56,7 @@ class _Stamps:
         self._kept = array("q")
 
     def add(self, stamp: int) -> None:
-        """Another message was taken."""
+        """Record a message's timestamp."""
         kept = self._kept
         if kept and stamp < kept[-1]:
             del kept[:]
@@ -83,7 +83,7 @@ class _Stream:
         self.position = at
         self.rotated = False
         self.skip = self._beyond(at)
-        self._taken = (at.timestamp_ns, at.count)
+        self._last_written = (at.timestamp_ns, at.count)
         self._seen = (0, 0)
         self._replaying = True
         self._stamps = _Stamps()
@@ -91,7 +91,7 @@ class _Stream:
     @property
     def newest(self) -> tuple[int, int]:
         """The timestamp of the last message written, and how many messages had that timestamp."""
-        return self._taken
+        return self._last_written
 
     def rewind(self) -> None:
         """Prepare for messages to be replayed from at or before the last one written."""
@@ -106,13 +106,16 @@ class _Stream:
                 self._seen = (frame.timestamp_ns, self._seen[1] + 1)
             else:
                 self._seen = (frame.timestamp_ns, 1)
-                if frame.timestamp_ns < self._taken[0] and frame.timestamp_ns in self._stamps:
+                if (
+                    frame.timestamp_ns < self._last_written[0]
+                    and frame.timestamp_ns in self._stamps
+                ):
                     self._replaying = True
             if self._replaying and frame.timestamp_ns:
-                if self._seen <= self._taken:
+                if self._seen <= self._last_written:
                     continue
                 self._replaying = False
-            self._taken = self._seen
+            self._last_written = self._seen
             self._stamps.add(frame.timestamp_ns)
             at_ns = frame.timestamp_ns or now_ns
             if not runs or abs(at_ns - runs[-1][0]) >= time_index.RESOLUTION_NS:
@@ -127,13 +130,12 @@ class _Stream:
             self._advance()
 
     def retry(self) -> None:
-        """Try again to write what the disk refused."""
+        """Retry failed writes."""
         if self._log.has_pending:
             self._log.write(b"")
             self._advance()
 
     def close(self) -> None:
-        """No more comes."""
         self._log.close()
 
     def _advance(self) -> None:
@@ -141,7 +143,7 @@ class _Stream:
         if self.skip or self._log.has_pending:
             return
         self.rotated = self.rotated or self._log.index != self.position.index
-        stamp, count = self._taken
+        stamp, count = self._last_written
         self.position = StreamPosition(
             timestamp_ns=stamp, count=count, index=self._log.index, size=self._log.size
         )
@@ -187,9 +189,9 @@ class LogFollower:
         """Before a new container starts, record that the files' current contents are not its output. Blocking; raises OSError."""
         positions = {}
         for name in STREAMS:
-            found = indexes(f"{prefix}.{name}")
-            index = found[-1] if found else 0
-            size = os.path.getsize(f"{prefix}.{name}.{index}") if found else 0
+            file_indexes = indexes(f"{prefix}.{name}")
+            index = file_indexes[-1] if file_indexes else 0
+            size = os.path.getsize(f"{prefix}.{name}.{index}") if file_indexes else 0
             positions[name] = StreamPosition(index=index, size=size)
         _save(position_path, positions)
 
@@ -220,10 +222,11 @@ class LogFollower:
                 stream.close()
 
     async def _follow_to_end(self, streams: dict[str, _Stream]) -> bool:
-        """Whether the container has ended, and everything is written.
+        """Return whether the container has exited and all its output is written.
 
-        Docker may end the stream early when it rotates its own files, so the log of an ended container is read until nothing
-        new comes."""
+        Docker may end the stream early when it rotates its own files, so an exited container's log is reread until
+        there are no new messages.
+        """
         await self._follow(streams, OVERLAP_NS)
         while not await self._is_running():
             before = [stream.newest for stream in streams.values()]
@@ -302,7 +305,7 @@ def _load(path: str) -> dict[str, StreamPosition]:
         log.info("no saved position for container logs", path=path)
     except (OSError, ValueError) as error:
         log.warning("failed to read saved log position", path=path, error=str(error))
-    # No file is as long as the default says, so nothing is skipped.
+    # The default position is past the end of any file, so nothing is skipped.
     return {name: saved.get(name) or StreamPosition(size=1 << 62) for name in STREAMS}
 
 

@@ -32,12 +32,12 @@ def driver_network(
 
 
 def port_map(config: dict[str, Any]) -> dict[str, int]:
-    """The ports inside by label that a task's config names, as far as it can be read; {} where the host's ports count."""
+    """Map labels to the container ports in a task's config; {} if it is invalid or the host's ports apply."""
     if not config.get("port_map"):
         return {}
     try:
-        found = decode(config, DockerTaskConfig)
+        decoded = decode(config, DockerTaskConfig)
     except ValueError:
         return {}
-    shares = found.network_mode in _SHARED or found.network_mode.startswith("container:")
-    return {} if shares else found.port_map
+    shares = decoded.network_mode in _SHARED or decoded.network_mode.startswith("container:")
+    return {} if shares else decoded.port_map

@@ -30,7 +30,7 @@ class Seeder:
 
     async def seed(self, task: TaskConfig, targets: list[str], body: dict[str, Any]) -> None:
         """body: the task's create request, whose sources are already safe to mount. Raises DriverError."""
-        volumes = {volume_target(one, task): one for one in task.volumes}
+        volumes = {volume_target(volume, task): volume for volume in task.volumes}
         for target in map(posixpath.normpath, targets):
             volume = volumes.get(target)
             if volume is None:
@@ -71,8 +71,8 @@ async def copy_from_image(
 
 def _source_of(target: str, body: dict[str, Any]) -> str:
     host = body["HostConfig"]
-    sources = {one["Target"]: one.get("Source", "") for one in host.get("Mounts", ())}
-    sources |= {one.split(":")[1]: one.split(":")[0] for one in host["Binds"]}
+    sources = {mount["Target"]: mount.get("Source", "") for mount in host.get("Mounts", ())}
+    sources |= {bind.split(":")[1]: bind.split(":")[0] for bind in host["Binds"]}
     return str(sources[target])
 
 

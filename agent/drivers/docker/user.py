@@ -19,7 +19,7 @@ _MAX_ID = (1 << 31) - 1
 
 
 async def give_secrets(engine: DockerEngine, container: str, secrets: str) -> None:
-    """Call it between creation and start. An unknown user is left to Docker to refuse. Raises DriverError, OSError."""
+    """Call this between create and start. Docker rejects an unknown user later. Raises DriverError, OSError."""
     if os.geteuid() != 0:
         return
     facts = await engine.inspect(container)

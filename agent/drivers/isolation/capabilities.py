@@ -10,7 +10,7 @@ DEFAULT_CAPS = (
     "audit_write chown dac_override fowner fsetid kill mknod net_bind_service setfcap setgid setpcap setuid sys_chroot"
 ).split()
 
-# In the order of the kernel's numbers.
+# Ordered by capability number.
 _ALL = (
     "chown dac_override dac_read_search fowner fsetid kill setgid setuid setpcap linux_immutable net_bind_service"
     " net_broadcast net_admin net_raw ipc_lock ipc_owner sys_module sys_rawio sys_chroot sys_ptrace sys_pacct sys_admin"
@@ -35,20 +35,20 @@ def grant(
     """
     known = _ALL[: last + 1]
     may, added, dropped = (_names(part, known) for part in (allowed, add, drop))
-    everything = "all" in map(_plain, add)
-    if refused := ["all"] if everything and added - may else sorted(added - may):
+    adds_all = "all" in map(_normalize, add)
+    if refused := ["all"] if adds_all and added - may else sorted(added - may):
         raise ValueError(
             f"cap_add: {', '.join(refused)} not allowed on this node; ask the operator to update "
             'allow_caps in plugin "exec"'
         )
-    if everything:
+    if adds_all:
         added -= dropped
     kept = ((set(DEFAULT_CAPS) & may) - dropped) | added
     return Granted(kept=sorted(kept), added=sorted(added))
 
 
 def last_known() -> int:
-    """The number of the newest capability of this kernel."""
+    """Return this kernel's highest capability number."""
     try:
         with open("/proc/sys/kernel/cap_last_cap", encoding="ascii") as file:
             return int(file.read())
@@ -56,12 +56,12 @@ def last_known() -> int:
         return len(_ALL) - 1
 
 
-def _names(given: Sequence[str], known: Sequence[str]) -> set[str]:
-    plain = {_plain(name) for name in given}
-    if unknown := sorted(plain - set(_ALL) - {"all"}):
+def _names(requested: Sequence[str], known: Sequence[str]) -> set[str]:
+    normalized = {_normalize(name) for name in requested}
+    if unknown := sorted(normalized - set(_ALL) - {"all"}):
         raise ValueError(f"unknown capability {unknown[0]!r}")
-    return set(known) if "all" in plain else plain & set(known)
+    return set(known) if "all" in normalized else normalized & set(known)
 
 
-def _plain(name: str) -> str:
+def _normalize(name: str) -> str:
     return name.lower().removeprefix("cap_")

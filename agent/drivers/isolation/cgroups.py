@@ -40,7 +40,7 @@ class Hierarchies(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def version(self) -> str:
-        """ "2" where version 2 has the controllers, "1" where version 1 has, "" without any."""
+        """The cgroup version that has the controllers: "2", "1", or "" if neither does."""
         if self.legacy:
             return "1"
         return "2" if self.unified else ""
@@ -48,7 +48,7 @@ class Hierarchies(msgspec.Struct, frozen=True, kw_only=True):
 
 def detect(mounts: str = "/proc/self/mounts", membership: str = "/proc/self/cgroup") -> Hierarchies:
     """Read the mounts of this process; empty when they cannot be read."""
-    unified, named = "", ""
+    unified, systemd_mount = "", ""
     legacy: dict[str, str] = {}
     points: list[str] = []
     for line in _lines(mounts):
@@ -62,9 +62,11 @@ def detect(mounts: str = "/proc/self/mounts", membership: str = "/proc/self/cgro
                 if option in ("freezer", "memory", "pids", "cpu", "cpuset"):
                     legacy[option] = point
                 elif option == _NAMED:
-                    named = point
-    own = _membership(membership)
-    return Hierarchies(unified=unified, named=named, mounts=points, legacy=legacy, own=own)
+                    systemd_mount = point
+    own_cgroups = _membership(membership)
+    return Hierarchies(
+        unified=unified, named=systemd_mount, mounts=points, legacy=legacy, own=own_cgroups
+    )
 
 
 def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
@@ -88,7 +90,7 @@ def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
             if controller == "cpu" or _prepare_cpuset(found.legacy[controller], parent):
                 candidates.append(os.path.join(top, name))
     candidates = list(dict.fromkeys(candidates))
-    usable = [folder for folder in candidates if _can_make(os.path.dirname(folder))]
+    usable = [directory for directory in candidates if _can_create(os.path.dirname(directory))]
     tracks = bool(usable) and usable[0] == candidates[0]
     return usable if tracks else []
 
@@ -98,12 +100,12 @@ def _prepare_cpuset(mount: str, parent: str) -> bool:
     above = Path(mount)
     try:
         for name in parent.strip("/").split("/"):
-            folder = above / name
-            folder.mkdir(exist_ok=True)
+            directory = above / name
+            directory.mkdir(exist_ok=True)
             for file in ("cpuset.cpus", "cpuset.mems"):
-                if not (folder / file).read_text(encoding="ascii").strip():
-                    (folder / file).write_bytes((above / file).read_bytes())
-            above = folder
+                if not (directory / file).read_text(encoding="ascii").strip():
+                    (directory / file).write_bytes((above / file).read_bytes())
+            above = directory
         (above / "cgroup.clone_children").write_text("1", encoding="ascii")
     except OSError:
         return False
@@ -113,19 +115,24 @@ def _prepare_cpuset(mount: str, parent: str) -> bool:
 def folders_of(found: Hierarchies, pid: int, name: str) -> list[str]:
     """The cgroups of a process, each cut off after the component that contains `name`; others are left out."""
     mounts = {"": found.unified, **found.legacy}
-    folders = []
+    directories = []
     for controller, path in _membership(f"/proc/{pid}/cgroup").items():
         head, matched, tail = path.partition(name)
         if matched and mounts.get(controller):
-            folders.append(mounts[controller] + head + name + tail.partition("/")[0])
-    return list(dict.fromkeys(folders))
+            directories.append(mounts[controller] + head + name + tail.partition("/")[0])
+    return list(dict.fromkeys(directories))
 
 
 def memory_use(folders: list[str]) -> tuple[int, int]:
     """Current and peak memory use in bytes; 0 where the kernel does not report it. Blocking."""
 
     def read(*names: str) -> int:
-        lines = (line for one in folders for name in names for line in _lines(f"{one}/{name}"))
+        lines = (
+            line
+            for directory in folders
+            for name in names
+            for line in _lines(f"{directory}/{name}")
+        )
         return max(map(int, lines), default=0)
 
     return (
@@ -135,7 +142,7 @@ def memory_use(folders: list[str]) -> tuple[int, int]:
 
 
 def container_folders(found: Hierarchies, path: str) -> list[str]:
-    """Where an OCI runtime makes the groups of a container whose `cgroupsPath` is `path`, an absolute one."""
+    """Return the cgroup directories that an OCI runtime creates for an absolute `cgroupsPath`."""
     return [os.path.join(mount, path.strip("/")) for mount in found.mounts]
 
 
@@ -145,25 +152,27 @@ def supervisor_folders(found: Hierarchies, parent: str) -> list[str]:
     When a service stops, systemd kills everything in its cgroup: in the unified hierarchy on v2 and hybrid hosts,
     and in the named hierarchy on hybrid and v1 hosts. Tasks start in their supervisor's cgroups.
     """
-    folders = [os.path.join(mount, parent.strip("/"), "supervisors") for mount in _tracked(found)]
-    return [folder for folder in folders if _can_make(os.path.dirname(folder))]
+    directories = [
+        os.path.join(mount, parent.strip("/"), "supervisors") for mount in _tracked(found)
+    ]
+    return [directory for directory in directories if _can_create(os.path.dirname(directory))]
 
 
 def is_in_service(found: Hierarchies) -> bool:
-    """Whether this process is in a group of its own that systemd may end as a whole."""
+    """Whether this process is in a dedicated cgroup that systemd may kill as a unit."""
     return any(found.own.get(name, "/") != "/" for name in _tracked(found).values())
 
 
 def leave_service(found: Hierarchies, parent: str, pids: Iterable[int]) -> None:
     """Move processes that earlier versions left in this process's cgroups to the supervisors' cgroups. Blocking."""
-    for folder in supervisor_folders(found, parent):
-        name = next(n for mount, n in _tracked(found).items() if folder.startswith(f"{mount}/"))
-        own = found.own.get(name, "/")
+    for directory in supervisor_folders(found, parent):
+        name = next(n for mount, n in _tracked(found).items() if directory.startswith(f"{mount}/"))
+        own_cgroup = found.own.get(name, "/")
         for pid in pids:
-            if own != "/" and _membership(f"/proc/{pid}/cgroup").get(name) == own:
+            if own_cgroup != "/" and _membership(f"/proc/{pid}/cgroup").get(name) == own_cgroup:
                 try:
-                    os.makedirs(folder, exist_ok=True)
-                    with open(f"{folder}/cgroup.procs", "w", encoding="ascii") as file:
+                    os.makedirs(directory, exist_ok=True)
+                    with open(f"{directory}/cgroup.procs", "w", encoding="ascii") as file:
                         file.write(str(pid))
                 except OSError as error:
                     log.warning(
@@ -171,9 +180,9 @@ def leave_service(found: Hierarchies, parent: str, pids: Iterable[int]) -> None:
                     )
 
 
-def _tracked(found: Hierarchies) -> dict[str, str]:
-    """Mount point to name, in `own`, of the hierarchies by which systemd knows the processes of a service."""
-    mounts = {found.unified: "", found.named: _NAMED}
+def _tracked(hierarchies: Hierarchies) -> dict[str, str]:
+    """Map mount points to keys of `own`, for the hierarchies in which systemd tracks a service's processes."""
+    mounts = {hierarchies.unified: "", hierarchies.named: _NAMED}
     return {mount: name for mount, name in mounts.items() if mount}
 
 
@@ -181,20 +190,20 @@ def enable_controllers(found: Hierarchies, parent: str) -> None:
     """On version 2, enable memory, cpu and cpuset for the children of `parent`, as far as the host allows."""
     if found.version != "2":
         return
-    folder = found.unified
-    # A group can enable only what its parent has enabled.
+    directory = found.unified
+    # A cgroup can enable only the controllers that its parent has enabled.
     for name in ("", *parent.strip("/").split("/")):
-        folder = os.path.join(folder, name)
+        directory = os.path.join(directory, name)
         # One write each: the kernel rejects a whole write if one controller is unavailable.
         for controller in ("cpuset", "cpu", "memory"):
             with contextlib.suppress(OSError):
-                Path(folder, "cgroup.subtree_control").write_text(
+                Path(directory, "cgroup.subtree_control").write_text(
                     f"+{controller}", encoding="ascii"
                 )
 
 
 def overrides(found: Hierarchies, v2: str, v1: Iterable[tuple[str, str]]) -> list[str]:
-    """The folders a job asked for itself: `cgroup_v2_override`, `cgroup_v1_override` (controller, path)."""
+    """Return the cgroups that a job requested with `cgroup_v2_override` or `cgroup_v1_override` (controller, path)."""
     if v2 and found.unified:
         return [os.path.join(found.unified, v2.removeprefix(found.unified).strip("/"))]
     return [
@@ -207,9 +216,9 @@ def overrides(found: Hierarchies, v2: str, v1: Iterable[tuple[str, str]]) -> lis
 
 
 def remove_empty(found: Hierarchies, parent: str, alloc_id: str) -> list[str]:
-    """Remove the groups of an allocation's tasks in which nothing runs; returns them. Blocking.
+    """Remove and return the empty cgroups of an allocation's tasks. Blocks.
 
-    A supervisor that is killed while it starts or ends a task leaves them.
+    They are left behind when a supervisor is killed while starting or stopping a task.
     """
     paths = children(found, parent, f"{alloc_id}.")
     process.remove_cgroups(paths)
@@ -227,33 +236,33 @@ def children(hierarchies: Hierarchies, parent: str, prefix: str) -> list[str]:
     ]
 
 
-def _names(folder: str) -> list[str]:
+def _names(directory: str) -> list[str]:
     try:
-        return sorted(os.listdir(folder))
+        return sorted(os.listdir(directory))
     except OSError:
         return []
 
 
 def _membership(path: str) -> dict[str, str]:
-    found = {}
+    membership = {}
     for line in _lines(path):
         _, controllers, group = line.rstrip("\n").split(":", 2)
         for controller in controllers.split(","):
-            found[controller] = group
-    return found
+            membership[controller] = group
+    return membership
 
 
-def _below_own(found: Hierarchies, controller: str, parent: str, name: str) -> str:
-    own = found.own.get(controller, "/").strip("/")
-    return os.path.join(found.legacy[controller], own, parent.strip("/"), name)
+def _below_own(hierarchies: Hierarchies, controller: str, parent: str, name: str) -> str:
+    own_cgroup = hierarchies.own.get(controller, "/").strip("/")
+    return os.path.join(hierarchies.legacy[controller], own_cgroup, parent.strip("/"), name)
 
 
-def _can_make(folder: str) -> bool:
+def _can_create(directory: str) -> bool:
     try:
-        os.makedirs(folder, exist_ok=True)
+        os.makedirs(directory, exist_ok=True)
     except OSError:
         return False
-    return os.access(folder, os.W_OK)
+    return os.access(directory, os.W_OK)
 
 
 def _lines(path: str) -> list[str]:

@@ -91,27 +91,27 @@ class Container(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def chroot_binds(chroot: Mapping[str, str]) -> list[Bind]:
-    """Read-only binds of what the host has of `chroot`, host path to path in the container.
+    """Return read-only binds for the existing paths in `chroot`, which maps host paths to container paths.
 
-    The target `/` stands for all that the host's directory holds. Blocks on the disk.
+    The target `/` means every entry of the host directory. Blocks.
     """
-    found = []
+    binds = []
     for source, target in chroot.items():
         if not os.path.exists(source):
             continue
         if target.strip("/"):
-            found.append(Bind(source=source, target=target, read_only=True))
+            binds.append(Bind(source=source, target=target, read_only=True))
             continue
-        found += [
+        binds += [
             Bind(source=os.path.join(source, name), target=f"/{name}", read_only=True)
             for name in sorted(os.listdir(source))
             if name not in ("proc", "sys", "dev", "alloc", "local", "secrets", "tmp")
         ]
-    return sorted(found, key=lambda bind: bind.target.strip("/").count("/"))
+    return sorted(binds, key=lambda bind: bind.target.strip("/").count("/"))
 
 
 def bundle_config(container: Container) -> dict[str, Any]:
-    """The config.json of the container's bundle. Looks at device nodes. Raises OSError for a missing one."""
+    """Build the bundle's config.json. Raises OSError if a device node is missing."""
     kept = _caps(container.capabilities.kept)
     # Only ambient capabilities survive an exec by a non-root user.
     ambient = [] if container.uid == 0 else _caps(container.capabilities.added)
@@ -232,7 +232,7 @@ def _propagation(bind: Bind) -> str:
 
 
 def _device(device: TaskDevice) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The node in the container, and the rule that lets it be used."""
+    """Return the container's device node and the cgroup rule that allows it."""
     facts = os.stat(device.host_path)
     kind = "b" if stat.S_ISBLK(facts.st_mode) else "c"
     number = {"major": os.major(facts.st_rdev), "minor": os.minor(facts.st_rdev)}
@@ -261,10 +261,10 @@ def _resources(limits: Limits) -> dict[str, Any]:
         cpu["shares"] = min(max(limits.cpu_shares, 2), 262_144)
     if limits.cores:
         cpu["cpus"] = ",".join(map(str, limits.cores))
-    found: dict[str, Any] = {"memory": memory, "cpu": cpu}
+    resources: dict[str, Any] = {"memory": memory, "cpu": cpu}
     if limits.pids:
-        found["pids"] = {"limit": limits.pids}
-    return found
+        resources["pids"] = {"limit": limits.pids}
+    return resources
 
 
 def _swap_is_counted() -> bool:

@@ -80,20 +80,20 @@ class CpuControl:
     def _write(self, claims: list[_Claim], reserved: frozenset[int], *, widen: bool) -> None:
         for claim in claims:
             has_cpuset = False
-            for folder in claim.folders:
+            for directory in claim.folders:
                 if claim.shares:
-                    self._set(f"{folder}/cpu.weight", str(weight_of(claim.shares)))
-                    self._set(f"{folder}/cpu.shares", str(_clamped(claim.shares)))
-                current = _effective_cpus(folder)
+                    self._set(f"{directory}/cpu.weight", str(weight_of(claim.shares)))
+                    self._set(f"{directory}/cpu.shares", str(_clamped(claim.shares)))
+                current = _effective_cpus(directory)
                 if not current:
                     continue
                 has_cpuset = True
-                allowed = _allowed(claim, _effective_cpus(os.path.dirname(folder)), reserved)
+                allowed = _allowed(claim, _effective_cpus(os.path.dirname(directory)), reserved)
                 if not widen:
                     allowed = allowed & current or allowed
                 if allowed and allowed != current:
                     for name in ("cpuset.cpus", "cpus"):
-                        self._set(f"{folder}/{name}", format_ids(sorted(allowed)))
+                        self._set(f"{directory}/{name}", format_ids(sorted(allowed)))
             if reserved and not has_cpuset and all(map(os.path.isdir, claim.folders)):
                 self._warn("a task has no cpuset cgroup that the agent can manage")
 
@@ -121,10 +121,10 @@ def _allowed(claim: _Claim, available: frozenset[int], reserved: frozenset[int])
     return claim.pinned & usable or claim.cores & usable or usable
 
 
-def _effective_cpus(folder: str) -> frozenset[int]:
+def _effective_cpus(directory: str) -> frozenset[int]:
     for name in _EFFECTIVE_CPUS:
         try:
-            with open(f"{folder}/{name}", encoding="ascii") as file:
+            with open(f"{directory}/{name}", encoding="ascii") as file:
                 return frozenset(parse_ids(file.read()))
         except OSError:
             continue

@@ -53,20 +53,20 @@ class DynamicUsers:
         """Return the UID of the task's allocation, leasing one if needed. Blocks. Raises DriverError, OSError."""
         file = _lease_file(paths)
         with self._lock:
-            self._leases = {one: uid for one, uid in self._leases.items() if one.exists()}
-            siblings = (uid for one, uid in self._leases.items() if one.parent == file.parent)
+            self._leases = {path: uid for path, uid in self._leases.items() if path.exists()}
+            siblings = (uid for path, uid in self._leases.items() if path.parent == file.parent)
             uid = next(siblings, None) or self._unused(str(file.parent))
             _write(file, uid)
             self._leases[file] = uid
         return uid
 
     def _unused(self, key: str) -> int:
-        taken = set(self._leases.values())
+        in_use = set(self._leases.values())
         # Each allocation starts elsewhere in the range, so a UID is rarely reused soon after its release.
         start = zlib.crc32(os.fsencode(key))
         for step in range(len(self.ids)):
             uid = self.ids[(start + step) % len(self.ids)]
-            if uid not in taken and not _exists(pwd.getpwuid, uid) | _exists(grp.getgrgid, uid):
+            if uid not in in_use and not _exists(pwd.getpwuid, uid) | _exists(grp.getgrgid, uid):
                 return uid
         raise DriverError(
             f"all dynamic users from {self.ids.start} to {self.ids.stop - 1} are in use: run"
@@ -100,7 +100,7 @@ def take_over_disk(paths: TaskPaths, uid: int, gid: int, dynamic: range) -> None
         uids, gids = set[int](), set[int]()
     else:
         uids, gids = {before.st_uid} - {0}, {before.st_gid} - {0}
-    if uid not in dynamic and not any(one in dynamic for one in uids):
+    if uid not in dynamic and not any(candidate in dynamic for candidate in uids):
         return
     for top in (paths.local, os.path.join(paths.alloc, "data")):
         if not os.path.lexists(top):
@@ -109,9 +109,9 @@ def take_over_disk(paths: TaskPaths, uid: int, gid: int, dynamic: range) -> None
         for _, directories, files, parent in os.fwalk(top):
             for name in (*directories, *files):
                 with contextlib.suppress(FileNotFoundError):
-                    found = os.lstat(name, dir_fd=parent)
-                    if found.st_uid != uid and (found.st_uid in uids or found.st_uid in dynamic):
-                        group = gid if found.st_gid in gids or found.st_gid in dynamic else -1
+                    status = os.lstat(name, dir_fd=parent)
+                    if status.st_uid != uid and (status.st_uid in uids or status.st_uid in dynamic):
+                        group = gid if status.st_gid in gids or status.st_gid in dynamic else -1
                         os.chown(name, uid, group, dir_fd=parent, follow_symlinks=False)
 
 

@@ -49,16 +49,16 @@ class ExecRoot:
         self._private = private
         self._has_own_files = False
         self.warnings: list[str] = []
-        self._sources = sorted(self._find_sources(chroot), key=lambda one: one.target.count("/"))
+        self._sources = sorted(self._find_sources(chroot), key=lambda bind: bind.target.count("/"))
 
     def extended(self, path: str, line: str) -> list[Bind]:
         """Return a mount that appends a line to a host file; none if the task has its own file. Raises OSError."""
         if self._has_own(path):
             return []
         text = b""
-        for one in self._sources:
-            file = one.source + path.removeprefix(one.target)
-            if is_within(path, one.target) and _is_public(file) and os.path.isfile(file):
+        for bind in self._sources:
+            file = bind.source + path.removeprefix(bind.target)
+            if is_within(path, bind.target) and _is_public(file) and os.path.isfile(file):
                 text = Path(file).read_bytes()
         copy = Path(self._stage.new_path())
         copy.write_bytes(b"".join(old + b"\n" for old in text.splitlines()) + line.encode())
@@ -67,11 +67,11 @@ class ExecRoot:
 
     def binds(self, on_top: Sequence[Bind]) -> list[Bind]:
         """Return all mounts in order: the host's, then `on_top`. Raises OSError."""
-        found = [self._view(one, [*self._sources, *on_top]) for one in self._sources]
+        binds = [self._view(source, [*self._sources, *on_top]) for source in self._sources]
         if self._has_own_files:
-            own = self._stage.pin(self._task_dir, recursive=False)
-            found.insert(0, Bind(source=own, target=OWN_FILES))
-        return [*found, *on_top]
+            pinned_task_dir = self._stage.pin(self._task_dir, recursive=False)
+            binds.insert(0, Bind(source=pinned_task_dir, target=OWN_FILES))
+        return [*binds, *on_top]
 
     def _find_sources(self, chroot: Mapping[str, str]) -> Iterator[Bind]:
         """Yield the paths of `chroot`, and the file systems mounted below them, which an overlay leaves out."""
@@ -106,33 +106,33 @@ class ExecRoot:
     def _has_own(self, path: str) -> bool:
         """Whether the task has a file there. An empty one may be a mount point of an earlier start."""
         with contextlib.suppress(OSError), opened_exactly(self._task_dir + path) as file:
-            found = os.fstat(file)
-            return stat.S_ISREG(found.st_mode) and found.st_size > 0
+            status = os.fstat(file)
+            return stat.S_ISREG(status.st_mode) and status.st_size > 0
         return False
 
-    def _view(self, one: Bind, others: Sequence[Bind]) -> Bind:
-        if not os.path.isdir(one.source):
-            return one
-        hidden = self._private.below(one.source)
-        layer = _Layer(self._stage.new_path(), one.source)
+    def _view(self, bind: Bind, others: Sequence[Bind]) -> Bind:
+        if not os.path.isdir(bind.source):
+            return bind
+        hidden = self._private.below(bind.source)
+        layer = _Layer(self._stage.new_path(), bind.source)
         for relative in hidden:
             layer.hide(relative)
-        has_own_files = self._link_own_files(layer, one.target, "")
+        has_own_files = self._link_own_files(layer, bind.target, "")
         for other in others:
-            if other.target != one.target and is_within(other.target, one.target):
-                relative = posixpath.relpath(other.target, one.target)
+            if other.target != bind.target and is_within(other.target, bind.target):
+                relative = posixpath.relpath(other.target, bind.target)
                 layer.add_mount_point(relative, is_directory=os.path.isdir(other.source))
-        view = "" if is_within(one.source, _LIVE) else self._overlay(layer)
+        view = "" if is_within(bind.source, _LIVE) else self._overlay(layer)
         if view:
             self._has_own_files |= has_own_files
         else:
-            view = self._stage.pin(one.source, hide=[*hidden, *_not_public(one.source)])
+            view = self._stage.pin(bind.source, hide=[*hidden, *_not_public(bind.source)])
             if has_own_files:
                 self.warnings.append(
-                    f"The task's files in {one.target} are hidden by the host directory mounted "
+                    f"The task's files in {bind.target} are hidden by the host directory mounted "
                     "there: move them to local/"
                 )
-        return Bind(source=view, target=one.target, read_only=True)
+        return Bind(source=view, target=bind.target, read_only=True)
 
     def _overlay(self, layer: _Layer) -> str:
         """Mount the overlay and return where; "" if the kernel rejects it."""
@@ -147,10 +147,10 @@ class ExecRoot:
 
     def _link_own_files(self, layer: _Layer, target: str, relative: str) -> bool:
         """Merge the task's files below `target` into the layer; return whether there are any."""
-        inside = posixpath.join(target, relative)
+        container_path = posixpath.join(target, relative)
         try:
             with (
-                opened_exactly(self._task_dir + inside) as directory,
+                opened_exactly(self._task_dir + container_path) as directory,
                 os.scandir(mounts.path_of(directory)) as listed,
             ):
                 entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in listed]
@@ -164,7 +164,7 @@ class ExecRoot:
                 linked |= self._link_own_files(layer, target, below)
             else:
                 # A symlink follows a template that is rendered again; a bind mount would keep the old file.
-                layer.link(below, OWN_FILES + posixpath.join(inside, name))
+                layer.link(below, OWN_FILES + posixpath.join(container_path, name))
                 linked = True
         return linked
 
@@ -181,12 +181,12 @@ class _Layer:
     def shows_host_directory(self, relative: str) -> bool:
         """Whether the task can enter the host's directory there, given that it can enter its parent."""
         path = os.path.join(self.host, relative)
-        covered = any(is_within(relative, one) for one in self._covered)
+        covered = any(is_within(relative, path) for path in self._covered)
         return not covered and _is_public(path) and os.path.isdir(path)
 
     def hide(self, relative: str) -> None:
         """Hide a path, even if it or its parents are created later."""
-        blocked = (one for one in _parents(relative) if not self.shows_host_directory(one))
+        blocked = (parent for parent in _parents(relative) if not self.shows_host_directory(parent))
         relative = next(blocked, relative)
         if path := self._clear(relative):
             os.mknod(path, stat.S_IFCHR, os.makedev(0, 0))
@@ -238,10 +238,10 @@ class _Layer:
 
     def _mirror(self, relative: str) -> None:
         """A merged directory has the mode and owner of its top layer."""
-        path, found = os.path.join(self.path, relative), os.stat(os.path.join(self.host, relative))
+        path, status = os.path.join(self.path, relative), os.stat(os.path.join(self.host, relative))
         os.mkdir(path)
-        os.chown(path, found.st_uid, found.st_gid)
-        os.chmod(path, stat.S_IMODE(found.st_mode))
+        os.chown(path, status.st_uid, status.st_gid)
+        os.chmod(path, stat.S_IMODE(status.st_mode))
 
 
 def _parents(relative: str) -> list[str]:

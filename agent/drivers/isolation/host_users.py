@@ -41,9 +41,9 @@ class DeniedIds:
             if any(gid in denied for denied in self._gids):
                 raise self._error(f"running with group id {gid}", "denied_host_gids")
 
-    def _error(self, what: str, setting: str) -> DriverError:
+    def _error(self, subject: str, setting: str) -> DriverError:
         return DriverError(
-            f'{what} is denied on this node by {setting} in plugin "{self._driver}":'
+            f'{subject} is denied on this node by {setting} in plugin "{self._driver}":'
             " change the task's `user`, or ask the operator to allow it"
         )
 
@@ -68,7 +68,7 @@ def host_user(name: str) -> HostUser:
 
 
 def _ranges(setting: str, text: str) -> list[range]:
-    found = []
+    ranges = []
     for part in filter(None, map(str.strip, text.split(","))):
         match = _RANGE.fullmatch(part)
         ids = range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
@@ -76,5 +76,5 @@ def _ranges(setting: str, text: str) -> list[range]:
             raise ValueError(
                 f'{setting}: {part!r} is not an ID or an ascending range; write it like "0,10-20"'
             )
-        found.append(ids)
-    return found
+        ranges.append(ids)
+    return ranges

@@ -65,14 +65,14 @@ async def find_runtime(cgroup_parent: str, *, no_pivot: bool = False) -> str:
 
 async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
     """Run `true` in a container; "" when that works. Raises TimeoutError."""
-    folder = await asyncio.to_thread(tempfile.mkdtemp, prefix="nomadpy-probe-")
-    common = (path, "--root", f"{folder}/state")
+    bundle_dir = await asyncio.to_thread(tempfile.mkdtemp, prefix="nomadpy-probe-")
+    common = (path, "--root", f"{bundle_dir}/state")
     pivot = ("--no-pivot",) if no_pivot else ()
     ended_well = False
     try:
-        await asyncio.to_thread(_write_bundle, folder, cgroup_parent)
+        await asyncio.to_thread(_write_bundle, bundle_dir, cgroup_parent)
         try:
-            output = await _output_of(*common, "run", *pivot, "--bundle", folder, _NAME)
+            output = await _output_of(*common, "run", *pivot, "--bundle", bundle_dir, _NAME)
             ended_well = not output
             return output
         finally:
@@ -84,26 +84,26 @@ async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
     except OSError as error:
         return str(error)
     finally:
-        await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+        await asyncio.to_thread(shutil.rmtree, bundle_dir, ignore_errors=True)
 
 
-def _write_bundle(folder: str, cgroup_parent: str) -> None:
-    root = f"{folder}/root"
+def _write_bundle(bundle_dir: str, cgroup_parent: str) -> None:
+    root = f"{bundle_dir}/root"
     os.mkdir(root)
     container = Container(
         args=[os.path.realpath(shutil.which("true") or "/bin/true")],
         capabilities=Granted(kept=[], added=[]),
         root=root,
         binds=chroot_binds({**DEFAULT_CHROOT, "/nix/store": "/nix/store"}),
-        cgroup=f"/{cgroup_parent.strip('/')}/{os.path.basename(folder)}",
+        cgroup=f"/{cgroup_parent.strip('/')}/{os.path.basename(bundle_dir)}",
         limits=Limits(memory_mb=64, cpu_shares=100, pids=32),
     )
-    with open(f"{folder}/config.json", "w", encoding="utf-8") as file:
+    with open(f"{bundle_dir}/config.json", "w", encoding="utf-8") as file:
         json.dump(bundle_config(container), file)
 
 
 async def _output_of(*command: str) -> str:
-    """Why a command failed; "" when it did not. Raises TimeoutError."""
+    """Run a command and return its error, or "" on success. Raises TimeoutError."""
     child = await asyncio.create_subprocess_exec(
         *command,
         stdin=asyncio.subprocess.DEVNULL,

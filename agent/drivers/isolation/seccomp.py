@@ -35,7 +35,7 @@ _NEVER = (
     "_sysctl add_key get_kernel_syms io_uring_enter io_uring_register io_uring_setup keyctl nfsservctl query_module"
     " request_key sysfs userfaultfd uselib ustat vm86 vm86old"
 )
-# The flags of clone that make namespaces: cgroup, uts, ipc, user, pid, net, mount.
+# The clone flags that create namespaces: cgroup, uts, ipc, user, pid, net, mount.
 _NAMESPACE_FLAGS = (
     0x02000000,
     0x04000000,
@@ -52,18 +52,18 @@ _ARCHITECTURES = {
 
 
 def profile(capabilities: Collection[str], machine: str = "") -> dict[str, Any]:
-    """The filter of a task with these capabilities, as `linux.seccomp` of an OCI bundle. machine: as uname says it."""
+    """Build an OCI bundle's `linux.seccomp` for a task with these capabilities. machine: as reported by uname."""
     refused = _NEVER.split()
     for capability, calls in _BY_CAPABILITY.items():
         if capability not in capabilities:
             refused += calls.split()
-    rules = [_refuse(sorted(refused), _EPERM)]
+    rules = [_deny_rule(sorted(refused), _EPERM)]
     if "sys_admin" not in capabilities:
         # A filter cannot inspect clone3's flags. C libraries fall back to clone.
-        rules.append(_refuse(["clone3"], _ENOSYS))
+        rules.append(_deny_rule(["clone3"], _ENOSYS))
         rules += [
             {
-                **_refuse(["clone"], _EPERM),
+                **_deny_rule(["clone"], _EPERM),
                 "args": [{"index": 0, "value": flag, "valueTwo": flag, "op": "SCMP_CMP_MASKED_EQ"}],
             }
             for flag in _NAMESPACE_FLAGS
@@ -75,5 +75,5 @@ def profile(capabilities: Collection[str], machine: str = "") -> dict[str, Any]:
     }
 
 
-def _refuse(names: list[str], error: int) -> dict[str, Any]:
+def _deny_rule(names: list[str], error: int) -> dict[str, Any]:
     return {"names": names, "action": "SCMP_ACT_ERRNO", "errnoRet": error}

@@ -25,17 +25,19 @@ class JavaDriver(ExecLayer):
 
     def __init__(self, clock: Clock, policy: JavaPolicy, sandbox: ExecDriver, **more: Any) -> None:
         """See ExecLayer. Raises ValueError for an invalid policy."""
-        own = {k: v for k, v in msgspec.structs.asdict(policy).items() if v is not None}
-        super().__init__(clock, msgspec.structs.replace(sandbox.policy, **own), sandbox, **more)
+        overrides = {k: v for k, v in msgspec.structs.asdict(policy).items() if v is not None}
+        super().__init__(
+            clock, msgspec.structs.replace(sandbox.policy, **overrides), sandbox, **more
+        )
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        if found := problems(config, JavaTaskConfig):
-            return found
+        if errors := problems(config, JavaTaskConfig):
+            return errors
         parsed = decode(config, JavaTaskConfig)
         if not (parsed.jar_path or parsed.class_):
-            found.append("jar_path or class is required")
-        return found + self._exec_errors(_exec_config(parsed, "java"))
+            errors.append("jar_path or class is required")
+        return errors + self._exec_errors(_exec_config(parsed, "java"))
 
     async def _attributes(self) -> dict[str, str]:
         return await asyncio.to_thread(installation.attributes)

@@ -15,10 +15,10 @@ _ENTRY = re.compile(r'^(\w+)="(.*)"\r?$', re.MULTILINE)
 
 def find_java() -> str:
     """Return the real path of `java` on the agent's PATH. Raises DriverError."""
-    found = shutil.which("java")
-    if found is None:
+    path = shutil.which("java")
+    if path is None:
         raise DriverError("java is not on the agent's PATH")
-    return os.path.realpath(found)
+    return os.path.realpath(path)
 
 
 def attributes() -> dict[str, str]:

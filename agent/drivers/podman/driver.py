@@ -60,9 +60,9 @@ class PodmanDriver:
         self._clock = clock
         self._policy = policy
         self._state_dir = state_dir
-        self._more = more
+        self._driver_options = more
         sockets = policy.socket or [Socket(socket_path=policy.socket_path or _default_path())]
-        self._paths = {one.name: _path_of(one.socket_path) for one in sockets}
+        self._paths = {entry.name: _path_of(entry.socket_path) for entry in sockets}
         self._default = DEFAULT_SOCKET if DEFAULT_SOCKET in self._paths else sockets[0].name
         self._services: dict[str, PodmanService] = {}
         self._socket_of: dict[str, str] = {}
@@ -80,12 +80,12 @@ class PodmanDriver:
 
     async def fingerprint(self) -> DriverFingerprint:
         """Report the driver as healthy while any socket responds. Each socket has attributes of its own."""
-        found = await asyncio.gather(*map(self._describe, self._paths))
-        errors = [one for one in found if isinstance(one, str)]
-        if len(errors) == len(found):
+        results = await asyncio.gather(*map(self._describe, self._paths))
+        errors = [result for result in results if isinstance(result, str)]
+        if len(errors) == len(results):
             return DriverFingerprint(detected=False, healthy=False, description="; ".join(errors))
         attributes: dict[str, str] = {}
-        for name, described in zip(self._paths, found, strict=True):
+        for name, described in zip(self._paths, results, strict=True):
             values = {"health": "unhealthy"} if isinstance(described, str) else described
             attributes |= {f"driver.podman.{name}.{key}": value for key, value in values.items()}
             if name == self._default:
@@ -99,13 +99,13 @@ class PodmanDriver:
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every error in a task's config."""
-        found = translation.config_errors(config)
+        errors = translation.config_errors(config)
         if (name := self._socket_name(config)) not in self._paths:
-            found.append(
+            errors.append(
                 f"socket {name!r} is not configured on this node: use one of"
                 f' {", ".join(self._paths)}, or add it to plugin "podman"'
             )
-        return found
+        return errors
 
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
         """See MakesReady."""
@@ -143,8 +143,8 @@ class PodmanDriver:
     async def destroy(self, task_id: str) -> None:
         """Remove the container. One that this agent process does not know may be on any socket."""
         name = self._socket_of.pop(task_id, None)
-        for one in [name] if name else self._present():
-            await self._service(one).destroy(task_id)
+        for socket_name in [name] if name else self._present():
+            await self._service(socket_name).destroy(task_id)
 
     async def purge_task(self, task_id: str, paths: TaskPaths) -> None:
         """See PurgesTasks."""
@@ -179,7 +179,9 @@ class PodmanDriver:
 
     async def end_strays(self, alloc_id: str, root: str) -> int:
         """See EndsStrays."""
-        return sum([await self._service(one).end_strays(alloc_id, root) for one in self._present()])
+        return sum(
+            [await self._service(name).end_strays(alloc_id, root) for name in self._present()]
+        )
 
     async def close(self) -> None:
         """Close the connections. Containers keep running."""
@@ -205,8 +207,8 @@ class PodmanDriver:
         return self._default if name == DEFAULT_SOCKET else name
 
     def _checked_socket(self, task: TaskConfig) -> str:
-        if found := self.validate(task.config):
-            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        if errors := self.validate(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(errors)}")
         return self._socket_name(task.config)
 
     def _service(self, name: str) -> PodmanService:
@@ -219,7 +221,7 @@ class PodmanDriver:
                 os.makedirs(state_dir, mode=0o700, exist_ok=True)
             endpoint = f"unix://{self._paths[name]}"
             self._services[name] = PodmanService(
-                self._clock, self._policy, endpoint, state_dir=state_dir, **self._more
+                self._clock, self._policy, endpoint, state_dir=state_dir, **self._driver_options
             )
         return self._services[name]
 
@@ -232,7 +234,7 @@ class PodmanDriver:
 def _check_policy(policy: PodmanPolicy) -> None:
     if policy.socket and policy.socket_path:
         raise ValueError("only one of socket and socket_path may be set")
-    names = [one.name for one in policy.socket]
+    names = [entry.name for entry in policy.socket]
     for name in names:
         if not _NAME.fullmatch(name) or names.count(name) > 1:
             raise ValueError(

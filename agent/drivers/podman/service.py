@@ -71,7 +71,7 @@ class PodmanService(DockerDriver):
         self._version = info["version"]["Version"]
         await self._maintain()
         security = host["security"]
-        found = {
+        attributes = {
             "version": self._version,
             "rootless": security["rootless"],
             "cgroupVersion": host["cgroupVersion"],
@@ -82,7 +82,7 @@ class PodmanService(DockerDriver):
             "ociRuntime": host["ociRuntime"]["path"],
             "socket": self._podman.endpoint.removeprefix("unix://"),
         }
-        return {k: str(v).lower() if isinstance(v, bool) else str(v) for k, v in found.items()}
+        return {k: str(v).lower() if isinstance(v, bool) else str(v) for k, v in attributes.items()}
 
     def validate(self, config: dict[str, Any]) -> list[str]:  # noqa: ARG002
         """PodmanDriver has validated the task already, including its translation."""
@@ -134,8 +134,8 @@ class PodmanService(DockerDriver):
     def _spec(self, task: TaskConfig, image: str, network_of: str) -> ContainerSpec:
         spec = super()._spec(task, image, network_of)
         config, host = decode(task.config, DockerTaskConfig), spec.body["HostConfig"]
-        own = msgspec.json.decode(task.fetched[_ORIGINAL], type=PodmanTaskConfig)
-        translation.finish_request(spec.body, own, task)
+        podman_config = msgspec.json.decode(task.fetched[_ORIGINAL], type=PodmanTaskConfig)
+        translation.finish_request(spec.body, podman_config, task)
         if joins_network(config, task):
             host |= {"NetworkMode": f"ns:{task.network_namespace}", **name_options(config)}
             spec.body["Hostname"] = config.hostname or task.hostname
@@ -163,10 +163,10 @@ class PodmanService(DockerDriver):
             return
         await self._podman.initialize(container)
         pid = int((await self._podman.inspect(container))["State"]["Pid"])
-        await asyncio.to_thread(_give_to_user_of, pid, task.paths.secrets)
+        await asyncio.to_thread(_chown_to_process_user, pid, task.paths.secrets)
 
 
-def _give_to_user_of(pid: int, secrets: str) -> None:
+def _chown_to_process_user(pid: int, secrets: str) -> None:
     """Change the owner of the directory, and of the files that had the same owner. Raises OSError."""
     try:
         uid = psutil.Process(pid).uids().real

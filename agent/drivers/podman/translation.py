@@ -64,8 +64,8 @@ def engine_policy(policy: PodmanPolicy, endpoint: str) -> EnginePolicy:
 
 def config_errors(config: dict[str, Any]) -> list[str]:
     """Return every config error that can be detected without knowing the node."""
-    if found := problems(config, PodmanTaskConfig):
-        return found
+    if errors := problems(config, PodmanTaskConfig):
+        return errors
     parsed = decode(config, PodmanTaskConfig)
     return list(_own_errors(parsed)) or validation.config_errors(docker_config(parsed, ""))
 
@@ -82,25 +82,27 @@ def logging_errors(logging: Logging) -> Iterator[str]:
 def docker_config(config: PodmanTaskConfig, alloc_id: str) -> dict[str, Any]:
     """Return a valid config in the Docker driver's terms, without the options that `finish_request` applies."""
     addresses = [*config.static_ips, config.ipv4_address, config.ipv6_address]
-    found = {name: getattr(config, name) for name in _SAME_AS_DOCKER.split()} | {
+    options = {name: getattr(config, name) for name in _SAME_AS_DOCKER.split()} | {
         "work_dir": config.working_dir,
         "network_mode": _container_mode(config.network_mode, alloc_id),
         "mac_address": config.static_mac,
-        "ipv4_address": next((one for one in addresses if one and ":" not in one), ""),
-        "ipv6_address": next((one for one in addresses if ":" in one), ""),
+        "ipv4_address": next((ip for ip in addresses if ip and ":" not in ip), ""),
+        "ipv6_address": next((ip for ip in addresses if ":" in ip), ""),
         "shm_size": _bytes(config.shm_size),
-        "devices": [_device(one) for one in config.devices],
+        "devices": [_device(device) for device in config.devices],
         "security_opt": [
             *config.security_opt,
-            *(f"label={one}" for one in config.selinux_opts),
+            *(f"label={option}" for option in config.selinux_opts),
             *([f"apparmor={config.apparmor_profile}"] if config.apparmor_profile else []),
         ],
     }
     if config.logging.driver:
-        found["logging"] = _logging(config.logging)
+        options["logging"] = _logging(config.logging)
     if auth := config.auth:
-        found["auth"] = {name: getattr(auth, name) for name in ("username", "password", "variable")}
-    return found
+        options["auth"] = {
+            name: getattr(auth, name) for name in ("username", "password", "variable")
+        }
+    return options
 
 
 def check_permissions(config: PodmanTaskConfig, policy: PodmanPolicy) -> None:
@@ -115,7 +117,7 @@ def check_permissions(config: PodmanTaskConfig, policy: PodmanPolicy) -> None:
         ("ipc_mode", config.ipc_mode, own_ipc, "ipc"),
         ("userns", config.userns, _OWN_USERNS.fullmatch(config.userns), "userns"),
     ):
-        allowed = any(fnmatch.fnmatchcase(mode, one) for one in getattr(modes, kind))
+        allowed = any(fnmatch.fnmatchcase(mode, pattern) for pattern in getattr(modes, kind))
         if mode and not (is_own or allowed):
             raise denied(engine, f"{option} {mode!r}", f"allowed_modes {{ {kind} }}")
 
@@ -181,7 +183,7 @@ def _own_errors(config: PodmanTaskConfig) -> Iterator[str]:
             if option and not _VOLUME_OPTIONS.fullmatch(option):
                 yield f"volume {volume!r}: option {option!r} is not supported"
     addresses = [*config.static_ips, config.ipv4_address, config.ipv6_address]
-    families = [":" in one for one in addresses if one]
+    families = [":" in ip for ip in addresses if ip]
     if len(families) != len(set(families)):
         yield "static_ips, ipv4_address and ipv6_address may set only one address of each IP version"
 
@@ -196,15 +198,15 @@ def _container_mode(mode: str, alloc_id: str) -> str:
 
 
 def _device(text: str) -> dict[str, str]:
-    found = _DEVICE.fullmatch(text)
-    assert found is not None
+    match = _DEVICE.fullmatch(text)
+    assert match is not None
     return {
-        "host_path": found[1],
-        "container_path": found[2] or "",
-        "cgroup_permissions": found[3] or "rwm",
+        "host_path": match[1],
+        "container_path": match[2] or "",
+        "cgroup_permissions": match[3] or "rwm",
     }
 
 
 def _bytes(size: str) -> int:
-    found = _SIZE.fullmatch(size)
-    return int(found[1]) << 10 * "bkmg".index(found[2].lower()) if found else 0
+    match = _SIZE.fullmatch(size)
+    return int(match[1]) << 10 * "bkmg".index(match[2].lower()) if match else 0

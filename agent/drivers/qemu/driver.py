@@ -85,13 +85,13 @@ class QemuDriver(ExecLayer):
     def _emulators(self) -> dict[str, str]:
         """The allowed emulators on PATH by name. Blocks."""
         allowed = self._allowlists.emulators_allowlist
-        found = {
+        emulators = {
             os.path.basename(path).removeprefix(_PREFIX): path
             for directory in reversed(os.get_exec_path())
             for path in glob.glob(os.path.join(glob.escape(directory), f"{_PREFIX}*"))
             if os.access(path, os.X_OK)
         }
-        return {name: path for name, path in found.items() if not allowed or name in allowed}
+        return {name: path for name, path in emulators.items() if not allowed or name in allowed}
 
     def _as_exec(self, task: TaskConfig) -> TaskConfig:
         config = decode(task.config, QemuTaskConfig)
@@ -137,10 +137,10 @@ async def _version(program: str) -> str:
         if child.returncode is None:
             child.kill()
             await child.wait()
-    found = re.search(r"version (\d[\d.]*)", output)
-    if child.returncode or found is None:
+    match = re.search(r"version (\d[\d.]*)", output)
+    if child.returncode or match is None:
         raise DriverError(f"`{program} --version` failed: {output.strip()[:200]}")
-    return found[1]
+    return match[1]
 
 
 def _power_down(task: TaskConfig) -> bool:

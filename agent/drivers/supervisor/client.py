@@ -43,9 +43,9 @@ class SupervisorClient:
     async def request(
         self, operation: str, fds: Sequence[int] = (), **fields: Any
     ) -> dict[str, Any]:
-        """Send one request and return its answer, an error's included.
+        """Send one request and return its response, which may be an error.
 
-        Raises SupervisorGoneError; the request may or may not have been carried out then.
+        Raises SupervisorGoneError, in which case the outcome is unknown.
         """
         body = json.dumps({"op": operation, **fields}).encode()
         loop = asyncio.get_running_loop()
@@ -58,8 +58,8 @@ class SupervisorClient:
             else:
                 await loop.sock_sendall(sock, header + body)
             size = int.from_bytes(await _receive(sock, 4), "big")
-            answer: dict[str, Any] = json.loads(await _receive(sock, size))
-            return answer
+            response: dict[str, Any] = json.loads(await _receive(sock, size))
+            return response
         except OSError as error:
             raise SupervisorGoneError(f"supervisor in {self._directory}: {error}") from error
         finally:
@@ -78,8 +78,8 @@ class SupervisorClient:
         path = self._path(tasks.record_name(key))
         try:
             with open(path, encoding="utf-8") as file:
-                found: dict[str, Any] = json.load(file)
-                return found
+                record: dict[str, Any] = json.load(file)
+                return record
         except (FileNotFoundError, NotADirectoryError, ValueError):
             return None
         except OSError as error:
@@ -93,49 +93,49 @@ class SupervisorClient:
             names = sorted(os.listdir(self._directory))
         except FileNotFoundError:
             return []
-        found = []
+        records = []
         for name in names:
             key = tasks.key_of(name)
             record = None if key is None else self.record(key)
             if key is not None and record is not None:
-                found.append((key, record.get("exit") is None))
-        return found
+                records.append((key, record.get("exit") is None))
+        return records
 
     def forget(self, key: str) -> None:
-        """Remove the record of a task whose supervisor has gone, and what may be left of the task. Blocks a little."""
+        """Remove the record and any leftovers of a task whose supervisor has exited. Blocks briefly."""
         record = self.record(key)
         if record is not None:
-            _remove_rest(record)
+            _remove_leftovers(record)
         try:
             os.unlink(self._path(tasks.record_name(key)))
         except FileNotFoundError:
             return
 
     def kill_orphans(self, record: dict[str, Any]) -> int:
-        """Kill what a dead supervisor's task left; blocking, some milliseconds. Returns how many were hit."""
+        """Kill the remaining processes of a dead supervisor's task and return their count. Blocks for a few milliseconds."""
         if record["boot_id"] != process.boot_id():
             return 0
         leader = process.Identity(record["pid"], record["start_ticks"])
         # A container runtime that is still starting the task is outside its cgroups.
         hit = process.kill_family(leader, record["mark"], record["cgroups"], strayed=leader.lives())
-        _remove_rest(record)
+        _remove_leftovers(record)
         return hit
 
     async def _connect(self) -> socket.socket:
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         sock.setblocking(False)
         try:
-            folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 # A socket path is limited to 107 bytes, and an allocation's path may be longer.
-                path = f"/proc/self/fd/{folder}/{supervisor_main.SOCKET}"
+                path = f"/proc/self/fd/{dir_fd}/{supervisor_main.SOCKET}"
                 for _ in range(CONNECT_ATTEMPTS):
                     if _connected(sock, path):
                         return sock
                     await asyncio.sleep(0.01)
                 raise BlockingIOError("connection backlog is full")
             finally:
-                os.close(folder)
+                os.close(dir_fd)
         except BaseException as error:
             sock.close()
             if isinstance(error, OSError):
@@ -146,7 +146,7 @@ class SupervisorClient:
         return os.path.join(self._directory, name)
 
 
-def _remove_rest(record: dict[str, Any]) -> None:
+def _remove_leftovers(record: dict[str, Any]) -> None:
     process.remove_cgroups(record["cgroups"])
     # Records from earlier versions have no container fields.
     if record.get("bundle"):
@@ -154,7 +154,7 @@ def _remove_rest(record: dict[str, Any]) -> None:
 
 
 def _connected(sock: socket.socket, path: str) -> bool:
-    """Connect; False when the queue of the listener is full at the moment."""
+    """Return False if the listener's backlog is full."""
     try:
         sock.connect(path)
     except BlockingIOError:

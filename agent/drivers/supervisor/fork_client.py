@@ -23,16 +23,18 @@ class ForkServer:
 
     def __init__(self) -> None:
         self._connection: socket.socket | None = None
-        self._asking = asyncio.Lock()
+        self._request_lock = asyncio.Lock()
 
     async def start(self, directory: str, cgroups: Sequence[str]) -> None:
         """Start the supervisor for a directory unless it is already running. Raises DriverError with its output."""
         request = json.dumps({"directory": directory, "cgroups": list(cgroups)}).encode()
-        async with self._asking:
+        async with self._request_lock:
             try:
                 async with asyncio.timeout(START_TIMEOUT_S):
-                    # One that ended, or was killed, is replaced once.
-                    answer = await self._ask(request) or await self._ask(request)
+                    # If the fork server has exited, retry once with a new one.
+                    response = await self._send_request(request) or await self._send_request(
+                        request
+                    )
             except TimeoutError as error:
                 raise DriverError(
                     f"the supervisor did not start in {START_TIMEOUT_S:.0f} s", recoverable=True
@@ -41,7 +43,7 @@ class ForkServer:
                 raise DriverError(
                     f"the supervisor did not start: {error}", recoverable=True
                 ) from error
-        reply = json.loads(answer or b'{"status": -1, "error_output": "the fork server ended"}')
+        reply = json.loads(response or b'{"status": -1, "error_output": "the fork server ended"}')
         if reply["status"] not in (0, ALREADY_RUNS):
             raise DriverError(
                 f"the supervisor exited with status {reply['status']}: {reply['error_output']}",
@@ -54,45 +56,45 @@ class ForkServer:
             self._connection.close()
             self._connection = None
 
-    async def _ask(self, request: bytes) -> bytes:
-        """The answer, b"" from a server that has ended."""
+    async def _send_request(self, request: bytes) -> bytes:
+        """Return the response, or b"" if the server has exited."""
         loop = asyncio.get_running_loop()
         try:
             if self._connection is None:
                 self._connection = await asyncio.to_thread(_launch)
             try:
                 await loop.sock_sendall(self._connection, request)
-                answer = await loop.sock_recv(self._connection, fork_server.MAX_MESSAGE)
+                response = await loop.sock_recv(self._connection, fork_server.MAX_MESSAGE)
             except (BrokenPipeError, ConnectionResetError):
-                answer = b""
+                response = b""
         except BaseException:
             # A late response would be mistaken for the next request's.
             self.close()
             raise
-        if not answer:
+        if not response:
             self.close()
-        return answer
+        return response
 
 
 def _launch() -> socket.socket:
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     try:
         subprocess.run(
-            [sys.executable, "-I", "-S", _SCRIPT, str(theirs.fileno())],
+            [sys.executable, "-I", "-S", _SCRIPT, str(child_end.fileno())],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             env={"PATH": os.defpath},
             cwd="/",
-            pass_fds=[theirs.fileno()],
+            pass_fds=[child_end.fileno()],
             start_new_session=True,
             timeout=START_TIMEOUT_S,
             check=True,
         )
     except BaseException:
-        ours.close()
+        parent_end.close()
         raise
     finally:
-        theirs.close()
-    ours.setblocking(False)
-    return ours
+        child_end.close()
+    parent_end.setblocking(False)
+    return parent_end

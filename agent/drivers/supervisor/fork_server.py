@@ -27,11 +27,11 @@ MAX_MESSAGE = 64 * 1024
 
 
 def serve(agent: socket.socket) -> None:
-    """Start one supervisor after the other until the agent is gone."""
+    """Start supervisors on request until the agent disconnects."""
     while body := agent.recv(MAX_MESSAGE):
         request = json.loads(body)
-        answer = _start(request["directory"], request["cgroups"], agent)
-        agent.sendall(json.dumps(answer).encode())
+        response = _start(request["directory"], request["cgroups"], agent)
+        agent.sendall(json.dumps(response).encode())
 
 
 def _start(directory: str, cgroups: list[str], agent: socket.socket) -> dict[str, Any]:

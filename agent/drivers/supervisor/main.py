@@ -53,7 +53,7 @@ class Connection:
         self.answered = False
 
     def close(self) -> None:
-        """Drop it and the descriptors that came with it."""
+        """Close the connection and any file descriptors received on it."""
         for fd in self.fds:
             os.close(fd)
         self.fds = []
@@ -82,7 +82,7 @@ class Supervisor:
         signal.signal(signal.SIGTERM, self._leave)
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE):
             signal.signal(number, signal.SIG_IGN)
-        self._watch(self._wake, self._woken)
+        self._watch(self._wake, self._on_wakeup)
         self._watch(listener.fileno(), self._accept)
 
     def run(self) -> None:
@@ -111,9 +111,11 @@ class Supervisor:
         self._watch(sock.fileno(), lambda: self._read(connection))
 
     def _read(self, connection: Connection) -> None:
-        room = socket.CMSG_SPACE(MAX_FDS * array.array("i").itemsize)
+        ancillary_size = socket.CMSG_SPACE(MAX_FDS * array.array("i").itemsize)
         try:
-            data, extra, _, _ = connection.sock.recvmsg(65536, room, socket.MSG_CMSG_CLOEXEC)
+            data, extra, _, _ = connection.sock.recvmsg(
+                65536, ancillary_size, socket.MSG_CMSG_CLOEXEC
+            )
         except BlockingIOError:
             return
         except OSError:
@@ -129,20 +131,20 @@ class Supervisor:
         connection.data += data
         length = int.from_bytes(connection.data[:4], "big")
         if length > MAX_REQUEST:
-            self._answer(connection, {"error": f"request of {length} bytes is too long"})
+            self._respond(connection, {"error": f"request of {length} bytes is too long"})
         elif len(connection.data) >= 4 + length and len(connection.data) >= 4:
             self._serve(connection, bytes(connection.data[4 : 4 + length]))
 
     def _serve(self, connection: Connection, body: bytes) -> None:
         try:
             request = json.loads(body)
-            answer = self._perform(connection, request)
+            response = self._perform(connection, request)
         except (process.StartError, OSError) as error:
-            answer = {"error": str(error)}
+            response = {"error": str(error)}
         except (ValueError, KeyError, TypeError) as error:
-            answer = {"error": f"bad request: {error!r}"}
-        if answer is not None:
-            self._answer(connection, answer)
+            response = {"error": f"bad request: {error!r}"}
+        if response is not None:
+            self._respond(connection, response)
 
     def _perform(self, connection: Connection, request: dict[str, Any]) -> dict[str, Any] | None:
         operation = request["op"]
@@ -205,8 +207,8 @@ class Supervisor:
             return None
         return {"pid": task.identity.pid, "start_ticks": task.identity.start_ticks}
 
-    def _answer(self, connection: Connection, answer: dict[str, Any]) -> None:
-        body = json.dumps(answer).encode()
+    def _respond(self, connection: Connection, response: dict[str, Any]) -> None:
+        body = json.dumps(response).encode()
         connection.sock.setblocking(True)
         connection.sock.settimeout(1.0)
         try:
@@ -226,7 +228,7 @@ class Supervisor:
 
     # -- processes -----------------------------------------------------------------------------
 
-    def _woken(self) -> None:
+    def _on_wakeup(self) -> None:
         os.read(self._wake, 4096)
         while True:
             try:
@@ -250,7 +252,7 @@ class Supervisor:
             if connection.session is not None and connection.session.pid == pid:
                 killed = os.WTERMSIG(status) if os.WIFSIGNALED(status) else 0
                 code = 128 + killed if killed else os.WEXITSTATUS(status)
-                self._answer(connection, {"exit_code": code, "signal": killed})
+                self._respond(connection, {"exit_code": code, "signal": killed})
                 return
         if any(task.launcher is not None for task in self._tasks.values()):
             self._unclaimed[pid] = status
@@ -262,19 +264,19 @@ class Supervisor:
         except OSError as error:
             print(f"record of {task.key}: {error}", file=sys.stderr, flush=True)  # noqa: T201
             failure = ""
-        answer: dict[str, Any] = {
+        response: dict[str, Any] = {
             "pid": task.identity.pid,
             "start_ticks": task.identity.start_ticks,
         }
         if failure:
-            answer = {"error": failure, "missing": True}
+            response = {"error": failure, "missing": True}
             for stream in task.streams:
                 self._unwatch(stream.fd)
             task.abandon()
             del self._tasks[task.key]
         for connection in list(self._connections.values()):
             if connection.starts is task or (failure and connection.waits_for is task):
-                self._answer(connection, answer)
+                self._respond(connection, response)
         ended = self._unclaimed.pop(task.identity.pid, None)
         if ended is not None and not failure:
             task.ended(ended)
@@ -300,7 +302,7 @@ class Supervisor:
                     print(f"record of {task.key}: {error}", file=sys.stderr, flush=True)  # noqa: T201
                 for connection in list(self._connections.values()):
                     if connection.waits_for is task:
-                        self._answer(connection, {"exit": task.exit})
+                        self._respond(connection, {"exit": task.exit})
 
     # -- the loop ------------------------------------------------------------------------------
 
@@ -360,10 +362,11 @@ def _detach() -> None:
 
 
 def main(directory: str, *cgroups: str) -> int:
-    """Run it. The caller's process ends when the supervisor listens, with status 0, or 3 when another one does.
+    """Run the supervisor. The calling process exits with status 0 once it is listening, or 3 if another one is.
 
-    directory: gets the socket, the lock, one record per task. cgroups: groups, one of each hierarchy, that the supervisor itself
-    moves to, away from the agent's service."""
+    directory: holds the socket, the lock and one record per task. cgroups: one per hierarchy, which the supervisor
+    joins to leave the agent's service.
+    """
     os.makedirs(directory, mode=0o700, exist_ok=True)
     os.chdir(directory)
     lock = os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -17,7 +17,7 @@ from nomadpy.runtime import libc
 _KILL_PASSES = 8
 _REMOVE_PASSES = 10
 MARK = "NOMADPY_TASK"
-# What these signals do by default does not end a process.
+# The default action of these signals does not terminate a process.
 _HARMLESS = frozenset(
     (
         signal.SIGCHLD,
@@ -44,7 +44,7 @@ class Identity:
         self.start_ticks = start_ticks
 
     def lives(self) -> bool:
-        """Whether this very process exists and is not a zombie."""
+        """Whether this exact process exists and is not a zombie."""
         facts = read_stat(self.pid)
         return facts is not None and facts.start_ticks == self.start_ticks and facts.state != "Z"
 
@@ -66,7 +66,7 @@ class Stat:
 
 
 def read_stat(pid: int) -> Stat | None:
-    """What the kernel says of `pid`, or None when there is no such process."""
+    """Read /proc/PID/stat. Returns None if there is no such process."""
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             return Stat(pid, file.read())
@@ -75,7 +75,7 @@ def read_stat(pid: int) -> Stat | None:
 
 
 def boot_id() -> str:
-    """The kernel's name of this boot; "" where it has none."""
+    """Return the kernel's boot ID, or "" if it is unavailable."""
     try:
         with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
             return file.read().strip()
@@ -84,7 +84,7 @@ def boot_id() -> str:
 
 
 def adopt_orphans() -> bool:
-    """Become the parent of every descendant that loses its own; False when the kernel refuses."""
+    """Become a subreaper for orphaned descendants. Returns False on failure."""
     return libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
 
 
@@ -149,7 +149,7 @@ class Held:
         self._failure = failure
 
     def release(self) -> None:
-        """Let it run its program. Raises StartError when that fails; the child is then gone and reaped."""
+        """Let the child exec. Raises StartError on failure, after reaping the child."""
         os.write(self._go, b"g")
         os.close(self._go)
         with os.fdopen(self._failure, "rb") as pipe:
@@ -159,7 +159,7 @@ class Held:
             raise StartError(text)
 
     def abandon(self) -> None:
-        """Let it end without running anything."""
+        """Make the child exit without running anything."""
         os.close(self._go)
         os.close(self._failure)
         os.waitpid(self.pid, 0)
@@ -175,7 +175,7 @@ def fork(spec: Spec, stdio: tuple[int, int, int], *, tty: bool = False) -> Held:
             os.close(go_write)
             os.close(failure_read)
             if os.read(go_read, 1) == b"g":
-                _become(spec, stdio, tty=tty)
+                _exec_child(spec, stdio, tty=tty)
         except (OSError, ValueError, TypeError) as error:
             os.write(failure_write, str(error).encode("utf-8", "replace"))
         finally:
@@ -185,15 +185,15 @@ def fork(spec: Spec, stdio: tuple[int, int, int], *, tty: bool = False) -> Held:
     return Held(pid, go_write, failure_read)
 
 
-def _become(spec: Spec, stdio: tuple[int, int, int], *, tty: bool) -> None:
+def _exec_child(spec: Spec, stdio: tuple[int, int, int], *, tty: bool) -> None:
     """In the child: detach from the supervisor and exec the program. Raises on failure and never returns."""
     os.setsid()
-    for folder in (*spec.cgroups, *spec.join):
-        _write_file(f"{folder}/cgroup.procs", "0")
+    for cgroup in (*spec.cgroups, *spec.join):
+        _write_file(f"{cgroup}/cgroup.procs", "0")
     if spec.oom_score_adj is not None:
         _write_file("/proc/self/oom_score_adj", str(spec.oom_score_adj))
     if spec.network is not None:
-        _enter(spec.network)
+        _enter_network(spec.network)
     for target, fd in enumerate(stdio):
         os.dup2(fd, target, inheritable=True)
     if tty:
@@ -217,8 +217,8 @@ def _become(spec: Spec, stdio: tuple[int, int, int], *, tty: bool) -> None:
     os.execve(spec.path, spec.argv, env)  # noqa: S606 - no shell is the point
 
 
-def _enter(network: Network) -> None:
-    """Enter the network, with files of its own in a view of the file system that still follows the host's mounts."""
+def _enter_network(network: Network) -> None:
+    """Enter the network, and mount its files in a mount namespace that still receives the host's mounts."""
     fd = os.open(network.namespace, os.O_RDONLY | os.O_CLOEXEC)
     libc.setns(fd, libc.CLONE_NEWNET, network.namespace)
     os.close(fd)
@@ -240,19 +240,19 @@ def _enter(network: Network) -> None:
 
 
 def make_cgroups(folders: list[str]) -> None:
-    """Create the task's groups. Raises OSError."""
-    for folder in folders:
-        os.makedirs(folder, exist_ok=True)
+    """Create the task's cgroups. Raises OSError."""
+    for cgroup in folders:
+        os.makedirs(cgroup, exist_ok=True)
 
 
 def remove_cgroups(folders: list[str]) -> None:
-    """Remove groups, and those made below them. Waits some milliseconds for processes on their way out; others stay."""
+    """Remove cgroups recursively, waiting a few milliseconds for exiting processes. Cgroups still in use remain."""
     for _ in range(_REMOVE_PASSES):
         present = _with_children(folders)
         if not present:
             return
-        for folder in reversed(present):
-            _remove_folder(folder)
+        for cgroup in reversed(present):
+            _remove_directory(cgroup)
         if any(map(os.path.isdir, folders)):
             time.sleep(0.002)  # noqa: TID251 - no event loop here
         else:
@@ -260,21 +260,21 @@ def remove_cgroups(folders: list[str]) -> None:
 
 
 def cgroup_pids(folders: list[str]) -> list[int]:
-    """Every process in any of `folders` or in a group below it."""
-    found: set[int] = set()
-    for folder in _with_children(folders):
+    """Return every process in these cgroups and their descendants."""
+    pids: set[int] = set()
+    for cgroup in _with_children(folders):
         try:
-            with open(f"{folder}/cgroup.procs", encoding="ascii") as file:
-                found.update(int(line) for line in file)
+            with open(f"{cgroup}/cgroup.procs", encoding="ascii") as file:
+                pids.update(int(line) for line in file)
         except OSError:
             continue
-    return sorted(found)
+    return sorted(pids)
 
 
 def family(leader: Identity, mark: str) -> list[int]:
-    """Processes that came of `leader`: its session and group, their descendants, and whoever carries `mark`.
+    """Return the members of `leader`'s session and process group, their descendants, and processes with `mark`.
 
-    A process that left the session and lost its parents is found by the mark in its first environment.
+    An orphan that left the session is identified by the mark in its initial environment.
     """
     stats = {pid: facts for pid in _all_pids() if (facts := read_stat(pid)) is not None}
     # A leader's pid is not reused while its session or group has members, but it is afterwards.
@@ -291,13 +291,13 @@ def family(leader: Identity, mark: str) -> list[int]:
     if mark:
         wanted = f"{MARK}={mark}".encode()
         members.update(pid for pid in stats if pid not in members and wanted in _environment(pid))
-    grown = True
-    while grown:
-        grown = False
+    changed = True
+    while changed:
+        changed = False
         for pid, facts in stats.items():
             if facts.ppid in members and pid not in members:
                 members.add(pid)
-                grown = True
+                changed = True
     members.discard(os.getpid())
     return sorted(pid for pid in members if stats[pid].state != "Z")
 
@@ -315,11 +315,11 @@ def kill_family(leader: Identity, mark: str, cgroups: list[str], *, strayed: boo
             members = sorted({*members, *family(leader, mark)})
         if not members:
             break
-        for folder in cgroups:
+        for cgroup in cgroups:
             # cgroup v2 kills a group atomically, so no fork can escape. cgroup v1 can block forks instead.
             for name, text in (("cgroup.kill", "1"), ("pids.max", "0")):
-                if os.path.exists(f"{folder}/{name}"):
-                    _write_quietly(f"{folder}/{name}", text)
+                if os.path.exists(f"{cgroup}/{name}"):
+                    _write_quietly(f"{cgroup}/{name}", text)
         for pid in members:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -331,7 +331,7 @@ def kill_family(leader: Identity, mark: str, cgroups: list[str], *, strayed: boo
 
 
 def members_of(leader: Identity, mark: str, cgroups: list[str]) -> list[int]:
-    """The live processes of a task: what its groups hold, or what `family` finds where it has no group."""
+    """Return a task's live processes from its cgroups, or from `family` if it has none."""
     if cgroups:
         return [pid for pid in cgroup_pids(cgroups) if read_stat_alive(pid)]
     return family(leader, mark)
@@ -346,10 +346,10 @@ def read_stat_alive(pid: int) -> bool:
 def oom_kills(cgroups: list[str]) -> int:
     """The number of OOM kills in `cgroups`; 0 if the kernel does not report it."""
     total = 0
-    for folder in cgroups:
+    for cgroup in cgroups:
         for name in ("memory.events", "memory.oom_control"):
             try:
-                with open(f"{folder}/{name}", encoding="ascii") as file:
+                with open(f"{cgroup}/{name}", encoding="ascii") as file:
                     total += sum(int(v) for k, v in map(str.split, file) if k == "oom_kill")
             except (OSError, ValueError):
                 continue
@@ -362,14 +362,14 @@ def limit_facts(cgroups: list[str]) -> dict[str, int]:
         "oom_kills": oom_kills(cgroups),
         "memory_peak": max(
             (
-                _first_number(f"{folder}/{name}")
-                for folder in cgroups
+                _first_number(f"{cgroup}/{name}")
+                for cgroup in cgroups
                 for name in ("memory.peak", "memory.max_usage_in_bytes")
             ),
             default=0,
         ),
         "forks_refused": max(
-            (_first_number(f"{folder}/pids.events") for folder in cgroups), default=0
+            (_first_number(f"{cgroup}/pids.events") for cgroup in cgroups), default=0
         ),
     }
 
@@ -384,9 +384,9 @@ def _first_number(path: str) -> int:
 
 
 def deliver(pid: int, number: int) -> None:
-    """Send a signal; it does to the first process of a pid namespace what it does to any other. Raises OSError.
+    """Send a signal so that it affects a PID namespace's init like any other process. Raises OSError.
 
-    The kernel withholds from such a process every signal that it neither handles nor blocks, SIGTERM as well.
+    The kernel drops signals that such a process neither handles nor blocks, including SIGTERM.
     """
     if number not in _HARMLESS and _would_miss(pid, number):
         number = signal.SIGKILL
@@ -412,7 +412,7 @@ def _would_miss(pid: int, number: int) -> bool:
 
 
 def _is_in_sigwait(pid: int) -> bool:
-    """During that call, in which init programs live, the status does not show the awaited signals as blocked."""
+    """Init programs idle in sigwait, during which /proc does not show the awaited signals as blocked."""
     try:
         with open(f"/proc/{pid}/wchan", "rb") as file:
             return b"sigtimedwait" in file.read()
@@ -421,16 +421,16 @@ def _is_in_sigwait(pid: int) -> bool:
 
 
 def remove_tree(folder: str) -> None:
-    """Remove a folder of our own with all that is in it; what cannot be removed stays."""
-    for path, folders, files in os.walk(folder, topdown=False):
+    """Recursively remove a directory that we own, ignoring errors."""
+    for path, subdirs, files in os.walk(folder, topdown=False):
         for name in files:
             unlink_if_there(f"{path}/{name}")
-        for name in folders:
-            _remove_folder(f"{path}/{name}")
-    _remove_folder(folder)
+        for name in subdirs:
+            _remove_directory(f"{path}/{name}")
+    _remove_directory(folder)
 
 
-def _remove_folder(path: str) -> None:
+def _remove_directory(path: str) -> None:
     try:
         os.rmdir(path)
     except OSError:
@@ -438,16 +438,16 @@ def _remove_folder(path: str) -> None:
 
 
 def unlink_if_there(path: str) -> None:
-    """Remove a file; that it is gone already is fine."""
+    """Remove a file if it exists."""
     try:
         os.unlink(path)
     except FileNotFoundError:
         return
 
 
-def _with_children(folders: list[str]) -> list[str]:
-    """The groups and all below them, parents first: a task may make groups of its own."""
-    return [path for folder in folders for path, _, _ in os.walk(folder)]
+def _with_children(cgroups: list[str]) -> list[str]:
+    """Return the cgroups and their descendants, parents first. A task may create its own cgroups."""
+    return [path for cgroup in cgroups for path, _, _ in os.walk(cgroup)]
 
 
 def _all_pids() -> list[int]:

@@ -32,7 +32,7 @@ class RotatingLog:
         self._folder, self._name = os.path.split(prefix)
         self._times = TimeIndex(times_dir, self._name) if times_dir else None
         self._at_ns = 0
-        self._folder_fd = -1
+        self._dir_fd = -1
         self._max_files = max(1, max_files)
         self._max_bytes = max(1, max_bytes)
         self._fd = -1
@@ -47,7 +47,7 @@ class RotatingLog:
 
     @property
     def has_pending(self) -> bool:
-        """Whether bytes wait for the disk; call `write(b"")` now and then to try again."""
+        """Whether output is buffered after a failed write. Call `write(b"")` periodically to retry."""
         return bool(self._pending or self._lost_now)
 
     def write(self, data: bytes, at_ns: int = 0) -> None:
@@ -64,16 +64,16 @@ class RotatingLog:
         self._flush()
 
     def close(self) -> None:
-        """Try a last time to write what is pending."""
+        """Make a final attempt to flush buffered output."""
         self._flush()
         if self._times is not None:
             self._times.close()
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
-        if self._folder_fd >= 0:
-            os.close(self._folder_fd)
-            self._folder_fd = -1
+        if self._dir_fd >= 0:
+            os.close(self._dir_fd)
+            self._dir_fd = -1
 
     def _flush(self) -> None:
         try:
@@ -91,20 +91,20 @@ class RotatingLog:
             self.last_error = os.strerror(error.errno or errno.EIO)
 
     def _write_some(self) -> None:
-        room = self._max_bytes - self.size
-        if room <= 0:
+        remaining = self._max_bytes - self.size
+        if remaining <= 0:
             self._rotate()
             return
         cut = len(self._pending)
         # Programs write in blocks. Near the end of a file, the rest of an unfinished line may not fit.
-        near_end = room - cut < min(_LINE_ROOM, self._max_bytes // 16)
-        if cut > room or (near_end and self._pending[-1] != _NEWLINE):
-            cut = self._pending.rfind(b"\n", 0, room) + 1
+        near_end = remaining - cut < min(_LINE_ROOM, self._max_bytes // 16)
+        if cut > remaining or (near_end and self._pending[-1] != _NEWLINE):
+            cut = self._pending.rfind(b"\n", 0, remaining) + 1
             line_fits_a_file = len(self._pending) <= self._max_bytes
             if cut == 0 and self.size > 0 and self._at_line_start and line_fits_a_file:
                 self._rotate()
                 return
-            cut = cut or room
+            cut = cut or remaining
         if self._times is not None and self._at_ns:
             self._times.mark(self.index, self._fd, self._at_ns)
         written = os.write(self._fd, self._pending[:cut])
@@ -119,21 +119,21 @@ class RotatingLog:
         self._remove_old()
 
     def _open(self) -> None:
-        if self._folder_fd < 0:
+        if self._dir_fd < 0:
             os.makedirs(self._folder, exist_ok=True)
-            self._folder_fd = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY | _SAFE)
+            self._dir_fd = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY | _SAFE)
         self._fd = self._open_index(self.index)
         self.size = os.fstat(self._fd).st_size
         self._remove_old()
 
     def _open_index(self, index: int) -> int:
-        fd = os.open(f"{self._name}.{index}", _FLAGS, 0o644, dir_fd=self._folder_fd)
+        fd = os.open(f"{self._name}.{index}", _FLAGS, 0o644, dir_fd=self._dir_fd)
         facts = os.fstat(fd)
         if not stat.S_ISREG(facts.st_mode):
             os.close(fd)
             raise OSError(errno.EINVAL, "not a regular file", f"{self._name}.{index}")
         if (facts.st_size, facts.st_nlink, facts.st_uid) == (0, 1, os.geteuid()):
-            # A new file, whatever the umask: a task of another user may ship the logs.
+            # Set a new file's mode regardless of the umask, because a log shipper may run as another user.
             os.fchmod(fd, 0o644)
         return fd
 
@@ -144,10 +144,10 @@ class RotatingLog:
             self.last_error = os.strerror(error.errno or errno.EIO)
 
     def _remove_old(self) -> None:
-        for index in _indexes(os.listdir(self._folder_fd), self._name):
+        for index in _indexes(os.listdir(self._dir_fd), self._name):
             if index <= self.index - self._max_files:
                 try:
-                    os.unlink(f"{self._name}.{index}", dir_fd=self._folder_fd)
+                    os.unlink(f"{self._name}.{index}", dir_fd=self._dir_fd)
                 except FileNotFoundError:
                     continue
         if self._times is not None:
@@ -156,9 +156,9 @@ class RotatingLog:
 
 def indexes(prefix: str) -> list[int]:
     """The indexes of the files that exist, oldest first; [] when there is none or no directory."""
-    folder, name = os.path.split(prefix)
+    directory, name = os.path.split(prefix)
     try:
-        entries = os.listdir(folder)
+        entries = os.listdir(directory)
     except OSError:
         return []
     return _indexes(entries, name)
@@ -172,5 +172,5 @@ def _indexes(entries: list[str], name: str) -> list[int]:
 
 
 def _newest(prefix: str) -> int:
-    found = indexes(prefix)
-    return found[-1] if found else 0
+    existing = indexes(prefix)
+    return existing[-1] if existing else 0

@@ -74,9 +74,9 @@ class BindSources:
     def _source(self, path: str, *, shared: bool, create: bool) -> str:
         """create: a missing source becomes a directory, as Docker does for `volumes`."""
         task, paths = self._task, self._task.paths
-        given = (mount.host_path for mount in task.mounts if mount.host_path != paths.logs)
+        mount_sources = (mount.host_path for mount in task.mounts if mount.host_path != paths.logs)
         # No container can replace these: `_own_source` fixes them wherever their parent is mounted.
-        if path in (paths.alloc, paths.local, paths.secrets, *given):
+        if path in (paths.alloc, paths.local, paths.secrets, *mount_sources):
             return path
         root = os.path.realpath(os.path.dirname(paths.task))
         volume = next((volume for volume in task.volumes if volume.path == path), None)
@@ -87,12 +87,12 @@ class BindSources:
         if volume is None and not self._policy.enabled:
             create = create and not private.is_private(path)
             enclosing = self._allowed_root(path, shared=shared, create=create)
-        found = host_source(
+        safe_source = host_source(
             path, self._stage, private, shared=shared, enclosing=enclosing, rootless=self._rootless
         )
-        if is_within(found, self._stage.path):
-            self._host_pins.append(found)
-        return found
+        if is_within(safe_source, self._stage.path):
+            self._host_pins.append(safe_source)
+        return safe_source
 
     def _allowed_root(self, path: str, *, shared: bool, create: bool) -> str:
         """Return the directory to pin `path` within, since another task can swap its parts for symlinks."""

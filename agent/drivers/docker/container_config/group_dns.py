@@ -29,13 +29,15 @@ def with_group_names(task: TaskConfig) -> TaskConfig:
             inherited = [value for first, *rest in lines if first == keyword for value in rest]
             merged[option] = getattr(config, option) or inherited
     if config.extra_hosts:
-        own = [
+        hostname_entries = [
             f"{task.hostname}:{ip}" for ip, *names in _lines(task, HOSTS) if task.hostname in names
         ]
-        merged["extra_hosts"] = [*config.extra_hosts, *own]
+        merged["extra_hosts"] = [*config.extra_hosts, *hostname_entries]
     return msgspec.structs.replace(task, config={**task.config, **merged})
 
 
 def _lines(task: TaskConfig, task_path: str) -> list[list[str]]:
-    texts = [Path(one.host_path).read_text() for one in task.mounts if one.task_path == task_path]
+    texts = [
+        Path(mount.host_path).read_text() for mount in task.mounts if mount.task_path == task_path
+    ]
     return [words for text in texts for line in text.splitlines() if (words := line.split())]

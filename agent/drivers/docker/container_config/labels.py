@@ -19,12 +19,12 @@ def container_name(task: TaskConfig) -> str:
 
 def is_ours(labels: dict[str, str] | None, task: TaskConfig) -> bool:
     """Whether a container with this task's name and these labels was created for the task."""
-    named = (labels or {}).get(f"{LABEL_PREFIX}task_name", task.task)
-    return is_of(labels, task.alloc_id) and named == task.task
+    task_name = (labels or {}).get(f"{LABEL_PREFIX}task_name", task.task)
+    return is_of(labels, task.alloc_id) and task_name == task.task
 
 
 def is_of(labels: dict[str, str] | None, alloc_id: str) -> bool:
-    """Whether a container with these labels was made for a task of this allocation."""
+    """Whether a container with these labels belongs to the allocation."""
     return (labels or {}).get(f"{LABEL_PREFIX}alloc_id") == alloc_id
 
 

@@ -61,7 +61,7 @@ def isolation_options(
         ],
     }
     if NVIDIA_DEVICES in task.device_env and not config.runtime:
-        # NVIDIA's runtime reads the variable, and brings devices and libraries into the container.
+        # NVIDIA's runtime reads the variable and mounts the devices and libraries in the container.
         result["Runtime"] = policy.nvidia_runtime
     if not config.privileged:
         result["CapAdd"], result["CapDrop"] = _capabilities(config, policy)

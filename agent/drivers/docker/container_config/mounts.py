@@ -69,9 +69,7 @@ def container_binds(
         binds.append(
             f"{source}:{_target(target, task)}" + (f":{','.join(options)}" if options else "")
         )
-    return binds + [
-        _labelled_bind(v, task, label) for v in task.volumes if v.selinux_label or label
-    ]
+    return binds + [_labeled_bind(v, task, label) for v in task.volumes if v.selinux_label or label]
 
 
 def writable_sources(config: DockerTaskConfig) -> list[str]:
@@ -90,7 +88,7 @@ def writable_sources(config: DockerTaskConfig) -> list[str]:
     return [source for source in sources if source]
 
 
-def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
+def _labeled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
     """Express a volume as a bind, the only form that supports an SELinux label."""
     target = volume_target(volume, task)
     for path in (volume.path, target):
@@ -105,7 +103,7 @@ def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
 
 
 def _volume_mount(volume: TaskVolume, task: TaskConfig) -> dict[str, Any]:
-    """A volume of the node. The operator offers it by name, so it needs no volumes.enabled."""
+    """Build a host volume mount. The operator offers it by name, so volumes.enabled is not required."""
     return {
         "Type": "bind",
         "Source": volume.path,
@@ -116,7 +114,7 @@ def _volume_mount(volume: TaskVolume, task: TaskConfig) -> dict[str, Any]:
 
 
 def volume_target(volume: TaskVolume, task: TaskConfig) -> str:
-    """Where it is inside the container."""
+    """Return the volume's mount point in the container."""
     return posixpath.normpath(_target(volume.target, task))
 
 
@@ -130,17 +128,21 @@ def container_mounts(
     return [
         *(_mount(m, task, policy, resolve) for m in (*config.mount, *config.mounts)),
         *(_volume_mount(v, task) for v in task.volumes if not (v.selinux_label or labelled)),
-        *(_given_mount(m, task) for m in task.mounts if m.task_path not in _own_files(config)),
+        *(
+            _device_mount(m, task)
+            for m in task.mounts
+            if m.task_path not in _generated_files(config)
+        ),
     ]
 
 
-def _own_files(config: DockerTaskConfig) -> list[str]:
-    """Files that Docker writes for this container because its config says what is in them."""
+def _generated_files(config: DockerTaskConfig) -> list[str]:
+    """Return the files that Docker generates from this container's config."""
     names = config.dns_servers or config.dns_search_domains or config.dns_options
     return ["/etc/resolv.conf"] * bool(names) + ["/etc/hosts"] * bool(config.extra_hosts)
 
 
-def _given_mount(mount: TaskMount, task: TaskConfig) -> dict[str, Any]:
+def _device_mount(mount: TaskMount, task: TaskConfig) -> dict[str, Any]:
     """A mount that a device needs, such as its libraries. It comes from a plugin, so volumes.enabled is not required."""
     result: dict[str, Any] = {
         "Type": "bind",
@@ -186,7 +188,7 @@ def _mount(
 def _host_path(
     source: str, task: TaskConfig, policy: DockerPolicy, resolve: Callable[[str], str]
 ) -> str:
-    """An absolute source; outside the allocation's directory only if the operator allows it."""
+    """Return the absolute source path. It may be outside the allocation directory only if the operator allows that."""
     path = posixpath.normpath(posixpath.join(task.paths.task, source))
     root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
     real, real_root = resolve(path), resolve(root)

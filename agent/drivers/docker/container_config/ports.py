@@ -26,8 +26,8 @@ def mapped_ports(config: DockerTaskConfig, task: TaskConfig) -> dict[str, int]:
             label: config.port_map.get(label, port.to or port.value)
             for label, port in known.items()
         }
-    own = {p.label for p in _task_network_ports(task)}
-    return {label: port.to or port.value for label, port in known.items() if label in own}
+    task_labels = {p.label for p in _task_network_ports(task)}
+    return {label: port.to or port.value for label, port in known.items() if label in task_labels}
 
 
 def _task_ports(task: TaskConfig) -> list[PortMapping]:
@@ -35,7 +35,7 @@ def _task_ports(task: TaskConfig) -> list[PortMapping]:
 
 
 def _task_network_ports(task: TaskConfig) -> list[PortMapping]:
-    """Ports of a network block inside the task, the old place for it."""
+    """Return the ports of the deprecated task-level network block."""
     networks = (task.resources.networks if task.resources else None) or []
     return [
         PortMapping(label=port.label, value=port.value, to=port.to, host_ip=network.ip)

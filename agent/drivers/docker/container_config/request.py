@@ -65,7 +65,7 @@ def container_spec(
     resolve: Callable[[str], str] = posixpath.normpath,
     network_of: str = "",
 ) -> ContainerSpec:
-    """Return what to create. image: the id of the image that is there. core_mhz: needed for cpu_hard_limit.
+    """Build the request. image: the local image's ID. core_mhz: needed for cpu_hard_limit.
 
     network_of: the container whose network this one shares, for a task that joins its group's network.
 
@@ -103,14 +103,14 @@ def container_spec(
     }
     if task.name_server and not joins and not config.dns_servers:
         host["Dns"] = [task.name_server]
-    inside = sorted(set(mapped.values()))
+    container_ports = sorted(set(mapped.values()))
     if publishes:
         host["PortBindings"] = port_bindings(task, mapped)
     _drop_empty(host)
     body: dict[str, Any] = {
         "Image": image,
         "Env": [f"{name}={value}" for name, value in sorted(task.env.items())],
-        # Ours come last: a job must not pass its container off as that of another allocation.
+        # Our labels come last, so that a job cannot impersonate another allocation's container.
         "Labels": {**config.labels, **container_labels(task, policy.extra_labels)},
         "User": task.user,
         "WorkingDir": config.work_dir,
@@ -121,7 +121,9 @@ def container_spec(
         "OpenStdin": config.interactive,
         "Entrypoint": config.entrypoint,
         "Cmd": [config.command, *config.args] if config.command else config.args,
-        "ExposedPorts": {f"{port}/{kind}": {} for port in inside for kind in ("tcp", "udp")}
+        "ExposedPorts": {
+            f"{port}/{kind}": {} for port in container_ports for kind in ("tcp", "udp")
+        }
         if publishes
         else {},
         "HostConfig": host,
@@ -143,12 +145,12 @@ def container_spec(
 
 
 def joins_network(config: DockerTaskConfig, task: TaskConfig) -> bool:
-    """Whether the container starts in its group's network; a `network_mode` of its own config wins."""
+    """Whether the container joins its group's network. The task's `network_mode` takes precedence."""
     return bool(task.network_namespace) and not config.network_mode
 
 
 def name_options(config: DockerTaskConfig) -> dict[str, Any]:
-    """How names are resolved in the container that has the network."""
+    """Return the DNS options for the container that owns the network."""
     return {
         "Dns": config.dns_servers,
         "DnsSearch": config.dns_search_domains,
@@ -158,11 +160,11 @@ def name_options(config: DockerTaskConfig) -> dict[str, Any]:
 
 
 def _logging(config: DockerTaskConfig, policy: DockerPolicy) -> LoggingConfig:
-    asked = config.logging or policy.logging
-    kind = asked.type or asked.driver
+    requested = config.logging or policy.logging
+    kind = requested.type or requested.driver
     if kind:
-        return LoggingConfig(type=kind, config=asked.config)
-    return LoggingConfig(type="json-file", config={**_DEFAULT_LOGGING, **asked.config})
+        return LoggingConfig(type=kind, config=requested.config)
+    return LoggingConfig(type="json-file", config={**_DEFAULT_LOGGING, **requested.config})
 
 
 def _endpoint(config: DockerTaskConfig) -> dict[str, Any]:

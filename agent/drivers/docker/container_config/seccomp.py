@@ -52,8 +52,8 @@ def _read(option: str, task: TaskConfig, policy: DockerPolicy) -> str:
 
 
 def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
-    inside = translated(name, SEEN, task.paths)
-    path = posixpath.join(task.paths.task, inside)
+    host_path = translated(name, SEEN, task.paths)
+    path = posixpath.join(task.paths.task, host_path)
     root = "/" if policy.volumes.enabled else posixpath.dirname(task.paths.alloc)
     try:
         with pinned_file(path, root) as pinned, open(pinned, "rb") as file:

@@ -13,49 +13,49 @@ from nomadpy.models.images import parse_reference
 
 def config_errors(config: dict[str, Any]) -> list[str]:
     """Return every config error that can be detected without knowing the node."""
-    found = problems(config, DockerTaskConfig)
-    if found:
-        return found
+    errors = problems(config, DockerTaskConfig)
+    if errors:
+        return errors
     parsed = decode(config, DockerTaskConfig)
     if not parsed.image and not parsed.load:
-        found.append("image must not be empty")
+        errors.append("image must not be empty")
     if parsed.image_pull_timeout:
         try:
             seconds(parsed.image_pull_timeout, "image_pull_timeout")
         except ValueError as error:
-            found.append(str(error))
+            errors.append(str(error))
     if parsed.isolation:
-        found.append(
+        errors.append(
             "isolation is only supported on Windows; use runtime to select a different kind of isolation"
         )
     if parsed.oom_score_adj is not None and not 0 <= parsed.oom_score_adj <= 1000:
-        found.append(f"oom_score_adj must be between 0 and 1000, not {parsed.oom_score_adj}")
+        errors.append(f"oom_score_adj must be between 0 and 1000, not {parsed.oom_score_adj}")
     if parsed.auth is not None and parsed.auth.variable and parsed.auth.password:
-        found.append("auth: only one of password and variable may be set")
+        errors.append("auth: only one of password and variable may be set")
     for mount in (*parsed.mount, *parsed.mounts):
         if mount.type not in ("bind", "volume", "tmpfs"):
-            found.append(f"unknown mount type {mount.type!r}; use bind, volume or tmpfs")
+            errors.append(f"unknown mount type {mount.type!r}; use bind, volume or tmpfs")
         if mount.type == "tmpfs" and mount.source:
-            found.append(f"mount {mount.target}: a tmpfs mount cannot have a source")
+            errors.append(f"mount {mount.target}: a tmpfs mount cannot have a source")
         if mount.type == "bind" and not mount.source:
-            found.append(f"mount {mount.target}: a bind mount requires a source")
+            errors.append(f"mount {mount.target}: a bind mount requires a source")
     for files in parsed.image_mount:
         if parse_reference(files.image) is None:
-            found.append(
+            errors.append(
                 f"image_mount {files.target}: image must be a reference that `nomadpy image push` prints"
             )
         if not files.target.startswith("/") or ":" in files.target:
-            found.append(f"image_mount {files.target}: target must be absolute and have no colon")
+            errors.append(f"image_mount {files.target}: target must be absolute and have no colon")
         if files.file == ".." or {"/", ":", "\0"} & set(files.file):
-            found.append(
+            errors.append(
                 f"image_mount {files.target}: file must be a name without a slash or colon"
             )
     for volume in parsed.volumes:
         if not 2 <= len(volume.split(":")) <= 3:
-            found.append(f"volume {volume!r} must be HOST:CONTAINER or HOST:CONTAINER:MODE")
+            errors.append(f"volume {volume!r} must be HOST:CONTAINER or HOST:CONTAINER:MODE")
     for name, value in parsed.ulimit.items():
         if not all(part.removeprefix("-").isdecimal() for part in value.split(":", 1)):
-            found.append(f"ulimit {name}={value!r} must be SOFT or SOFT:HARD")
+            errors.append(f"ulimit {name}={value!r} must be SOFT or SOFT:HARD")
     if parsed.ports and parsed.port_map:
-        found.append("only one of ports and port_map may be set")
-    return found
+        errors.append("only one of ports and port_map may be set")
+    return errors

@@ -33,7 +33,7 @@ async def find_header(
         auth = config.auth
         if auth is not None and auth.variable:
             auth = await _from_variable(auth, preparing)
-        return await _in_time(image, auth, policy)
+        return await _header_with_timeout(image, auth, policy)
     except DriverError as error:
         if not config.auth_soft_fail:
             raise
@@ -42,7 +42,7 @@ async def find_header(
         return ""
 
 
-async def _in_time(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str:
+async def _header_with_timeout(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str:
     """Apply a timeout, because the Docker SDK waits indefinitely for a credential helper."""
     try:
         async with asyncio.timeout(HELPER_TIMEOUT_S):
@@ -98,13 +98,13 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
 
     try:
         registry, _ = auth.resolve_repository_name(image)
-        found = None
+        credentials = None
         if policy.helper:
             config = auth.AuthConfig({"credsStore": policy.helper})
-            found = auth.resolve_authconfig(config, registry)
-        if policy.config and not found:
+            credentials = auth.resolve_authconfig(config, registry)
+        if policy.config and not credentials:
             config = auth.load_config(policy.config, _config_file(policy.config))
-            found = auth.resolve_authconfig(config, registry)
+            credentials = auth.resolve_authconfig(config, registry)
     except (errors.DockerException, OSError, ValueError) as error:
         raise DriverError(f"failed to find docker auth for {image!r}: {error}") from error
     except (KeyError, TypeError, AttributeError) as error:
@@ -113,7 +113,7 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
             f"failed to find docker auth for {image!r}: the config file or the credential helper's "
             "output is not in Docker's format"
         ) from error
-    return _encode(found) if found else ""
+    return _encode(credentials) if credentials else ""
 
 
 def _config_file(path: str) -> Any:

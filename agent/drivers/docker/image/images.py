@@ -93,17 +93,17 @@ class Images:
         if config.load:
             await self._load(task, config.load)
         warning = ""
-        here = await self._engine.image(name)
-        if here is not None and _is_from_cluster(here):
+        cached = await self._engine.image(name)
+        if cached is not None and _is_from_cluster(cached):
             # An image ID must not give access to another namespace's image, or reveal that it is here.
-            here = None
-        if here is None or config.force_pull or self._is_foreign(str(here["Id"]), task):
+            cached = None
+        if cached is None or config.force_pull or self._is_foreign(str(cached["Id"]), task):
             await self._pull(name, task, config, preparing)
         elif is_latest(name) and not config.load:
             warning = await self._refresh(name, task, config, preparing)
         image = await self.take(name)
         if not image:
-            # It was unused until now, and was removed since we looked.
+            # It was unused, and has been removed since the lookup.
             await self._pull(name, task, config, preparing)
             image = await self.take(name)
         if not image:
@@ -120,13 +120,13 @@ class Images:
         return Found(image, warning)
 
     async def take(self, name: str) -> str:
-        """Count the image as used, if it is here, by its name or id; returns its id or ""."""
+        """Add a reference to a local image by name or ID. Returns its ID, or "" if it is missing."""
         async with self._guard:
-            found = await self._engine.image(name)
-            if found is None:
+            details = await self._engine.image(name)
+            if details is None:
                 return ""
-            self.hold(str(found["Id"]))
-            return str(found["Id"])
+            self.hold(str(details["Id"]))
+            return str(details["Id"])
 
     def keep_for_start(self, image: str) -> None:
         """Release the image after a delay long enough for its task to start."""
@@ -157,7 +157,7 @@ class Images:
         if self._collector is None and self._policy.gc.image:
             # This task lives as long as the driver, so no call's task group can own it; close() cancels it.
             self._collector = asyncio.get_running_loop().create_task(
-                self._collect_for_ever(), name="docker-images"
+                self._collect_forever(), name="docker-images"
             )
 
     async def close(self) -> None:
@@ -224,7 +224,7 @@ class Images:
     async def _refresh(
         self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
     ) -> str:
-        """Pull an image that is here; a failure is a warning."""
+        """Pull a cached image again. A failure is only a warning."""
         try:
             await self._pull(name, task, config, preparing, quiet=True)
         except DriverError as error:
@@ -257,19 +257,19 @@ class Images:
         finally:
             for entry in waiting:
                 self._private_pulls.remove(entry)
-        if found := await self._engine.image(name):
-            self._note_access(str(found["Id"]), task.namespace)
+        if details := await self._engine.image(name):
+            self._note_access(str(details["Id"]), task.namespace)
 
     async def _fetch(self, name: str, header: str) -> AsyncIterator[dict[str, Any]]:
         present = {str(image["Id"]) for image in await self._engine.images()}
         async for message in self._engine.pull(name, header):
             yield message
-        found = await self._engine.image(name)
-        if found is not None:
-            owners = {one[2] for one in self._private_pulls if one[:2] == (name, header)}
-            self._note_pulled(str(found["Id"]), name, present, sorted(owners))
+        details = await self._engine.image(name)
+        if details is not None:
+            owners = {pull[2] for pull in self._private_pulls if pull[:2] == (name, header)}
+            self._note_pulled(str(details["Id"]), name, present, sorted(owners))
 
-    # -- what was pulled -----------------------------------------------------------------------
+    # -- record of pulled images -------------------------------------------------------------------
 
     def _note_pulled(self, image: str, name: str, present: set[str], owners: list[str]) -> None:
         assert self._pulled is not None
@@ -278,7 +278,7 @@ class Images:
             # This client did not pull it.
             return
         names = known.names if known else []
-        was_pulled = any(not one.startswith(PREFIX) for one in names)
+        was_pulled = any(not tag.startswith(PREFIX) for tag in names)
         namespaces = known.namespaces if known and was_pulled else owners
         self._pulled[image] = Pulled(names=sorted({*names, name}), namespaces=namespaces)
         self._save()
@@ -312,11 +312,11 @@ class Images:
         self._changed.set()
         if self._path is None:
             return
-        beside = self._path.with_suffix(".new")
+        temp_path = self._path.with_suffix(".new")
         try:
-            beside.touch(mode=0o600)
-            beside.write_bytes(msgspec.json.encode(self._pulled))
-            beside.replace(self._path)
+            temp_path.touch(mode=0o600)
+            temp_path.write_bytes(msgspec.json.encode(self._pulled))
+            temp_path.replace(self._path)
         except OSError as error:
             log.warning(
                 "failed to save the list of pulled images", path=self._path, error=str(error)
@@ -324,7 +324,7 @@ class Images:
 
     # -- removing ------------------------------------------------------------------------------
 
-    async def _collect_for_ever(self) -> None:
+    async def _collect_forever(self) -> None:
         while True:
             self._changed.clear()
             try:
@@ -334,7 +334,7 @@ class Images:
                 await self._collect()
 
     def _due_in_s(self) -> float | None:
-        """Seconds until the next image may go; None while all are used."""
+        """Return the seconds until the next image can be removed, or None if all are in use."""
         assert self._pulled is not None
         for image in self._pulled:
             # The recorded state may have changed while no agent was running.
@@ -354,11 +354,11 @@ class Images:
                 async with self._guard:
                     if image in self._uses:
                         continue
-                    gone = await self._remove(image, pulled.names)
+                    removed = await self._remove(image, pulled.names)
             except DriverError as error:
                 log.info("failed to remove image", image=pulled.names, reason=error.message)
-                gone = False
-            if gone:
+                removed = False
+            if removed:
                 log.info("unused image removed", image=pulled.names)
                 del self._pulled[image]
             else:
@@ -372,9 +372,9 @@ class Images:
         if await self._engine.containers_of(image):
             return False
         for name in names:
-            found = await self._engine.image(name)
-            # The name may have moved on to a newer image.
-            if found is not None and found["Id"] == image:
+            details = await self._engine.image(name)
+            # The tag may now point to a newer image.
+            if details is not None and details["Id"] == image:
                 await self._engine.remove_image(name)
         left = await self._engine.image(image)
         if left is not None and not left.get("RepoTags"):
@@ -383,7 +383,7 @@ class Images:
 
 
 def image_name(image: str) -> str:
-    """The reference without a scheme; without tag and digest it means `latest`, never every tag."""
+    """Strip the scheme from a reference. Without a tag or digest it means `latest`, never all tags."""
     for scheme in ("docker://", "https://", "http://"):
         image = image.removeprefix(scheme)
     if "@" in image or ":" in image.rsplit("/", 1)[-1]:

@@ -36,16 +36,16 @@ class PullProgress:
 
     @property
     def downloads(self) -> bool:
-        """Whether a layer has to be downloaded: a pull of what is here already only compares."""
+        """Whether any layer must be downloaded. Pulling a cached image only compares digests."""
         return bool(self._layers)
 
     @property
     def total(self) -> int:
-        """Bytes of the layers that are not here, compressed, as far as they are known."""
+        """The compressed size in bytes of the missing layers, as far as it is known."""
         return sum(layer.total for layer in self._layers.values())
 
     def take(self, message: dict[str, Any]) -> None:
-        """Take one message of the daemon."""
+        """Apply one progress message from the daemon."""
         status, name = str(message.get("status", "")), str(message.get("id", ""))
         if status not in _BEGUN or not name:
             return

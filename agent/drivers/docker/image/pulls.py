@@ -81,7 +81,7 @@ class Pulls:
         self._running.clear()
 
     async def _outcome(self, pull: _Pull, listener: _Listener) -> DriverError | None:
-        """Wait for a pull that others may wait for too; returns why it failed."""
+        """Wait for a shared pull and return its error, if any."""
         try:
             return await pull.wait(listener)
         finally:
@@ -117,8 +117,8 @@ class _Listener:
 
     def end(self, name: str, now_s: float) -> None:
         if now_s - self._began_s >= PROGRESS_S:
-            took = format_duration(round(now_s - self._began_s) * SECOND)
-            self._report_progress(f"Downloaded image {name} in {took}")
+            elapsed = format_duration(round(now_s - self._began_s) * SECOND)
+            self._report_progress(f"Downloaded image {name} in {elapsed}")
 
 
 class _Pull:
@@ -141,15 +141,14 @@ class _Pull:
         return bool(self._listeners) and not self._task.done()
 
     def progress_text(self) -> str:
-        """How far it is."""
         return self._progress.text(self._loop.time())
 
     async def wait(self, listener: _Listener) -> DriverError | None:
-        """Return at its end, with the reason when it failed."""
+        """Wait for the pull to finish and return its error, if any."""
         self._listeners.append(listener)
         listener.begin(self.name, self._loop.time())
         try:
-            # Unlike awaiting the task itself, this leaves it alone when only this listener is cancelled.
+            # Unlike awaiting the task, this keeps it running if only this listener is canceled.
             await asyncio.wait([self._task])
         finally:
             self._listeners.remove(listener)
@@ -166,7 +165,7 @@ class _Pull:
         raise error
 
     async def cancel(self) -> None:
-        """End it; the daemon stops downloading when nobody else wants the image."""
+        """Cancel the pull. The daemon stops downloading unless another client needs the image."""
         self._task.cancel()
         await asyncio.wait([self._task])
 
