@@ -93,7 +93,7 @@ class NodeMetadata(Protocol):
 
     @property
     def dynamic(self) -> Mapping[str, str | None]:
-        """What was set at run time; None hides a static key."""
+        """The metadata set at runtime. None hides a static key."""
         ...
 
     @property
@@ -102,7 +102,7 @@ class NodeMetadata(Protocol):
         ...
 
     async def apply(self, changes: Mapping[str, str | None]) -> None:
-        """Change, store and register. Raises InvalidRequestError."""
+        """Apply and store the changes, and re-register the node. Raises InvalidRequestError."""
         ...
 
 
@@ -112,7 +112,7 @@ class TaskLogs(Protocol):
     def frames(
         self, logs_dir: str, task: str, kind: str, *, offset: int, origin: str, follow: bool
     ) -> AsyncIterator[StreamFrame]:
-        """Frames of `<task>.<kind>.<n>`; with `follow` an empty frame each second in which nothing happened."""
+        """Stream `<task>.<kind>.<n>` as frames. With `follow`, send an empty frame after each idle second."""
         ...
 
 
@@ -135,9 +135,9 @@ class Endpoints:
         checks: Callable[[str], dict[str, AllocCheckStatus]],
         tokens: TokenCheck,
     ) -> None:
-        """alloc_root: an allocation's directory by its id. remote_exec: False refuses every exec session.
+        """alloc_root: returns an allocation's directory. remote_exec: False rejects all exec sessions.
 
-        checks: the results of an allocation's checks, by their ids.
+        checks: returns an allocation's check results by ID.
         """
         self._sync = sync
         self._garbage = garbage
@@ -211,11 +211,11 @@ class Endpoints:
         principal = (await self._tokens.identify(token, newest=False, live=True)).principal
         return NOTHING if principal is None else principal.rights
 
-    async def _alloc_uses(self, rights: Rights) -> dict[str, AllocUse]:
+    async def _alloc_uses(self, permissions: Rights) -> dict[str, AllocUse]:
         """Return the usage of the running tasks in the namespaces that the caller can read."""
-        found: dict[str, AllocUse] = {}
+        usage_by_alloc: dict[str, AllocUse] = {}
         for alloc_id, runner in sorted(self._sync.runners.items()):
-            if not granted(("namespace:read-job",), rights, runner.alloc.namespace):
+            if not granted(("namespace:read-job",), permissions, runner.alloc.namespace):
                 continue
             tasks = {
                 name: _task_use(usage.resource_usage)
@@ -223,27 +223,27 @@ class Endpoints:
                 if (usage := await task.stats()) and usage.resource_usage
             }
             if tasks:
-                found[alloc_id] = AllocUse(
+                usage_by_alloc[alloc_id] = AllocUse(
                     cpu_mhz=sum(task.cpu_mhz for task in tasks.values()),
                     memory_bytes=sum(task.memory_bytes for task in tasks.values()),
                     tasks=tasks,
                 )
-        return found
+        return usage_by_alloc
 
     async def meta(self, _context: object, _request: NodeRead) -> Answer:
         """Client.Meta: static, dynamic and effective metadata."""
-        return self._meta_answer()
+        return self._meta_response()
 
     async def meta_apply(self, _context: object, request: ClientMetaApply) -> Answer:
         """Client.MetaApply: change the dynamic metadata."""
         await self._metadata.apply(request.meta)
-        return self._meta_answer()
+        return self._meta_response()
 
     async def monitor(self, _context: object, request: MonitorRead, stream: Stream) -> None:
         """Client.Monitor: the log of this agent."""
         await log_reader.serve(request, stream)
 
-    def _meta_answer(self) -> Answer:
+    def _meta_response(self) -> Answer:
         return _json(
             NodeMetaResponse(
                 meta=dict(self._metadata.merged),
@@ -253,54 +253,54 @@ class Endpoints:
         )
 
     async def identity(self, _context: object, _request: NodeRead) -> Answer:
-        """Client.Identity: what the node's signed identity says."""
+        """Client.Identity: the claims in the node's signed identity."""
         return _json({"Claims": self._identity.claims()})
 
     async def renew_identity(self, _context: object, _request: NodeRead) -> Answer:
-        """Client.RenewIdentity: have the node ask for another one."""
+        """Client.RenewIdentity: request a new node identity."""
         self._identity.renew()
         return _json({})
 
     async def collect(self, _context: object, _request: NodeRead) -> Answer:
-        """Client.GarbageCollect: remove all ended allocations."""
+        """Client.GarbageCollect: remove all terminal allocations."""
         await self._garbage.collect_all()
         return Answer()
 
     # -- an allocation ----------------------------------------------------------------------------
 
     async def alloc_stats(self, _context: object, request: NodeRead) -> Answer:
-        """ClientAlloc.Stats: use of the running tasks; flags may name one `task`."""
+        """ClientAlloc.Stats: the resource usage of the running tasks. The `task` flag selects one."""
         runner = self._sync.runner(request.alloc_id)
         name = request.flags.get("task", "")
         tasks = {name: runner.task(name)} if name else runner.tasks
         now_ns = self._clock.now_ns()
         usages = await self._usages(runner.alloc, tasks)
-        whole = total(u.resource_usage for u in usages.values() if u.resource_usage is not None)
-        # Nomad writes an empty list for the whole, and null for each task without devices.
+        combined = total(u.resource_usage for u in usages.values() if u.resource_usage is not None)
+        # Nomad returns an empty list for the allocation, and null for each task without devices.
         measured = [
             group
             for usage in usages.values()
             if usage.resource_usage is not None
             for group in usage.resource_usage.device_stats or ()
         ]
-        whole = msgspec.structs.replace(whole, device_stats=measured)
-        return _json(AllocResourceUsage(resource_usage=whole, tasks=usages, timestamp=now_ns))
+        combined = msgspec.structs.replace(combined, device_stats=measured)
+        return _json(AllocResourceUsage(resource_usage=combined, tasks=usages, timestamp=now_ns))
 
     async def _usages(
         self, alloc: Allocation, tasks: Mapping[str, TaskRunner]
     ) -> dict[str, TaskResourceUsage]:
-        found: dict[str, TaskResourceUsage] = {}
+        usages: dict[str, TaskResourceUsage] = {}
         for name, runner in tasks.items():
             usage = await runner.stats()
             if usage is None:
                 continue
-            given = task_env.task_resources(alloc, name)
-            measured = await self._devices.task_stats(given.devices if given else None)
+            resources = task_env.task_resources(alloc, name)
+            measured = await self._devices.task_stats(resources.devices if resources else None)
             if measured and usage.resource_usage is not None:
-                whole = msgspec.structs.replace(usage.resource_usage, device_stats=measured)
-                usage = msgspec.structs.replace(usage, resource_usage=whole)
-            found[name] = usage
-        return found
+                with_devices = msgspec.structs.replace(usage.resource_usage, device_stats=measured)
+                usage = msgspec.structs.replace(usage, resource_usage=with_devices)
+            usages[name] = usage
+        return usages
 
     async def alloc_checks(self, _context: object, request: NodeRead) -> Answer:
         """ClientAlloc.Checks: the newest result of each check of the allocation's services."""
@@ -308,7 +308,7 @@ class Endpoints:
         return _json(self._checks(request.alloc_id) or None)
 
     async def alloc_collect(self, _context: object, request: NodeRead) -> Answer:
-        """ClientAlloc.GarbageCollect: remove one ended allocation."""
+        """ClientAlloc.GarbageCollect: remove one terminal allocation."""
         if not await self._garbage.collect_one(request.alloc_id):
             raise DefiniteError(
                 f'allocation "{request.alloc_id}" is not terminal and cannot be garbage collected'
@@ -358,8 +358,8 @@ class Endpoints:
 
         def resolve() -> _port_forward.Target:
             tasks = self._sync.runner(request.alloc_id).tasks.values()
-            places = [place_of(task.hooked, "") for task in tasks if task.is_running]
-            return _port_forward.target_of(places, request.port)
+            networks = [place_of(task.hooked, "") for task in tasks if task.is_running]
+            return _port_forward.target_of(networks, request.port)
 
         await _port_forward.serve(stream, resolve)
 
@@ -384,7 +384,7 @@ class Endpoints:
         await stream.finish()
 
     async def files_disk(self, _context: object, request: NodeRead, stream: Stream) -> None:
-        """FS.Disk: the whole ephemeral disk of an allocation that has ended, for the node of its replacement."""
+        """FS.Disk: stream a terminal allocation's ephemeral disk to its replacement's node."""
         runner = self._sync.runner(request.alloc_id)
         if not runner.is_terminal:
             raise DefiniteError(f'allocation "{request.alloc_id}" is not terminal')
@@ -392,7 +392,7 @@ class Endpoints:
         await disk_migration.send_disk(stream, root, list(runner.tasks))
 
     async def files_read_at(self, _context: object, request: FileRead, stream: Stream) -> None:
-        """FS.ReadAt: the raw bytes of a part."""
+        """FS.ReadAt: a byte range of a file."""
         files = self._files(request.alloc_id)
         async for data in files.read(request.path, offset=request.offset, limit=request.limit):
             await stream.send(data)
@@ -426,7 +426,7 @@ class Endpoints:
 
 async def _send_frames(stream: Stream, frames: AsyncIterator[StreamFrame], *, plain: bool) -> None:
     async for frame in frames:
-        # A plain heartbeat is an empty chunk, which tells the API that the stream was not refused.
+        # A plain heartbeat is an empty chunk, which tells the API that the stream was accepted.
         await stream.send((frame.data or b"") if plain else msgspec.json.encode(frame))
     await stream.finish()
 

@@ -47,7 +47,7 @@ Run = Callable[[AsyncIterator[ExecInput]], AsyncIterator[ExecOutput]]
 
 
 async def serve(stream: Stream, run: Run) -> None:
-    """Carry one session from start to end. Raises the driver's NomadError, InvalidRequestError for a bad message."""
+    """Serve one exec session. Raises the driver's NomadError, or InvalidRequestError for an invalid message."""
     async for output in run(_inputs(stream)):
         for message in _messages(output):
             await stream.send(message)

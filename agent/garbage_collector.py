@@ -87,7 +87,7 @@ class GarbageCollector:
             await self.collect()
 
     async def collect(self) -> None:
-        """Remove what is over the limits now."""
+        """Collect the allocations that exceed the limits."""
         if self._orphans is not None and self._sync.restored.is_set():
             # First, because the records in an allocation's directory help to find its processes.
             await self._orphans.sweep()
@@ -110,12 +110,12 @@ class GarbageCollector:
         await self._sync.remove_orphaned_records()
 
     async def collect_all(self) -> None:
-        """Remove every ended allocation, as an operator asked."""
+        """Remove every terminal allocation, at an operator's request."""
         for ended in self._ended():
             await self._sync.remove(ended.alloc_id)
 
     async def collect_one(self, alloc_id: str) -> bool:
-        """Remove one ended allocation; False when it still lives."""
+        """Remove one terminal allocation. Returns False if it is still active."""
         if not self._sync.runner(alloc_id).is_terminal:
             return False
         await self._sync.remove(alloc_id)

@@ -39,32 +39,34 @@ def run(
 async def _on_terminal(
     program: Callable[[list[int]], Awaitable[int]], inputs: AsyncIterator[ExecInput], put: Put
 ) -> None:
-    ours, theirs = os.openpty()
-    os.set_blocking(ours, False)
+    primary_fd, secondary_fd = os.openpty()
+    os.set_blocking(primary_fd, False)
 
     async def close() -> None:
         # On a terminal, the only way to signal end of input is the EOF character.
-        await _write(ours, b"\x04")
+        await _write(primary_fd, b"\x04")
 
     async def resize(height: int, width: int) -> None:
-        fcntl.ioctl(ours, termios.TIOCSWINSZ, struct.pack("HHHH", height, width, 0, 0))
+        fcntl.ioctl(primary_fd, termios.TIOCSWINSZ, struct.pack("HHHH", height, width, 0, 0))
 
     try:
         async with asyncio.TaskGroup() as group:
             typing = group.create_task(
-                pump_inputs(inputs, write=lambda d: _write(ours, d), close=close, resize=resize),
+                pump_inputs(
+                    inputs, write=lambda d: _write(primary_fd, d), close=close, resize=resize
+                ),
                 name="exec-input",
             )
-            reading = _Output(group, ours, "stdout", put)
+            reading = _Output(group, primary_fd, "stdout", put)
             try:
-                code = await program([theirs])
+                code = await program([secondary_fd])
             finally:
                 # Once no writer is left, the terminal reports EOF after the last byte.
-                os.close(theirs)
+                os.close(secondary_fd)
                 typing.cancel()
             await reading.drain()
     finally:
-        os.close(ours)
+        os.close(primary_fd)
     await put(ExecOutput(channel="exit", exit_code=code))
 
 
@@ -120,24 +122,24 @@ class _Output:
 
     def __init__(self, group: asyncio.TaskGroup, fd: int, channel: str, put: Put) -> None:
         self._copied = 0
-        self._waits_for_user = False
+        self._blocked_on_reader = False
         self._task = group.create_task(self._copy(fd, channel, put), name=f"exec-{channel}")
 
     async def drain(self) -> None:
-        """After the program's end: wait for a slow user, but not for a child that keeps the output open."""
-        most = self._copied + _MAX_IN_PIPE
+        """After the program exits, wait for a slow reader, but not for a child that keeps the output open."""
+        max_bytes = self._copied + _MAX_IN_PIPE
         while True:
             await asyncio.wait([self._task], timeout=DRAIN_S)
-            if self._task.done() or not self._waits_for_user or self._copied > most:
+            if self._task.done() or not self._blocked_on_reader or self._copied > max_bytes:
                 self._task.cancel()
                 return
 
     async def _copy(self, fd: int, channel: str, put: Put) -> None:
         while data := await _read(fd):
             self._copied += len(data)
-            self._waits_for_user = True
+            self._blocked_on_reader = True
             await put(ExecOutput(channel=channel, data=data))
-            self._waits_for_user = False
+            self._blocked_on_reader = False
 
 
 async def _read(fd: int) -> bytes:
@@ -154,7 +156,7 @@ async def _read(fd: int) -> bytes:
 
 
 async def _write(fd: int, data: bytes) -> None:
-    """Write all; a program that no longer reads is no error."""
+    """Write all the data. It is not an error if the program has stopped reading."""
     rest = memoryview(data)
     while rest:
         try:

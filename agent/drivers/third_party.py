@@ -50,7 +50,7 @@ _ANSWERS: dict[str, Any] = {
     "inherited": dict,
 }
 _STREAMS = ("exec", "notices")
-# sys.exit() in a driver would end the agent.
+# sys.exit() in a driver would stop the agent.
 _ERRORS = (Exception, SystemExit)
 
 
@@ -60,39 +60,43 @@ def load(
     *,
     offered: Iterable[metadata.EntryPoint] | None = None,
 ) -> dict[str, Driver]:
-    """The drivers of installed packages by name. plugins: their configurations. taken: names that they cannot have.
+    """Load third-party drivers by name. plugins: their configurations. taken: reserved names.
 
-    offered: None for what is installed. Blocks, as it imports the packages.
+    offered: the entry points; None uses the installed ones. Blocks while importing the packages.
     """
-    found: dict[str, Driver] = {}
+    drivers: dict[str, Driver] = {}
     for entry in metadata.entry_points(group=GROUP) if offered is None else offered:
         from nomadpy._compat.agent_package import accept_former_name
 
         accept_former_name()
-        if entry.name in taken or entry.name in found:
+        if entry.name in taken or entry.name in drivers:
             log.warning("duplicate driver name", driver=entry.name, value=entry.value)
             continue
         try:
-            found[entry.name] = _made(entry, dict(plugins.get(entry.name, {})))
+            drivers[entry.name] = _instantiate(entry, dict(plugins.get(entry.name, {})))
         except _ERRORS as error:
             log.warning("failed to load driver", driver=entry.name, error=repr(error))
-            found[entry.name] = UnusableDriver(entry.name, f"{entry.value}: {error!r}")
-    return found
+            drivers[entry.name] = UnusableDriver(entry.name, f"{entry.value}: {error!r}")
+    return drivers
 
 
-def _made(entry: metadata.EntryPoint, config: dict[str, Any]) -> Driver:
-    offered = entry.load()
-    if not (inspect.isclass(offered) and issubclass(offered, TaskDriver)):
+def _instantiate(entry: metadata.EntryPoint, config: dict[str, Any]) -> Driver:
+    driver_class = entry.load()
+    if not (inspect.isclass(driver_class) and issubclass(driver_class, TaskDriver)):
         raise TypeError("not a subclass of nomadpy.agent.drivers.plugin.TaskDriver")
     guards = {
-        name: _guard(getattr(offered, name), name) for name in _ANSWERS if hasattr(offered, name)
+        name: _guard(getattr(driver_class, name), name)
+        for name in _ANSWERS
+        if hasattr(driver_class, name)
     }
     guards |= {
-        name: _guard_stream(getattr(offered, name)) for name in _STREAMS if hasattr(offered, name)
+        name: _guard_stream(getattr(driver_class, name))
+        for name in _STREAMS
+        if hasattr(driver_class, name)
     }
     # Subclass rather than wrap, so that isinstance still sees the driver's optional interfaces.
-    made: Driver = type(offered.__name__, (offered,), guards)(entry.name, config)
-    return made
+    driver: Driver = type(driver_class.__name__, (driver_class,), guards)(entry.name, config)
+    return driver
 
 
 def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
@@ -105,7 +109,7 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
             except NomadError:
                 raise
             except _ERRORS as error:
-                raise _blamed(self, name, error) from error
+                raise _wrap_error(self, name, error) from error
 
         return guarded
 
@@ -116,7 +120,7 @@ def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
         except NomadError:
             raise
         except _ERRORS as error:
-            raise _blamed(self, name, error) from error
+            raise _wrap_error(self, name, error) from error
 
     return guarded_call
 
@@ -130,22 +134,22 @@ def _guard_stream(method: Callable[..., AsyncIterator[Any]]) -> Callable[..., As
         except NomadError:
             raise
         except _ERRORS as error:
-            raise _blamed(self, method.__name__, error) from error
+            raise _wrap_error(self, method.__name__, error) from error
 
     return guarded
 
 
-def _checked(name: str, answer: Any) -> Any:
+def _checked(name: str, result: Any) -> Any:
     wanted = _ANSWERS[name]
-    if wanted is not None and not isinstance(answer, wanted):
-        raise TypeError(f"returned {answer!r}, expected {wanted.__name__}")
-    if isinstance(answer, Started):
+    if wanted is not None and not isinstance(result, wanted):
+        raise TypeError(f"returned {result!r}, expected {wanted.__name__}")
+    if isinstance(result, Started):
         # The handle must be serializable, or the task would be lost when the agent restarts.
-        msgspec.json.encode(answer.handle.state)
-    return answer
+        msgspec.json.encode(result.handle.state)
+    return result
 
 
-def _blamed(driver: TaskDriver, name: str, error: BaseException) -> DriverError:
+def _wrap_error(driver: TaskDriver, name: str, error: BaseException) -> DriverError:
     log.warning(
         "unexpected error in third-party driver", driver=driver.name, step=name, error=repr(error)
     )
@@ -165,19 +169,19 @@ class UnusableDriver(TaskDriver):
 
     async def start(self, task: TaskConfig) -> Started:  # noqa: ARG002
         """Always raises."""
-        raise self._refusal()
+        raise self._load_error()
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:  # noqa: ARG002
         """Always raises, because the task's state cannot be determined."""
-        raise self._refusal()
+        raise self._load_error()
 
     async def wait(self, task_id: str) -> ExitResult:  # noqa: ARG002
         """Always raises."""
-        raise self._refusal()
+        raise self._load_error()
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:  # noqa: ARG002
         """Always raises."""
-        raise self._refusal()
+        raise self._load_error()
 
-    def _refusal(self) -> DriverError:
+    def _load_error(self) -> DriverError:
         return DriverError(f"driver {self.name!r} cannot be loaded on this node: {self._reason}")

@@ -33,7 +33,7 @@ def link_volumes(task: TaskConfig) -> None:
 
 
 def _inside(root: str, volume: TaskVolume) -> list[str]:
-    """Where the link goes, as names below the task's directory."""
+    """Return the symlink's path components, relative to the task directory."""
     root = posixpath.normpath(root)
     relative = posixpath.relpath(posixpath.normpath(posixpath.join(root, volume.target)), root)
     if relative == "." or relative.split("/")[0] == "..":
@@ -46,12 +46,12 @@ def _inside(root: str, volume: TaskVolume) -> list[str]:
 
 def _link(root: str, parts: list[str], path: str) -> None:
     *parents, name = parts
-    folder = open_below(Path(root), parents)
+    dir_fd = open_below(Path(root), parents)
     try:
         with contextlib.suppress(FileNotFoundError):
-            if stat.S_ISLNK(os.lstat(name, dir_fd=folder).st_mode):
+            if stat.S_ISLNK(os.lstat(name, dir_fd=dir_fd).st_mode):
                 # Left by an earlier start; the volume may have moved since.
-                os.unlink(name, dir_fd=folder)
-        os.symlink(path, name, dir_fd=folder)
+                os.unlink(name, dir_fd=dir_fd)
+        os.symlink(path, name, dir_fd=dir_fd)
     finally:
-        os.close(folder)
+        os.close(dir_fd)

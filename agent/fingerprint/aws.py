@@ -43,15 +43,15 @@ def is_ec2() -> bool:
 
 
 def read_attributes(address: str) -> dict[str, str]:
-    """Return what the instance has; one without a public address has no such attribute. Raises OSError."""
+    """Return the instance's attributes, omitting any that it lacks, such as a public address. Raises OSError."""
     token = _request(address, "PUT", "api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"})
-    found = {}
+    attributes = {}
     for prefix, paths in (("platform", _SHARED), ("unique.platform", _UNIQUE)):
         for path in paths:
             headers = {"X-aws-ec2-metadata-token": token}
             if value := _request(address, "GET", f"meta-data/{path}", headers):
-                found[f"{prefix}.aws.{path.replace('/', '.')}"] = value
-    return found
+                attributes[f"{prefix}.aws.{path.replace('/', '.')}"] = value
+    return attributes
 
 
 def _request(address: str, method: str, path: str, headers: dict[str, str]) -> str:

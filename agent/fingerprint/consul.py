@@ -15,7 +15,7 @@ def consul_attributes(config: Config, *, serves_dns: bool) -> dict[str, str]:
     block = consul_of(config)
     if block.external:
         return {}
-    found = {
+    attributes = {
         "consul.connect": "true",
         "consul.datacenter": config.datacenter,
         "consul.ft.namespaces": "false",
@@ -25,7 +25,7 @@ def consul_attributes(config: Config, *, serves_dns: bool) -> dict[str, str]:
         "unique.consul.name": config.name,
     }
     if block.builtin:
-        found |= {"consul.builtin": "true", "consul.dns.port": str(block.dns_port)}
+        attributes |= {"consul.builtin": "true", "consul.dns.port": str(block.dns_port)}
     if block.resolve_dns and serves_dns:
-        found["consul.resolve_dns"] = "true"
-    return found
+        attributes["consul.resolve_dns"] = "true"
+    return attributes

@@ -38,7 +38,7 @@ def core_mhz() -> float:
 
 
 def fingerprint(config: FingerprintConfig) -> Part:
-    """Read /proc/cpuinfo and /sys; no measuring, so it takes a millisecond."""
+    """Read /proc/cpuinfo and /sys. This runs no benchmark, so it takes about a millisecond."""
     nodes = _nodes()
     cores = _cores(nodes)
     speed = max(_speed(core) for core in cores)
@@ -77,9 +77,9 @@ def fingerprint(config: FingerprintConfig) -> Part:
 
 
 def _nodes() -> dict[int, list[int]]:
-    """NUMA node to the cores that this process may use; a host without NUMA has node 0."""
+    """Map NUMA nodes to the cores that this process may use. A host without NUMA has only node 0."""
     allowed = sorted(os.sched_getaffinity(0))
-    found: dict[int, list[int]] = {}
+    cores_by_node: dict[int, list[int]] = {}
     try:
         names = os.listdir(f"{_SYSTEM}/node")
     except OSError:
@@ -88,8 +88,8 @@ def _nodes() -> dict[int, list[int]]:
         if name.startswith("node") and name[4:].isdecimal():
             ids = parse_ids(file_text(f"{_SYSTEM}/node/{name}/cpulist"))
             if members := [core for core in ids if core in allowed]:
-                found[int(name[4:])] = members
-    return dict(sorted(found.items())) or {0: allowed}
+                cores_by_node[int(name[4:])] = members
+    return dict(sorted(cores_by_node.items())) or {0: allowed}
 
 
 def _cores(nodes: dict[int, list[int]]) -> list[NodeCore]:
@@ -98,7 +98,7 @@ def _cores(nodes: dict[int, list[int]]) -> list[NodeCore]:
         for core in ids:
             base = f"{_SYSTEM}/cpu/cpu{core}"
             fixed = _khz(f"{base}/cpufreq/base_frequency")
-            most = _khz(f"{base}/cpufreq/cpuinfo_max_freq")
+            max_speed = _khz(f"{base}/cpufreq/cpuinfo_max_freq")
             cores.append(
                 NodeCore(
                     socket_id=int(file_text(f"{base}/topology/physical_package_id") or 0),
@@ -106,8 +106,10 @@ def _cores(nodes: dict[int, list[int]]) -> list[NodeCore]:
                     id=core,
                     grade=True,
                     base_speed=fixed,
-                    max_speed=most,
-                    guess_speed=0 if fixed or most else _named_mhz() or _first_clock_mhz(),
+                    max_speed=max_speed,
+                    guess_speed=0
+                    if fixed or max_speed
+                    else _model_name_mhz() or _first_clock_mhz(),
                 )
             )
     return sorted(cores, key=lambda core: core.id)
@@ -117,10 +119,10 @@ def _speed(core: NodeCore) -> int:
     return core.base_speed or core.max_speed or core.guess_speed
 
 
-def _named_mhz() -> int:
-    """The speed in the name of a model, such as `Intel(R) Xeon(R) CPU E5-2680 v4 @ 2.40GHz`; 0 when it has none."""
-    found = re.search(r"@\s*(\d+(?:\.\d+)?)\s*([GM])Hz", _model_name())
-    return round(float(found[1]) * (1000 if found[2] == "G" else 1)) if found else 0
+def _model_name_mhz() -> int:
+    """Parse the frequency from a model name such as `Intel(R) Xeon(R) CPU E5-2680 v4 @ 2.40GHz`; 0 if absent."""
+    match = re.search(r"@\s*(\d+(?:\.\d+)?)\s*([GM])Hz", _model_name())
+    return round(float(match[1]) * (1000 if match[2] == "G" else 1)) if match else 0
 
 
 @functools.cache
@@ -146,7 +148,7 @@ def _distances(nodes: dict[int, list[int]]) -> list[list[int]] | None:
 
 
 def _buses(root: str = "/sys/bus/pci/devices") -> dict[str, int]:
-    """PCI bus id to NUMA node; a device of which the kernel does not know it (-1) is left out."""
+    """Map PCI bus IDs to NUMA nodes, omitting devices whose node is unknown (-1)."""
     try:
         names = sorted(os.listdir(root))
     except OSError:

@@ -10,12 +10,12 @@ from nomadpy.models.nodes.node import DriverInfo
 
 
 def infos(found: Mapping[str, DriverFingerprint], now_ns: int) -> dict[str, DriverInfo]:
-    """Every driver, also those that are not there; their attributes are empty then."""
+    """Describe every driver. Undetected drivers have no attributes."""
     return {name: _info(name, driver, now_ns) for name, driver in found.items()}
 
 
 def attributes(found: Mapping[str, DriverFingerprint]) -> dict[str, str]:
-    """What constraints see: `driver.NAME` is "1" for a healthy one (and "true" in its own attributes)."""
+    """Return the attributes for constraints. `driver.NAME` is "1" for a healthy driver, but "true" in its DriverInfo."""
     result: dict[str, str] = {}
     for name, driver in found.items():
         if driver.detected and driver.healthy:
@@ -25,9 +25,9 @@ def attributes(found: Mapping[str, DriverFingerprint]) -> dict[str, str]:
 
 
 def _info(name: str, driver: DriverFingerprint, now_ns: int) -> DriverInfo:
-    own = {f"driver.{name}": "true", **driver.attributes} if driver.detected else {}
+    driver_attributes = {f"driver.{name}": "true", **driver.attributes} if driver.detected else {}
     return DriverInfo(
-        attributes=own,
+        attributes=driver_attributes,
         detected=driver.detected,
         healthy=driver.healthy,
         health_description=driver.description,

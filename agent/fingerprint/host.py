@@ -19,7 +19,7 @@ SIGNALS = (
 
 
 def fingerprint(config: FingerprintConfig) -> Part:
-    """Read a few files; nothing that can hang."""
+    """Only reads a few files, so it cannot hang."""
     release = _os_release()
     hostname = socket.gethostname()
     attributes = {
@@ -49,7 +49,7 @@ def _os_release() -> dict[str, str]:
 
 
 def _os_version(release: dict[str, str]) -> str:
-    """With the point release where Debian keeps it apart: "12.11"."""
+    """Include the point release, which Debian stores separately: "12.11"."""
     version = release.get("VERSION_ID", "")
     if release.get("ID") == "debian":
         text = file_text("/etc/debian_version")
@@ -59,7 +59,7 @@ def _os_version(release: dict[str, str]) -> str:
 
 
 def _host_id() -> str:
-    """The firmware's id of the machine, else the installation's; "" where both are hidden."""
+    """Return the firmware's machine ID, or else the operating system's; "" if neither is readable."""
     for path in ("/sys/class/dmi/id/product_uuid", "/etc/machine-id"):
         try:
             return str(uuid.UUID(file_text(path)))

@@ -10,7 +10,7 @@ _MEGABYTE = 1024 * 1024
 
 
 def fingerprint(config: FingerprintConfig) -> Part:
-    """Total memory, or what the operator says it is."""
+    """Return the total memory, or the operator's override."""
     total = psutil.virtual_memory().total
     if config.memory_total_mb:
         total = config.memory_total_mb * _MEGABYTE

@@ -26,13 +26,15 @@ _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def fingerprint(config: FingerprintConfig) -> Part:
-    """The chosen interface, or loopback on a host without another."""
-    addresses = {name: own for name, own in psutil.net_if_addrs().items() if name != FLOATING_LABEL}
+    """Fingerprint the selected interface, falling back to loopback."""
+    addresses = {
+        name: entries for name, entries in psutil.net_if_addrs().items() if name != FLOATING_LABEL
+    }
     device = config.network_interface or default_interface() or default_interface_ipv6() or "lo"
     if device not in addresses:
         raise OSError(f"network interface {device!r} does not exist")
     speed = config.network_speed or _speed(device)
-    mine = _usable(addresses[device])
+    device_addresses = _usable(addresses[device])
     networks = [
         NetworkResource(
             mode="host",
@@ -41,7 +43,7 @@ def fingerprint(config: FingerprintConfig) -> Part:
             ip=str(address),
             mbits=speed,
         )
-        for address in mine
+        for address in device_addresses
     ]
     node_networks = []
     for name, entries in addresses.items():
@@ -57,20 +59,20 @@ def fingerprint(config: FingerprintConfig) -> Part:
                 )
             )
     attributes = {}
-    if mine:
-        attributes["unique.network.ip-address"] = str(mine[0])
+    if device_addresses:
+        attributes["unique.network.ip-address"] = str(device_addresses[0])
     return Part(attributes=attributes, networks=networks, node_networks=node_networks)
 
 
 def _usable(entries: list[snicaddr]) -> list[_Address]:
-    """Addresses that others can use, IPv4 first; link-local ones need a zone and are left out."""
-    found: list[_Address] = []
+    """Return the reachable addresses, IPv4 first. Link-local addresses need a zone, so they are omitted."""
+    addresses: list[_Address] = []
     for entry in entries:
         if entry.family in _FAMILIES:
             address = ipaddress.ip_address(entry.address.partition("%")[0])
             if not address.is_link_local:
-                found.append(address)
-    return sorted(found, key=lambda address: address.version)
+                addresses.append(address)
+    return sorted(addresses, key=lambda address: address.version)
 
 
 def _aliased(
@@ -99,12 +101,12 @@ def _aliased(
 
 
 def _mac(entries: list[snicaddr]) -> str:
-    found = next((e.address for e in entries if e.family == psutil.AF_LINK), "")
-    return "" if found == "00:00:00:00:00:00" else found
+    mac = next((e.address for e in entries if e.family == psutil.AF_LINK), "")
+    return "" if mac == "00:00:00:00:00:00" else mac
 
 
 def _speed(device: str) -> int:
-    """Mbit/s as the driver says; most virtual ones say nothing."""
+    """Return the link speed in Mbit/s. Most virtual interfaces do not report one."""
     try:
         with open(f"/sys/class/net/{device}/speed", encoding="ascii") as file:
             speed = int(file.read())

@@ -77,7 +77,7 @@ class FingerprintResult(msgspec.Struct, frozen=True, kw_only=True):
     failed: list[str] = []
 
     def node(self) -> Node:
-        """A Node with what the host says; who it is comes from elsewhere."""
+        """Build a Node from the fingerprint, without its identity."""
         return Node(
             attributes=self.attributes,
             node_resources=self.resources,
@@ -92,12 +92,12 @@ class FingerprintResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse_ids(text: str) -> list[int]:
-    """`0-2,5` as [0, 1, 2, 5]. Raises ValueError."""
-    found: set[int] = set()
+    """Parse `0-2,5` as [0, 1, 2, 5]. Raises ValueError."""
+    ids: set[int] = set()
     for part in filter(None, (p.strip() for p in text.split(","))):
         low, dash, high = part.partition("-")
-        found.update(range(int(low), int(high) + 1) if dash else [int(low)])
-    return sorted(found)
+        ids.update(range(int(low), int(high) + 1) if dash else [int(low)])
+    return sorted(ids)
 
 
 def format_ids(ids: list[int]) -> str:
@@ -115,7 +115,7 @@ def format_ids(ids: list[int]) -> str:
 
 
 def file_text(path: str) -> str:
-    """The content of a small file of the system; empty if it cannot be read."""
+    """Read a small system file. Returns "" if it is unreadable."""
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             return file.read().strip()

@@ -74,17 +74,20 @@ class HostFingerprint:
 
     async def look(self) -> FingerprintResult:
         """Run all fingerprinters concurrently: file reads in a thread, drivers on the event loop."""
-        parts, found = await asyncio.gather(
+        parts, driver_fingerprints = await asyncio.gather(
             asyncio.to_thread(self._parts), self._drivers.fingerprint_all()
         )
-        return merge(self._config, parts, found, self._clock.now_ns())
+        return merge(self._config, parts, driver_fingerprints, self._clock.now_ns())
 
     def _parts(self) -> dict[str, Part | None]:
-        return {name: self._part(name, look) for name, look in self._fingerprinters.items()}
+        return {
+            name: self._part(name, fingerprinter)
+            for name, fingerprinter in self._fingerprinters.items()
+        }
 
-    def _part(self, name: str, look: Fingerprinter) -> Part | None:
+    def _part(self, name: str, fingerprinter: Fingerprinter) -> Part | None:
         try:
-            return look(self._config)
+            return fingerprinter(self._config)
         except Exception as error:  # noqa: BLE001
             # Skip this fingerprinter and continue with the others.
             log.warning("fingerprint failed", fingerprint=name, error=f"{error!r}")
@@ -138,7 +141,7 @@ def merge(
 
 
 def reserved(config: FingerprintConfig) -> NodeReservedResources:
-    """What the operator keeps from tasks."""
+    """Return the resources that the operator withholds from tasks."""
     return NodeReservedResources(
         cpu=NodeReservedCpuResources(
             cpu_shares=config.reserved_cpu_mhz,

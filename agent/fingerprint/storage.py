@@ -33,14 +33,17 @@ def fingerprint(config: FingerprintConfig) -> Part:
 
 
 def volumes(config: FingerprintConfig) -> Part:
-    """The configured volumes whose path exists, a file or a socket too; a job must not get an empty directory for it."""
-    found: dict[str, HostVolumeInfo] = {}
+    """Report the configured volumes whose path exists, including files and sockets.
+
+    A job must not get an empty directory in place of a missing volume.
+    """
+    existing: dict[str, HostVolumeInfo] = {}
     for name, volume in config.host_volumes.items():
         if os.path.isabs(volume.path) and os.path.exists(volume.path):
-            found[name] = volume
+            existing[name] = volume
         else:
             log.warning("host volume path does not exist", volume=name, path=volume.path)
-    return Part(host_volumes=found)
+    return Part(host_volumes=existing)
 
 
 def _device(path: str) -> str:

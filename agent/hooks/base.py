@@ -90,9 +90,9 @@ def combined(parts: Iterable[Prepared]) -> Prepared:
         chosen_env={name: value for part in known for name, value in part.chosen_env.items()},
         device_env={name: value for part in known for name, value in part.device_env.items()},
         names={name: value for part in known for name, value in part.names.items()},
-        mounts=[one for part in known for one in part.mounts],
-        devices=[one for part in known for one in part.devices],
-        volumes=[one for part in known for one in part.volumes],
+        mounts=[mount for part in known for mount in part.mounts],
+        devices=[device for part in known for device in part.devices],
+        volumes=[volume for part in known for volume in part.volumes],
         network=next((part.network for part in reversed(known) if part.network), None),
         name_server=next((part.name_server for part in known if part.name_server), ""),
     )
@@ -108,11 +108,11 @@ class HookState:
 
     @property
     def saved(self) -> bytes:
-        """The state that was saved last; b"" without one."""
+        """The last saved state, or b"" if there is none."""
         return self._saved
 
     async def save(self, state: bytes) -> None:
-        """Store the state before the side effect that it describes. Raises SetupError: then leave the side effect out."""
+        """Store the state before the side effect that it describes. If this raises SetupError, skip the side effect."""
         if state == self._saved:
             return
         try:
@@ -139,12 +139,12 @@ class HookedTask(Protocol):
 
     @property
     def paths(self) -> TaskPaths:
-        """Its directories, which exist."""
+        """The task's directories, which already exist."""
         ...
 
     @property
     def network(self) -> DriverNetwork | None:
-        """Where the running task answers, as its driver reported it; None for the host's network."""
+        """The task's address, as reported by its driver; None on the host network."""
         ...
 
     @property
@@ -159,7 +159,7 @@ class HookedTask(Protocol):
 
     @property
     def alloc_network(self) -> HookNetwork | None:
-        """The network that the allocation has of its own; None for the host's."""
+        """The allocation's own network; None on the host network."""
         ...
 
     @property
@@ -168,7 +168,7 @@ class HookedTask(Protocol):
         ...
 
     async def environment(self) -> TaskEnvironment:
-        """Its environment, with `prepared`."""
+        """Return the task's environment, including `prepared`."""
         ...
 
     async def read(self, method: Method[Read, Answer], request: Read) -> Answer:
@@ -202,11 +202,11 @@ class HookedAlloc(Protocol):
     alloc: Allocation
     updates: ChangeNotifier
     since_ns: int
-    """Wall time at which it came to this node."""
+    """The wall-clock time when the allocation arrived on this node."""
 
     @property
     def resumed(self) -> bool:
-        """Whether tasks of it were started by an earlier agent process."""
+        """Whether an earlier agent process started any of its tasks."""
         ...
 
     @property
@@ -255,7 +255,7 @@ class Hook(Generic[Subject]):
         """Do background work while the task or allocation runs. May return early."""
 
     async def before_stop(self, subject: Subject, state: HookState) -> None:
-        """Get ready for the kill, which follows in any case. May come before `prepare` of this agent process has ended."""
+        """Prepare for the kill, which happens regardless. May be called before `prepare` has finished in this process."""
 
     async def stop(self, subject: Subject, state: HookState) -> None:
         """Undo whatever part of `prepare` was done. If this raises, the state is kept and it is retried later."""

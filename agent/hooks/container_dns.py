@@ -8,7 +8,7 @@ from collections.abc import Callable
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 
-_REACH_THE_GATEWAY = ("", "bridge", "default", "host")
+_GATEWAY_MODES = ("", "bridge", "default", "host")
 """Docker's network modes from which its default bridge is reachable. A macvlan network, for one, cannot reach its own host."""
 
 
@@ -31,12 +31,12 @@ class ContainerDnsHook(TaskHook):
             # Docker runs elsewhere, or without its default bridge.
             return Prepared()
         await self._residents.until_names_for_containers()
-        found = self._residents.name_server(gateways)
-        if not found:
+        dns_server = self._residents.name_server(gateways)
+        if not dns_server:
             subject.say(
                 "Names in the consul domain will not resolve: the node's DNS server is not listening on Docker's bridge"
             )
-        return Prepared(name_server=found)
+        return Prepared(name_server=dns_server)
 
     async def run(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook. After an agent restart, the server must stay up for the running container."""
@@ -50,7 +50,7 @@ def _needs_name_server(subject: HookedTask) -> bool:
     in_group_network = subject.alloc_network is not None and not mode
     return (
         subject.task.driver == "docker"
-        and mode in _REACH_THE_GATEWAY
+        and mode in _GATEWAY_MODES
         and not in_group_network
         and not config.get("dns_servers")
     )

@@ -21,9 +21,9 @@ class DevicesHook(TaskHook):
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
         """See Hook."""
-        given = task_env.task_resources(subject.alloc, subject.task.name)
+        resources = task_env.task_resources(subject.alloc, subject.task.name)
         try:
-            reserved = await self._devices.reserve(given.devices if given else None)
+            reserved = await self._devices.reserve(resources.devices if resources else None)
         except DeviceError as cause:
             raise SetupError(
                 f"failed to reserve devices: {cause.message}", recoverable=cause.recoverable

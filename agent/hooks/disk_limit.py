@@ -75,7 +75,7 @@ class DiskUse:
         self._used = 0
         self._filled = 0
         self._counted_s = float("-inf")
-        self._took_s = 0.0
+        self._scan_duration_s = 0.0
 
     async def over(self, limit: int) -> int:
         """Return the allocation's disk usage in bytes if it exceeds `limit`, or else 0.
@@ -86,10 +86,10 @@ class DiskUse:
         now_s, filled = self._clock.monotonic(), await self._disk.used_bytes()
         age_s = now_s - self._counted_s
         due = age_s > COUNT_EVERY_S or self._used + max(0, filled - self._filled) > limit
-        if due and age_s > self._took_s / _COUNTING_SHARE:
+        if due and age_s > self._scan_duration_s / _COUNTING_SHARE:
             self._used = await self._directories.used_bytes(self._alloc_id)
             self._filled, self._counted_s = filled, now_s
-            self._took_s = self._clock.monotonic() - now_s
+            self._scan_duration_s = self._clock.monotonic() - now_s
         return self._used if self._used > limit else 0
 
 
@@ -238,7 +238,9 @@ class DiskLimitHook(AllocHook):
             for name, (volume, seen_s) in self._recent_volumes.items()
             if now_s - seen_s < EVICT_EVERY_S
         } | {volume.name: (volume, now_s) for volume in self._usages()}
-        volumes = [one for one, _ in self._recent_volumes.values() if one.disk.device == device]
+        volumes = [
+            usage for usage, _ in self._recent_volumes.values() if usage.disk.device == device
+        ]
         return max((volume.excess_bytes for volume in volumes), default=0)
 
     async def _alloc_device(self, alloc_id: str) -> int | None:

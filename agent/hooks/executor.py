@@ -34,9 +34,9 @@ class HookWalk(Generic[Subject]):
         saved: Mapping[str, bytes],
         put: Callable[[str, bytes], Awaitable[None]],
     ) -> None:
-        """label: names the subject in logs. saved: states of an earlier agent process by the hooks' names.
+        """label: identifies the subject in logs. saved: the states from an earlier agent process, by hook name.
 
-        put: stores the state of the hook with that name; b"" removes it.
+        put: stores the named hook's state; b"" removes it.
         """
         self.prepared = Prepared()
         self._decided = asyncio.Event()
@@ -50,15 +50,15 @@ class HookWalk(Generic[Subject]):
         self._log = log.bind(subject=label)
 
     async def prepare(self, *, undo: bool = True) -> None:
-        """Prepare all; `prepared` grows with each. Raises the NomadError of the first that fails.
+        """Prepare each hook in order, accumulating `prepared`. Raises the first hook's NomadError on failure.
 
-        undo: what was done is undone then; False while workloads use it.
+        undo: whether to roll back after a failure; False while workloads depend on the hooks.
         """
-        nothing = self.prepared = Prepared()
+        empty = self.prepared = Prepared()
         try:
             for hook, state in self._hooks:
                 part = await self._prepare_one(hook, state)
-                if part != nothing:
+                if part != empty:
                     self.prepared = combined((self.prepared, part))
         except NomadError:
             if undo:
@@ -83,11 +83,11 @@ class HookWalk(Generic[Subject]):
 
     @property
     def is_decided(self) -> bool:
-        """Whether this agent process has prepared everything, or has given it up."""
+        """Whether preparation has finished or been abandoned in this agent process."""
         return self._decided.is_set()
 
     async def until_ready(self) -> None:
-        """Return when everything is prepared. Raises SetupError when it was given up."""
+        """Wait until all hooks are prepared. Raises SetupError if preparation was abandoned."""
         await self._decided.wait()
         if self._failure:
             raise SetupError(self._failure)
@@ -102,10 +102,10 @@ class HookWalk(Generic[Subject]):
     async def before_stop(self) -> None:
         """Call `before_stop` on all hooks, in reverse order."""
         for hook, state in reversed(self._hooks):
-            await self._limited(hook, hook.before_stop, state)
+            await self._run_with_timeout(hook, hook.before_stop, state)
 
     async def stop(self) -> None:
-        """Undo everything, in reverse order. What fails keeps its state for `stop_rest` or the next `prepare`."""
+        """Stop all hooks in reverse order. A hook that fails keeps its state for `stop_rest` or the next `prepare`."""
         for hook, state in reversed(self._hooks):
             await self._stop(hook, state)
 
@@ -116,11 +116,11 @@ class HookWalk(Generic[Subject]):
 
     @property
     def is_undone(self) -> bool:
-        """Whether no side effect is left. States of what was undone may be, when the disk is full."""
+        """Whether all side effects are undone. Their stored states may remain if the disk is full."""
         return all(not state.saved or hook.name in self._undone for hook, state in self._hooks)
 
     async def stop_rest(self) -> None:
-        """Undo what a failed `stop` or an earlier agent process has left; costs nothing when that is nothing."""
+        """Undo anything left by a failed `stop` or an earlier agent process. A no-op if there is nothing."""
         for hook, state in reversed(self._hooks):
             if state.saved:
                 await self._stop(hook, state)
@@ -136,7 +136,7 @@ class HookWalk(Generic[Subject]):
             raise SetupError(f"internal error in hook {hook.name}: {cause!r}") from cause
 
     async def _stop(self, hook: Hook[Subject], state: HookState) -> None:
-        if not await self._limited(hook, hook.stop, state):
+        if not await self._run_with_timeout(hook, hook.stop, state):
             return
         self._undone.add(hook.name)
         try:
@@ -144,8 +144,10 @@ class HookWalk(Generic[Subject]):
         except SetupError as cause:
             self._log.warning("failed to remove hook state", hook=hook.name, error=cause.message)
 
-    async def _limited(self, hook: Hook[Subject], step: _Step[Subject], state: HookState) -> bool:
-        """Whether the step has ended well and in time."""
+    async def _run_with_timeout(
+        self, hook: Hook[Subject], step: _Step[Subject], state: HookState
+    ) -> bool:
+        """Return whether the step succeeded within its timeout."""
         try:
             async with asyncio.timeout(hook.limit_s):
                 return await self._perform(hook, step, state)

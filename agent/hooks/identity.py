@@ -24,7 +24,7 @@ class IdentityHook(TaskHook):
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook. Raises CredentialsError as well."""
-        task = await _with_places(subject)
+        task = await _with_relative_paths(subject)
         return Prepared(
             env=await self._credentials.prepare(subject.alloc, task, subject.say, Lives(state))
         )
@@ -33,21 +33,23 @@ class IdentityHook(TaskHook):
         """See Hook."""
 
         def changed(renewed: Sequence[WorkloadIdentity]) -> None:
-            loud = [one for one in renewed if one.change_mode == "restart"]
-            if loud:
-                names = ", ".join(one.name or "default" for one in loud)
+            restarting = [identity for identity in renewed if identity.change_mode == "restart"]
+            if restarting:
+                names = ", ".join(identity.name or "default" for identity in restarting)
                 subject.restart(f"Identity {names} was renewed")
                 return
-            signals = [one.change_signal for one in renewed if one.change_mode == "signal"]
+            signals = [
+                identity.change_signal for identity in renewed if identity.change_mode == "signal"
+            ]
             for signal in dict.fromkeys(filter(None, signals)):
                 subject.signal(signal)
 
-        task = await _with_places(subject)
+        task = await _with_relative_paths(subject)
         await self._credentials.keep(subject.alloc, task, changed, Lives(state))
 
 
-async def _with_places(subject: HookedTask) -> Task:
-    """The task with the files of its identities relative to its directory. Raises SetupError for one that lies elsewhere."""
+async def _with_relative_paths(subject: HookedTask) -> Task:
+    """Make the identity file paths relative to the task directory. Raises SetupError for a path outside it."""
     task = subject.task
     if not any(
         identity.filepath for identity in (task.identity, *(task.identities or ())) if identity
@@ -59,15 +61,15 @@ async def _with_places(subject: HookedTask) -> Task:
         if not identity.filepath:
             return identity
         path = str(environment.resolve_on_host(identity.filepath))
-        found = place(path, task.name, subject.paths)
-        if found is None or found.folder != task.name:
+        location = place(path, task.name, subject.paths)
+        if location is None or location.folder != task.name:
             raise SetupError(
                 f"identity {identity.name!r}: filepath {identity.filepath!r} is outside the task directory"
             )
-        return msgspec.structs.replace(identity, filepath=found.name)
+        return msgspec.structs.replace(identity, filepath=location.name)
 
     return msgspec.structs.replace(
         task,
         identity=placed(task.identity) if task.identity else None,
-        identities=[placed(one) for one in task.identities or ()] or None,
+        identities=[placed(identity) for identity in task.identities or ()] or None,
     )

@@ -115,7 +115,9 @@ class NetworkHook(AllocHook):
         if wanted is None or (wanted.mode in HOST_MODES and wanted.dns is None):
             return Prepared()
         try:
-            record = await self._present(state) or await self._make(subject, wanted, state)
+            record = await self._present(state) or await self._create_network(
+                subject, wanted, state
+            )
             await self._enforce_policy(record)
             if record.isolated:
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
@@ -156,7 +158,7 @@ class NetworkHook(AllocHook):
                 return
             try:
                 if not record.name_server and not has_servers(wanted):
-                    # It was not there when the tasks started.
+                    # The network did not exist when the tasks started.
                     record = await self._with_name_server(record, state)
                     if record.name_server:
                         await asyncio.to_thread(
@@ -166,7 +168,7 @@ class NetworkHook(AllocHook):
                     record = await self._divert_dns(subject.alloc, record, state)
                 rules = await asyncio.to_thread(self._networks.rules)
                 if not await asyncio.to_thread(self._networks.is_whole, record, rules):
-                    await self._enforce_policy(await self._mend(record, state))
+                    await self._enforce_policy(await self._repair(record, state))
                     subject.say(
                         "The allocation's network was damaged on the host and has been repaired"
                     )
@@ -185,7 +187,7 @@ class NetworkHook(AllocHook):
             await self._remove(record)
 
     async def end_strays(self, alloc_id: str, root: str) -> int:  # noqa: ARG002
-        """See EndsStrays: the network of an allocation that the agent has forgotten."""
+        """See EndsStrays. Removes the network of an allocation that the agent has no record of."""
         record = await asyncio.to_thread(self._networks.noted, alloc_id)
         if record is not None:
             try:
@@ -196,7 +198,7 @@ class NetworkHook(AllocHook):
                 ) from cause
         return 0
 
-    # -- making it --------------------------------------------------------------------------------
+    # -- setup -------------------------------------------------------------------------------------
 
     def _interpolated(self, alloc: Allocation) -> NetworkResource | None:
         """The group's network, with `${...}` resolved in its `dns` block and its CNI arguments."""
@@ -212,14 +214,14 @@ class NetworkHook(AllocHook):
         return msgspec.structs.replace(wanted, **blocks)
 
     async def _present(self, state: HookState) -> Record | None:
-        """The network that an earlier agent process made, when it is still there; what is left of another one is removed."""
+        """Return the network that an earlier agent process created, if it still exists. Otherwise, clean up its remains."""
         record = decode(state.saved)
         if record is None:
             return None
         finished = record.chain is None or record.result is not None
-        there = await asyncio.to_thread(self._networks.exists, record)
-        if finished and there:
-            return await self._mend(record, state)
+        exists = await asyncio.to_thread(self._networks.exists, record)
+        if finished and exists:
+            return await self._repair(record, state)
         await self._remove(record)
         return None
 
@@ -232,15 +234,15 @@ class NetworkHook(AllocHook):
         if self._policy is not None and record.bridge == BRIDGE:
             await self._policy.attach(port_of(record), self._networks.namespace(record.container))
 
-    async def _mend(self, record: Record, state: HookState) -> Record:
-        mended = await asyncio.to_thread(self._networks.mend, record)
-        await self._keep(mended, state)
-        return mended
+    async def _repair(self, record: Record, state: HookState) -> Record:
+        repaired = await asyncio.to_thread(self._networks.mend, record)
+        await self._keep(repaired, state)
+        return repaired
 
-    async def _make(
+    async def _create_network(
         self, subject: HookedAlloc, wanted: NetworkResource, state: HookState
     ) -> Record:
-        """Each step is saved before the next one, so that an agent that dies leaves nothing that it cannot undo."""
+        """Save each step before the next, so that everything can be undone after an agent crash."""
         alloc = subject.alloc
         member = await self._cluster_network(subject) if wanted.mode == "bridge" else None
         if wanted.mode == "bridge" and member is None and alloc.job and alloc.job.network_policy:
@@ -275,9 +277,9 @@ class NetworkHook(AllocHook):
         return membership.for_new_allocations
 
     async def _with_name_server(self, record: Record, state: HookState) -> Record:
-        found = self._residents.name_server(gateways(record))
-        if found:
-            record = msgspec.structs.replace(record, name_server=found)
+        dns_server = self._residents.name_server(gateways(record))
+        if dns_server:
+            record = msgspec.structs.replace(record, name_server=dns_server)
             await self._keep(record, state)
         return record
 
@@ -285,21 +287,21 @@ class NetworkHook(AllocHook):
         """Send DNS queries to the listener inside the network, which identifies the caller's namespace for `.consul` names."""
         if not self._resolves_consul and not record.diverts_dns:
             return record
-        places: list[tuple[str, int]] = []
+        endpoints: list[tuple[str, int]] = []
         if self._resolves_consul:
             await self._residents.until_names(alloc.id)
             servers = self._residents.redirected_name_servers(self._networks.namespace(alloc.id))
             if not servers and record.diverts_dns:
-                # The proxy outlives the agent, and may not have been asked yet.
+                # The proxy outlives the agent, and may not have been queried yet.
                 return record
-            places = [(one, PORT) for one in servers]
+            endpoints = [(server, PORT) for server in servers]
             if servers and self._consul_port and not uses_port(alloc, self._consul_port):
-                own = (self._node().attributes or {}).get("unique.network.ip-address", "")
-                hosts = dict.fromkeys(one for one in (INSIDE[0], own, *servers) if "." in one)
-                places += [(one, self._consul_port) for one in hosts]
+                node_ip = (self._node().attributes or {}).get("unique.network.ip-address", "")
+                hosts = dict.fromkeys(ip for ip in (INSIDE[0], node_ip, *servers) if "." in ip)
+                endpoints += [(host, self._consul_port) for host in hosts]
         rules = [
             Diversion(f"{address}/32", protocol, port, INSIDE[1])
-            for address, port in places
+            for address, port in endpoints
             for protocol in ("udp", "tcp")
         ]
         if rules:
@@ -344,7 +346,7 @@ class NetworkHook(AllocHook):
                 chain=chains.bridge(settings),
                 runtime=runtime,
                 bridge=settings.bridge,
-                subnets=[one for one in (settings.subnet, settings.subnet_ipv6) if one],
+                subnets=[subnet for subnet in (settings.subnet, settings.subnet_ipv6) if subnet],
             )
         name = wanted.mode.removeprefix("cni/")
         chain = chains.load(settings.config_dir).get(name)
@@ -361,12 +363,12 @@ class NetworkHook(AllocHook):
 
     def _agent_ports(self) -> list[int]:
         """Without the ingress port: a job can only have that one while the ingress is unused."""
-        return [one.port for one in agent_ports(self._node()) if one.use != INGRESS]
+        return [entry.port for entry in agent_ports(self._node()) if entry.use != INGRESS]
 
-    # -- telling tasks of it ----------------------------------------------------------------------
+    # -- task files and variables ------------------------------------------------------------------
 
     def _describe(self, subject: HookedAlloc, wanted: NetworkResource, record: Record) -> Prepared:
-        """Write the files of the tasks; returns what they get. Raises OSError."""
+        """Write the tasks' network files and return the hook's result. Raises OSError."""
         alloc = subject.alloc
         path, resolv_conf = self._write_resolv_conf(alloc, wanted, record)
         mounts = [TaskMount(host_path=path, task_path=names.RESOLV_CONF)]
@@ -397,11 +399,11 @@ class NetworkHook(AllocHook):
         self, alloc: Allocation, wanted: NetworkResource, record: Record
     ) -> tuple[str, str]:
         """Returns its path and its contents. Raises OSError."""
-        own = record.name_server if self._residents.names else ""
+        node_dns = record.name_server if self._residents.names else ""
         # Without a dns block in the job, the CNI plugins' result applies.
         dns = chains.status(record.result, wanted.dns).dns
         search = names.virtual_domain(alloc.namespace) if record.bridge == BRIDGE else ""
-        text = names.resolv_conf(dns, names.host_resolv_conf(), own, search)
+        text = names.resolv_conf(dns, names.host_resolv_conf(), node_dns, search)
         return self._networks.write(record.container, "resolv.conf", text), text
 
     def _hostname(self, alloc: Allocation, wanted: NetworkResource) -> str:
@@ -441,7 +443,7 @@ def check_free(ports: list[PortMapping]) -> None:
 
 
 def wanted_network(alloc: Allocation) -> NetworkResource | None:
-    """The group's network, of which there is one at most."""
+    """Return the group's network. A group has at most one."""
     return next(iter(task_env.group_of(alloc).networks or []), None)
 
 
@@ -451,18 +453,18 @@ def has_servers(wanted: NetworkResource) -> bool:
 
 
 def variables(alloc: Allocation, status: AllocNetworkStatus) -> dict[str, str]:
-    """NOMAD_ALLOC_INTERFACE_x, NOMAD_ALLOC_IP_x and NOMAD_ALLOC_ADDR_x of each port: where it is inside."""
-    found: dict[str, str] = {}
+    """Return NOMAD_ALLOC_INTERFACE_x, NOMAD_ALLOC_IP_x and NOMAD_ALLOC_ADDR_x for each port, as seen in the namespace."""
+    env: dict[str, str] = {}
     if not status.address:
-        return found
+        return env
     joined = f"[{status.address}]" if ":" in status.address else status.address
     for port in task_env.ports_of(alloc, ""):
         label = task_env.variable_part(port.label)
-        inside = port.to if port.to > 0 else port.value
-        found[f"NOMAD_ALLOC_INTERFACE_{label}"] = status.interface_name
-        found[f"NOMAD_ALLOC_IP_{label}"] = status.address
-        found[f"NOMAD_ALLOC_ADDR_{label}"] = f"{joined}:{inside}"
-    return found
+        inner_port = port.to if port.to > 0 else port.value
+        env[f"NOMAD_ALLOC_INTERFACE_{label}"] = status.interface_name
+        env[f"NOMAD_ALLOC_IP_{label}"] = status.address
+        env[f"NOMAD_ALLOC_ADDR_{label}"] = f"{joined}:{inner_port}"
+    return env
 
 
 def decode(saved: bytes) -> Record | None:

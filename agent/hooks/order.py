@@ -47,7 +47,7 @@ class HookOrder:
     tasks: tuple[TaskHook, ...] = ()
 
     def then(self, more: HookOrder) -> HookOrder:
-        """These, and more after them."""
+        """Return these hooks followed by `more`."""
         return HookOrder(allocs=self.allocs + more.allocs, tasks=self.tasks + more.tasks)
 
 
@@ -72,7 +72,10 @@ def standard_hooks(
     volumes: VolumeMeter | None = None,
     volume_stop_percent: float = 0.0,
 ) -> HookOrder:
-    """What every agent does. consul: the login to an external Consul. From disk_enforced on: see DiskLimitHook."""
+    """Return the hooks that every client runs. consul: the login to an external Consul.
+
+    For disk_enforced and the later arguments, see DiskLimitHook.
+    """
     return HookOrder(
         allocs=(
             CSIVolumesHook(csi),

@@ -39,7 +39,7 @@ class SecretsHook(TaskHook):
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook."""
-        found: dict[str, str] = {}
+        values: dict[str, str] = {}
         watched: dict[str, dict[str, str]] = {}
         for secret in subject.task.secrets or []:
             if secret.provider == "vault":
@@ -47,14 +47,14 @@ class SecretsHook(TaskHook):
                 items = await read_items(subject, secret, read, self._parts.entropy)
             else:
                 items = await _read(subject, secret)
-            found |= {f"secret.{secret.name}.{key}": value for key, value in items.items()}
+            values |= {f"secret.{secret.name}.{key}": value for key, value in items.items()}
             if secret.change_mode == MODE:
                 watched[secret.name] = items
         if watched:
             from nomadpy.agent.hooks._secret_changes import remember
 
             await remember(self._parts, subject, state, watched)
-        return Prepared(names=found)
+        return Prepared(names=values)
 
     async def run(self, subject: HookedTask, state: HookState) -> None:
         """See Hook."""
@@ -75,7 +75,7 @@ async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
     namespace = str((secret.config or {}).get("namespace") or subject.alloc.namespace)
     request = calls.Read(id=path, options=QueryOptions(namespace=namespace))
     try:
-        answer = await subject.read(variables.GET, request)
+        reply = await subject.read(variables.GET, request)
     except NotFoundError as cause:
         raise SetupError(
             f'secret "{secret.name}": variable {path!r} does not exist in namespace {namespace!r}, or '
@@ -90,4 +90,4 @@ async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
             f'secret "{secret.name}": {cause.message}',
             recoverable=isinstance(cause, IndefiniteError | NoLeaderError | UnreachableError),
         ) from cause
-    return _decoder.decode(answer.body).items or {}
+    return _decoder.decode(reply.body).items or {}

@@ -41,16 +41,16 @@ class NodeServices:
         self._allocs: dict[str, AllocServices] = {}
 
     def of(self, alloc: Allocation) -> AllocServices:
-        """Those of an allocation that is here."""
-        found = self._allocs.get(alloc.id)
-        if found is None:
-            found = self._allocs[alloc.id] = AllocServices(
+        """Return the services of an allocation on this node."""
+        alloc_services = self._allocs.get(alloc.id)
+        if alloc_services is None:
+            alloc_services = self._allocs[alloc.id] = AllocServices(
                 alloc, self._reports, self._checks, self._clock, self._host_ip, self._mirror
             )
-        return found
+        return alloc_services
 
     def forget(self, alloc_id: str) -> None:
-        """The allocation has ended."""
+        """Stop tracking a terminal allocation."""
         ended = self._allocs.pop(alloc_id, None)
         if ended is not None:
             ended.leave()
@@ -65,8 +65,10 @@ class NodeServices:
 
     def may_probe(self, namespace: str, address: str, port: int) -> bool:
         """Whether a check of some running task in a namespace could connect to an address."""
-        places = (place for one in self._allocs.values() for place in one.places(namespace))
-        return self._checks.may_probe(places, address, port)
+        targets = (
+            place for services in self._allocs.values() for place in services.places(namespace)
+        )
+        return self._checks.may_probe(targets, address, port)
 
     def unhealthy(self, alloc: Allocation) -> str:
         """The check that a deployment has to wait for, "" for none."""
@@ -93,19 +95,19 @@ class AllocServicesHook(AllocHook):
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
-        found = self._services.of(subject.alloc)
+        services = self._services.of(subject.alloc)
         if subject.resumed:
             await asyncio.sleep(SETTLE_S)
         while True:
             upcoming = subject.updates.upcoming
-            found.alloc_runs(subject)
+            services.alloc_runs(subject)
             await upcoming.wait()
 
     async def before_stop(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
-        found = self._services.of(subject.alloc)
-        found.leave()
-        await _known(found)
+        services = self._services.of(subject.alloc)
+        services.leave()
+        await _known(services)
 
     async def stop(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
@@ -122,21 +124,21 @@ class TaskServicesHook(TaskHook):
 
     async def run(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
-        found = self._services.of(subject.alloc)
-        found.task_begins(subject.task.name)
+        services = self._services.of(subject.alloc)
+        services.task_begins(subject.task.name)
         while True:
             upcoming = subject.updates.upcoming
-            if not found.task_runs(subject, await subject.environment()):
+            if not services.task_runs(subject, await subject.environment()):
                 return
             await upcoming.wait()
 
     async def before_stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
-        found = self._services.of(subject.alloc)
-        found.task_leaves(subject.task.name)
-        if not found.leaving:
+        services = self._services.of(subject.alloc)
+        services.task_leaves(subject.task.name)
+        if not services.leaving:
             # Otherwise, the allocation hook has already waited.
-            await _known(found)
+            await _known(services)
 
     async def stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""

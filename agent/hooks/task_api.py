@@ -14,11 +14,11 @@ class TaskSockets(Protocol):
     """Opens and closes Task API sockets."""
 
     async def open(self, folder: str, name: str) -> None:
-        """Serve on a socket in this directory; one that is served already stays. Raises OSError."""
+        """Serve on a socket in this directory, unless it is already open. Raises OSError."""
         ...
 
     def close(self, folder: str) -> None:
-        """Stop serving there; may be called twice."""
+        """Close the directory's socket. Idempotent."""
         ...
 
 

@@ -61,18 +61,18 @@ class ValuesHook(TaskHook):
             return Prepared()
         try:
             data = await self._directories.read(subject.alloc.id, subject.task.name, FILE)
-            plain = ChaCha20Poly1305(state.saved).decrypt(_NONCE, data or b"", None)
+            plaintext = ChaCha20Poly1305(state.saved).decrypt(_NONCE, data or b"", None)
         except (InvalidTag, OSError, DirectoryError):
             subject.say(
                 f"{FILE} is missing or was changed: services and checks cannot use values from templates and secrets"
                 " until the task restarts"
             )
             return Prepared()
-        return Prepared(**msgspec.structs.asdict(msgspec.msgpack.decode(plain, type=_Values)))
+        return Prepared(**msgspec.structs.asdict(msgspec.msgpack.decode(plaintext, type=_Values)))
 
 
 def _needs_values(subject: HookedTask) -> bool:
-    """Most tasks do not, and are spared the two writes."""
+    """Most tasks do not need them, which saves two writes."""
     prepared, task = subject.prepared, subject.task
     if prepared.chosen_env or prepared.names:
         return True

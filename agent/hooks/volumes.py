@@ -23,8 +23,7 @@ class VolumesHook(TaskHook):
         self._csi = csi
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
-        """See Hook. Raises SetupError for a volume that is not there: an empty directory in its place would look
-        like lost data."""
+        """See Hook. Raises SetupError for a missing volume, because an empty directory would look like data loss."""
         if not subject.task.volume_mounts:
             return Prepared()
         on_node = self._node().host_volumes or {}

@@ -136,8 +136,16 @@ class HostFirewall:
             ingress_ports = (self._ingress_http_port, table.web_port)
             listeners += [Listener("tcp", ANYWHERE[0], port) for port in ingress_ports]
         return (
-            {(each.protocol, each.port) for each in listeners if each.address not in LOOPBACK},
-            {(each.protocol, each.port) for each in listeners if each.address in public},
+            {
+                (listener.protocol, listener.port)
+                for listener in listeners
+                if listener.address not in LOOPBACK
+            },
+            {
+                (listener.protocol, listener.port)
+                for listener in listeners
+                if listener.address in public
+            },
         )
 
     async def _watch(self) -> None:

@@ -122,7 +122,9 @@ class NodeImages:
         now_s = self._clock.monotonic()
         self._avoided = {peer: end_s for peer, end_s in self._avoided.items() if end_s > now_s}
         # Listing the absent blobs also protects the others from collection.
-        for blob in [one for one in dict.fromkeys(image.blobs) if not self._has(image, one)]:
+        for blob in [
+            candidate for candidate in dict.fromkeys(image.blobs) if not self._has(image, candidate)
+        ]:
             for peer in sources.peers.get(blob.digest, ()):
                 if (peer, "") in self._avoided or (peer, blob.digest) in self._avoided:
                     problem = f"a recent transfer from node {peer[:8]} failed"

@@ -101,20 +101,20 @@ class FloatingIp:
 
     def _interface(self) -> tuple[str, str]:
         """Return the interface for the floating IP, and this node's own address there."""
-        own = [
+        host_addresses = [
             (name.partition(":")[0], entry)
             for name, entries in psutil.net_if_addrs().items()
             for entry in entries
             if entry.family == socket.AF_INET and name != FLOATING_LABEL
         ]
-        if any(entry.address == self._address for _, entry in own):
+        if any(entry.address == self._address for _, entry in host_addresses):
             raise ValueError("this host is already configured with it; choose an unused address")
-        for name, entry in own:
+        for name, entry in host_addresses:
             if IPv4Address(self._address) in IPv4Network(
                 f"{entry.address}/{entry.netmask}", strict=False
             ):
                 return name, entry.address
-        for name, entry in own:
+        for name, entry in host_addresses:
             if self._settings.floating_ip_hook and entry.address == self._node_address():
                 return name, entry.address
         raise ValueError(

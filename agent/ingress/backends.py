@@ -32,7 +32,7 @@ Servers = dict[tuple[str, str], Server]
 
 
 def digest(text: str, length: int = 16) -> str:
-    """Return a name for a text, in hexadecimal digits."""
+    """Return a hexadecimal digest for use in names."""
     return hashlib.sha256(text.encode()).hexdigest()[:length]
 
 
@@ -58,16 +58,20 @@ def endpoint(address: str, port: int) -> str:
 
 def servers_of(route: Route) -> Servers:
     """Return a route's servers. An instance whose address or role changes gets a new name."""
-    usable = [(one, place) for one in route.instances if (place := endpoint(one.address, one.port))]
-    canaries = sum(one.canary for one, _ in usable)
+    usable = [
+        (instance, address)
+        for instance in route.instances
+        if (address := endpoint(instance.address, instance.port))
+    ]
+    canaries = sum(instance.canary for instance, _ in usable)
     stable, canary = weights(route.canary_percent, len(usable) - canaries, canaries)
-    backend, found = route_backend(route), {}
-    for one, place in usable:
-        options = f"{place} {_HEALTH}{protocol_options(route)}"
-        role = "canary" if one.canary else "stable"
-        name = f"{_word(one.alloc_id)}:{role}:{digest(options, 8)}"
-        found[backend, name] = Server(options, canary if one.canary else stable)
-    return found
+    backend, servers = route_backend(route), {}
+    for instance, address in usable:
+        options = f"{address} {_HEALTH}{protocol_options(route)}"
+        role = "canary" if instance.canary else "stable"
+        name = f"{_word(instance.alloc_id)}:{role}:{digest(options, 8)}"
+        servers[backend, name] = Server(options, canary if instance.canary else stable)
+    return servers
 
 
 def protocol_options(route: Route) -> str:

@@ -56,7 +56,7 @@ class Certificates:
                 node_id=node.node_id, secret_id=node.secret_id, mark=mark, options=options
             )
             try:
-                answer = await self._caller.call(
+                reply = await self._caller.call(
                     web_certificates.BUNDLES,
                     request,
                     timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S,
@@ -66,8 +66,8 @@ class Certificates:
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()
-            if answer.mark != mark:
-                self._fetched = answer
+            if reply.mark != mark:
+                self._fetched = reply
                 changed()
 
     def usable(self, own: list[Bundle]) -> tuple[Bundles, list[str]]:

@@ -100,15 +100,15 @@ class IngressController:
     async def take(self, routes: list[Route], table: Table) -> Table:
         """Serve these routes and the table's host names. Returns the table that the built-in proxy needs for that."""
         await self._searched.wait()
-        named = [
+        named_services = [
             ProxiedService(
-                namespace=one.namespace,
-                name=one.name,
-                host_names=one.host_names,
-                publish=one.publish,
+                namespace=service.namespace,
+                name=service.name,
+                host_names=service.host_names,
+                publish=service.publish,
             )
-            for one in table.services
-            if one.host_names
+            for service in table.services
+            if service.host_names
         ]
         settings = Table(
             addresses=table.addresses,
@@ -117,13 +117,13 @@ class IngressController:
             web_certificate=table.web_certificate,
             reject_plain_http=table.reject_plain_http,
         )
-        wanted = _Wanted(routes, named, settings)
+        wanted = _Wanted(routes, named_services, settings)
         if wanted != self._wanted:
             self._wanted = wanted
             self._changed.set()
         if self._program is None:
             await self._until_stopped()
-        if self._program is None or not (routes or named):
+        if self._program is None or not (routes or named_services):
             return table
         with contextlib.suppress(OSError):
             # `_apply` reports the error.
@@ -274,21 +274,23 @@ class IngressController:
     def _site(self, wanted: _Wanted, problems: list[str], *, is_running: bool) -> Site:
         """Blocking."""
         self.haproxy.create_directories()
-        proxy, own = wanted.proxy, []
+        proxy, operator_bundles = wanted.proxy, []
         if proxy.web_certificate and wanted.named:
             try:
                 pem = plain_pem(Path(proxy.web_certificate).read_bytes()).decode("ascii", "ignore")
-                own.append(
+                operator_bundles.append(
                     Bundle(
-                        host_names=[name for one in wanted.named for name in one.host_names],
+                        host_names=[
+                            name for service in wanted.named for name in service.host_names
+                        ],
                         pem=pem,
                     )
                 )
             except OSError as error:
                 problems.append(f"failed to read proxy.web_certificate: {error}")
-        bundles, unusable = self._certificates.usable(own)
+        bundles, unusable = self._certificates.usable(operator_bundles)
         problems += unusable
-        public = wanted.routes or any(one.publish for one in wanted.named)
+        public = wanted.routes or any(service.publish for service in wanted.named)
         addresses = ANYWHERE if public else proxy.addresses
         held = self.haproxy.bound() if is_running else set()
         http = [(address, self._settings.http_port) for address in ANYWHERE if wanted.routes]
@@ -324,7 +326,10 @@ def _may_wait(routes: list[Route], table: Table) -> list[ServiceKey]:
 
     That proxy uses every instance with the service's name, so it must not get the requests if another job registers one too.
     """
-    instances = {key_of(one): {instance.id for instance in one.instances} for one in table.services}
+    instances = {
+        key_of(service): {instance.id for instance in service.instances}
+        for service in table.services
+    }
     return [
         key
         for route in routes
@@ -335,22 +340,25 @@ def _may_wait(routes: list[Route], table: Table) -> list[ServiceKey]:
 
 
 def _available(
-    places: list[Place], held: set[Place], kept: tuple[int, ...], problems: list[str]
+    endpoints: list[Place], held: set[Place], kept: tuple[int, ...], problems: list[str]
 ) -> list[Place]:
     """Leave out what cannot be bound, because HAProxy would fail to start with it."""
-    found = []
-    for address, port in places:
-        ours = any(port == own_port and (":" in own) == (":" in address) for own, own_port in held)
+    available = []
+    for address, port in endpoints:
+        already_bound = any(
+            port == held_port and (":" in held_address) == (":" in address)
+            for held_address, held_port in held
+        )
         try:
             if port in kept:
                 raise OSError(errno.EADDRINUSE, "the agent uses this port for something else")
-            if not ours:
+            if not already_bound:
                 _try_bind(address, port)
-            found.append((address, port))
+            available.append((address, port))
         except OSError as error:
             if ":" not in address or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                 problems.append(f"cannot listen on {address} port {port}: {error.strerror}")
-    return found
+    return available
 
 
 def _try_bind(address: str, port: int) -> None:

@@ -97,11 +97,11 @@ class Rates:
     def of(self, services: Sequence[RouteCounts], elapsed_s: float) -> list[ServiceTraffic]:
         """Return the services that have traffic or a canary that had some."""
         before, self._windows = self._windows, {}
-        found = []
-        for one in services:
+        reports = []
+        for counts in services:
             canaries = []
-            for alloc_id, sample in one.canaries.items():
-                key = (one.namespace, one.service, alloc_id)
+            for alloc_id, sample in counts.canaries.items():
+                key = (counts.namespace, counts.service, alloc_id)
                 window = before.get(key) or collections.deque()
                 _slide(window, sample)
                 if window and len(self._windows) < MAX_CANARIES:
@@ -110,9 +110,9 @@ class Rates:
                     canaries.append(
                         CanaryTraffic(alloc_id=alloc_id, requests=requests, errors=errors)
                     )
-            if one.requests or one.concurrency or canaries:
-                found.append(_traffic(one, elapsed_s, tuple(canaries)))
-        return found
+            if counts.requests or counts.concurrency or canaries:
+                reports.append(_traffic(counts, elapsed_s, tuple(canaries)))
+        return reports
 
 
 def _slide(window: collections.deque[tuple[int, int]], sample: tuple[int, int]) -> None:

@@ -55,12 +55,12 @@ class RuntimeApi:
         """Run a command, such as `show stat`, and return its output."""
         try:
             # A socket path is limited to 107 bytes, and the data directory's path may be longer.
-            folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 async with asyncio.timeout(ANSWER_S):
-                    return await _exchange(f"/proc/self/fd/{folder}/{STATS_SOCKET}", line)
+                    return await _exchange(f"/proc/self/fd/{dir_fd}/{STATS_SOCKET}", line)
             finally:
-                os.close(folder)
+                os.close(dir_fd)
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise NotRunningError("HAProxy is not running") from error
         except OSError as error:

@@ -74,20 +74,20 @@ class AllocNetworks:
         self._rules: tuple[float, frozenset[str]] = (-RULES_AGE_S, frozenset())
         self._plugins = plugins
         self._firewall = firewall
-        # By container: what must stay as it is, see `is_whole`.
+        # The expected host state for each container; see `is_whole`.
         self._expected: dict[str, tuple[frozenset[str], int]] = {}
         self._removing: set[str] = set()
 
     def folder(self, container: str) -> str:
-        """Where the files of an allocation's network are."""
+        """Return the directory that holds an allocation's network files."""
         return os.path.join(self._run_dir, container)
 
     def namespace(self, container: str) -> str:
-        """The path of its namespace."""
+        """Return the path of an allocation's network namespace."""
         return os.path.join(self.folder(container), "netns")
 
     def write(self, container: str, name: str, text: str) -> str:
-        """Put a file of its tasks there; returns the path. One that is mounted in tasks is changed in place. Raises OSError."""
+        """Write a file for the tasks and return its path. It is updated in place, since it may be mounted. Raises OSError."""
         path = os.path.join(self.folder(container), name)
         with open(path, "a+", encoding="utf-8") as file:
             file.seek(0)
@@ -106,7 +106,7 @@ class AllocNetworks:
         os.rename(f"{path}.new", path)
 
     def noted(self, container: str) -> Record | None:
-        """The record of a namespace that the agent's database does not know; None without one."""
+        """Load the record of a namespace that is missing from the agent's database, or return None."""
         try:
             with open(os.path.join(self.folder(container), _RECORD), "rb") as file:
                 return msgspec.json.decode(file.read(), type=Record)
@@ -114,14 +114,14 @@ class AllocNetworks:
             return None
 
     def create(self, record: Record) -> None:
-        """Make the namespace. Raises NamespaceError."""
+        """Create the namespace. Raises NamespaceError."""
         with self._locked(record.container):
             self._removing.discard(record.container)
             if record.isolated:
                 namespaces.create(self.namespace(record.container))
 
     def exists(self, record: Record) -> bool:
-        """Whether it is there; a restart of the host takes it away."""
+        """Whether the namespace exists. A reboot removes it."""
         if not record.isolated:
             return os.path.isdir(self.folder(record.container))
         return namespaces.exists(self.namespace(record.container))
@@ -138,7 +138,7 @@ class AllocNetworks:
         return msgspec.structs.replace(record, result=result or record.result)
 
     def guard(self, record: Record, ports: list[tuple[str, int]]) -> None:
-        """Let nobody outside its namespace connect to these ports of an allocation. Raises PluginError."""
+        """Block connections to these ports from outside the allocation's namespace. Raises PluginError."""
         if ports:
             v6 = any(":" in address for address in addresses(record))
             self._firewall.guard(self.namespace(record.container), ports, v6=v6)
@@ -178,7 +178,7 @@ class AllocNetworks:
         if failures:
             raise PluginError("; ".join(failures))
 
-    # -- looking after it -------------------------------------------------------------------------
+    # -- repair ------------------------------------------------------------------------------------
 
     def mend(self, record: Record) -> Record:
         """Run the plugins' CHECK and redo anything missing. Connections survive if only firewall rules were lost.
@@ -209,21 +209,22 @@ class AllocNetworks:
                         alloc_id=record.container,
                         error=error.message,
                     )
-                    record = self._again(record)
+                    record = self._reconnect(record)
                     break
-                # Plugins after the first add rules, each once. Some miss rules of IPv6 where there is none.
+                # Plugins after the first add their rules idempotently. Some report missing IPv6 rules where there is no
+                # IPv6.
                 self._call("ADD", record, step)
         self.expect(record)
         return record
 
     def expect(self, record: Record) -> None:
-        """Remember what `is_whole` is to find. Raises PluginError."""
+        """Record the state that `is_whole` should expect. Raises PluginError."""
         if record.bridge:
             rules = belonging(self._firewall.rules(), record.container, addresses(record))
             self._expected[record.container] = (rules, _index(record.bridge))
 
     def is_whole(self, record: Record, rules: frozenset[str]) -> bool:
-        """Whether nothing was taken away since `expect`; cheap. rules: those of the host now."""
+        """Cheaply check that nothing was removed since `expect`. rules: the host's current firewall rules."""
         if record.container not in self._expected:
             return True
         expected, index = self._expected[record.container]
@@ -232,11 +233,15 @@ class AllocNetworks:
         return (
             expected <= rules
             and index == _index(record.bridge)
-            and all(one["name"] in links for one in interfaces if not one.get("sandbox"))
+            and all(
+                interface["name"] in links
+                for interface in interfaces
+                if not interface.get("sandbox")
+            )
         )
 
     def rules(self) -> frozenset[str]:
-        """The rules of the host, as they were at most RULES_AGE_S ago. Raises PluginError."""
+        """Return the host's firewall rules, cached for up to RULES_AGE_S. Raises PluginError."""
         read, known = self._rules
         now = self._clock.monotonic()
         if now - read >= RULES_AGE_S:
@@ -248,7 +253,7 @@ class AllocNetworks:
         """Make the next `rules` call read them again."""
         self._rules = (-RULES_AGE_S, frozenset())
 
-    def _again(self, record: Record) -> Record:
+    def _reconnect(self, record: Record) -> Record:
         """Reconnect the namespace, with the same address if the plugin supports that."""
         if failures := self._disconnect(record):
             log.warning(
@@ -264,7 +269,7 @@ class AllocNetworks:
             fresh = self.add(fresh, step)
         return msgspec.structs.replace(fresh, arguments=record.arguments)
 
-    # -- inside -----------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _disconnect(self, record: Record) -> list[str]:
         """Undo each plugin in reverse order, and return their errors."""
@@ -317,15 +322,15 @@ class AllocNetworks:
 
 
 def addresses(record: Record) -> list[str]:
-    """The addresses inside, IPv4 first."""
-    found = chains.status(record.result, None)
-    return [one for one in dict.fromkeys((found.address, found.address_ipv6)) if one]
+    """Return the addresses in the namespace, IPv4 first."""
+    status = chains.status(record.result, None)
+    return [address for address in dict.fromkeys((status.address, status.address_ipv6)) if address]
 
 
 def gateways(record: Record) -> list[str]:
     """The node's addresses in the network."""
     ips = (record.result or {}).get("ips") or []
-    return [one["gateway"] for one in ips if one.get("gateway")]
+    return [entry["gateway"] for entry in ips if entry.get("gateway")]
 
 
 def _with_current_macs(record: Record) -> Record:
@@ -343,14 +348,16 @@ def _with_current_macs(record: Record) -> Record:
         if entry.family == psutil.AF_LINK
     }
     interfaces = [
-        {**one, "mac": macs[one["name"]]} if not one.get("sandbox") and one["name"] in macs else one
-        for one in record.result["interfaces"]
+        {**interface, "mac": macs[interface["name"]]}
+        if not interface.get("sandbox") and interface["name"] in macs
+        else interface
+        for interface in record.result["interfaces"]
     ]
     return msgspec.structs.replace(record, result={**record.result, "interfaces": interfaces})
 
 
 def _index(interface: str) -> int:
-    """Its number, which another interface of the same name does not have; 0 without one."""
+    """Return the interface index, which changes if the interface is recreated; 0 if it does not exist."""
     try:
         return socket.if_nametoindex(interface)
     except OSError:

@@ -32,7 +32,7 @@ Chain = dict[str, Any]
 
 
 def bridge(settings: NetworkSettings) -> Chain:
-    """The chain of the mode "bridge". Addresses to the outside are rewritten by a rule of the whole bridge, see firewall.py."""
+    """Return the chain for bridge mode. Outbound traffic is masqueraded by a bridge-wide rule; see firewall.py."""
     ranges = [[{"subnet": settings.subnet}]]
     routes = [{"dst": "0.0.0.0/0"}]
     if settings.subnet_ipv6:
@@ -56,7 +56,7 @@ def bridge(settings: NetworkSettings) -> Chain:
 
 
 def cluster_bridge(settings: NetworkSettings, member: Member) -> Chain:
-    """The chain of the mode "bridge" on a node in the cluster network."""
+    """Return the chain for bridge mode on a node in the cluster network."""
     chain = bridge(replace(settings, bridge=member.bridge, subnet=member.subnet, subnet_ipv6=""))
     chain["name"] = cni_network(member.subnet)
     chain["plugins"][0]["mtu"] = member.mtu
@@ -64,12 +64,12 @@ def cluster_bridge(settings: NetworkSettings, member: Member) -> Chain:
 
 
 def load(folder: str) -> dict[str, Chain]:
-    """The operator's networks by name, out of *.conflist, *.conf and *.json. A file with an error is logged and left out."""
-    found: dict[str, Chain] = {}
+    """Load the operator's networks by name from *.conflist, *.conf and *.json. Invalid files are logged and skipped."""
+    chains: dict[str, Chain] = {}
     try:
         names = sorted(os.listdir(folder))
     except OSError:
-        return found
+        return chains
     for file_name in names:
         if not file_name.endswith((".conflist", ".conf", ".json")):
             continue
@@ -80,30 +80,36 @@ def load(folder: str) -> dict[str, Chain]:
         except (OSError, ValueError) as error:
             log.warning("skipping CNI network", file=path, error=str(error))
             continue
-        found.setdefault(chain["name"], chain)
-    return found
+        chains.setdefault(chain["name"], chain)
+    return chains
 
 
 def parse(data: bytes) -> Chain:
-    """A file of the operator as a chain; a single plugin is a chain of one. Raises ValueError."""
+    """Parse a CNI configuration file. A single plugin becomes a chain of one. Raises ValueError."""
     if len(data) > MAX_FILE_BYTES:
         raise ValueError(f"the file is larger than {MAX_FILE_BYTES} bytes")
-    found = json.loads(read_text(data))
-    if not isinstance(found, dict) or not isinstance(found.get("name"), str) or not found["name"]:
+    config = json.loads(read_text(data))
+    if (
+        not isinstance(config, dict)
+        or not isinstance(config.get("name"), str)
+        or not config["name"]
+    ):
         raise ValueError("the network has no name")
-    version = found.get("cniVersion", SPEC_VERSION)
-    if "plugins" not in found:
-        found = {"name": found["name"], "cniVersion": version, "plugins": [found]}
-    plugins = found["plugins"]
+    version = config.get("cniVersion", SPEC_VERSION)
+    if "plugins" not in config:
+        config = {"name": config["name"], "cniVersion": version, "plugins": [config]}
+    plugins = config["plugins"]
     if not isinstance(plugins, list) or not plugins:
         raise ValueError("the network has no plugins")
-    if not all(isinstance(one, dict) and isinstance(one.get("type"), str) for one in plugins):
+    if not all(
+        isinstance(plugin, dict) and isinstance(plugin.get("type"), str) for plugin in plugins
+    ):
         raise ValueError("every plugin needs a type")
-    return {**found, "cniVersion": version}
+    return {**config, "cniVersion": version}
 
 
 def can_check(chain: Chain) -> bool:
-    """Whether its plugins may get the command CHECK, which exists since version 0.4.0 of CNI."""
+    """Whether the chain supports the CHECK command, which was added in CNI 0.4.0."""
     is_old = str(chain["cniVersion"]).startswith(("0.1.", "0.2.", "0.3."))
     return not is_old and chain.get("disableCheck") not in (True, "true")
 
@@ -111,12 +117,12 @@ def can_check(chain: Chain) -> bool:
 def plugin_input(
     chain: Chain, plugin: dict[str, Any], runtime: dict[str, Any], previous: dict[str, Any] | None
 ) -> dict[str, Any]:
-    """What one plugin of the chain reads. runtime: values by capability; a plugin gets those that it declares."""
+    """Build one plugin's input. runtime: values by capability, of which the plugin gets those that it declares."""
     wanted = {name for name, on in (plugin.get("capabilities") or {}).items() if on}
     config = {key: value for key, value in plugin.items() if key != "capabilities"}
     config |= {"name": chain["name"], "cniVersion": chain["cniVersion"]}
-    if given := {name: value for name, value in runtime.items() if name in wanted}:
-        config["runtimeConfig"] = given
+    if runtime_config := {name: value for name, value in runtime.items() if name in wanted}:
+        config["runtimeConfig"] = runtime_config
     if previous:
         config["prevResult"] = previous
     return config
@@ -125,9 +131,9 @@ def plugin_input(
 def port_mappings(
     ports: list[PortMapping], *, any_address: bool, kept: Collection[int] = ()
 ) -> list[dict[str, Any]]:
-    """The capability "portMappings": every port for TCP and UDP. any_address: not only of the address that was assigned.
+    """Build the "portMappings" capability, for both TCP and UDP. any_address: map on all host addresses.
 
-    kept: ports at which the node itself answers its tasks; they are mapped at the assigned address alone.
+    kept: ports on which the node serves its tasks; these are mapped only on the assigned address.
     """
     return [
         {
@@ -146,22 +152,25 @@ def port_mappings(
 
 
 def status(result: dict[str, Any] | None, dns: DNSConfig | None) -> AllocNetworkStatus:
-    """What the API shows of a network: the first interface inside with an address. dns: the job's, before the plugins'."""
+    """Build the API's network status from the namespace's first interface with an address.
+
+    dns: the job's settings, which override the plugins'.
+    """
     result = result or {}
     interfaces = result.get("interfaces") or []
     name, address, address_ipv6 = "", "", ""
-    for one in result.get("ips") or []:
-        index = one.get("interface")
+    for entry in result.get("ips") or []:
+        index = entry.get("interface")
         where = interfaces[index] if isinstance(index, int) and 0 <= index < len(interfaces) else {}
         # The index is optional, and Calico gives none.
         if where and not where.get("sandbox"):
             continue
-        found = ipaddress.ip_interface(one["address"]).ip
+        ip = ipaddress.ip_interface(entry["address"]).ip
         name = name or str(where.get("name", ""))
-        if found.version == 4:
-            address = address or str(found)
+        if ip.version == 4:
+            address = address or str(ip)
         else:
-            address_ipv6 = address_ipv6 or str(found)
+            address_ipv6 = address_ipv6 or str(ip)
     dns_result = result.get("dns") or {}
     if dns is None and dns_result.get("nameservers"):
         dns = DNSConfig(

@@ -75,11 +75,11 @@ class NetworkFingerprint:
         )
 
     def _obstacle(self, versions: dict[str, str]) -> str:
-        """Why bridge networks do not work here; "" when they do."""
+        """Return why bridge networking is unavailable, or ""."""
         if os.geteuid() != 0:
             return "the agent must run as root to create network namespaces"
-        if taken := overlap(self._settings):
-            return taken
+        if conflict := overlap(self._settings):
+            return conflict
         if versions == self._worked_with:
             return ""
         self._worked_with = None
@@ -95,7 +95,7 @@ class NetworkFingerprint:
                 continue
             self._plugins.programs = self._firewall.choose(variant)
             try:
-                self._try()
+                self._run_probe()
             except (PluginTimeoutError, NamespaceError) as error:
                 # Neither rules out this variant, and rules of two variants do not see each other.
                 return f"{error.message}; retrying"
@@ -106,33 +106,33 @@ class NetworkFingerprint:
                 return ""
         return "; ".join(dict.fromkeys(failures))
 
-    def _try(self) -> None:
+    def _run_probe(self) -> None:
         """Connect a namespace to a bridge in another one. Raises PluginError, NamespaceError."""
         os.makedirs(self._settings.run_dir, exist_ok=True)
-        self._remove_old_tries()
-        folder = tempfile.mkdtemp(prefix=_TRY, dir=self._settings.run_dir)
-        with _held(folder):
+        self._remove_stale_probes()
+        directory = tempfile.mkdtemp(prefix=_TRY, dir=self._settings.run_dir)
+        with _held(directory):
             try:
-                host, task = (os.path.join(folder, name) for name in _TRY_NAMESPACES)
+                host, task = (os.path.join(directory, name) for name in _TRY_NAMESPACES)
                 for path in (host, task):
                     namespaces.create(path)
-                self._connect(folder, host, task)
+                self._connect(directory, host, task)
             finally:
-                _remove_try(folder)
+                _remove_probe(directory)
 
-    def _remove_old_tries(self) -> None:
+    def _remove_stale_probes(self) -> None:
         """Remove test namespaces left by crashed agents, skipping those that other agents are still using."""
         for name in os.listdir(self._settings.run_dir):
             if name.startswith(_TRY):
-                folder = os.path.join(self._settings.run_dir, name)
-                with contextlib.suppress(BlockingIOError, FileNotFoundError), _held(folder):
-                    _remove_try(folder)
+                directory = os.path.join(self._settings.run_dir, name)
+                with contextlib.suppress(BlockingIOError, FileNotFoundError), _held(directory):
+                    _remove_probe(directory)
 
-    def _connect(self, folder: str, host: str, task: str) -> None:
+    def _connect(self, directory: str, host: str, task: str) -> None:
         settings = self._settings
         chain = chains.bridge(settings)
-        chain["plugins"][0]["ipam"]["dataDir"] = os.path.join(folder, "addresses")
-        subnets = [one for one in (settings.subnet, settings.subnet_ipv6) if one]
+        chain["plugins"][0]["ipam"]["dataDir"] = os.path.join(directory, "addresses")
+        subnets = [subnet for subnet in (settings.subnet, settings.subnet_ipv6) if subnet]
         self._firewall.open_bridge(settings.bridge, subnets, inside=host)
         ports = [{"hostPort": 80, "containerPort": 80, "protocol": "tcp"}]
         attachment = Attachment(container="try", namespace=task)
@@ -143,9 +143,9 @@ class NetworkFingerprint:
 
 
 @contextlib.contextmanager
-def _held(folder: str) -> Iterator[None]:
-    """Lock a folder. Raises BlockingIOError when another process holds it."""
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _held(directory: str) -> Iterator[None]:
+    """Raises BlockingIOError if another process holds the lock."""
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
@@ -153,15 +153,17 @@ def _held(folder: str) -> Iterator[None]:
         os.close(fd)
 
 
-def _remove_try(folder: str) -> None:
+def _remove_probe(directory: str) -> None:
     for name in _TRY_NAMESPACES:
-        namespaces.remove(os.path.join(folder, name))
-    shutil.rmtree(folder, ignore_errors=True)
+        namespaces.remove(os.path.join(directory, name))
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 def overlap(settings: NetworkSettings) -> str:
-    """A sentence when another interface of the host has an address of the bridge's subnet; else ""."""
-    subnets = [ipaddress.ip_network(one) for one in (settings.subnet, settings.subnet_ipv6) if one]
+    """Return an error message if another host interface has an address in the bridge's subnet, or ""."""
+    subnets = [
+        ipaddress.ip_network(cidr) for cidr in (settings.subnet, settings.subnet_ipv6) if cidr
+    ]
     for name, entries in psutil.net_if_addrs().items():
         if name == settings.bridge:
             continue

@@ -54,23 +54,23 @@ class Firewall:
     """The host's firewall. folder: holds the lock file and the chosen iptables variant."""
 
     def __init__(self, folder: str) -> None:
-        self._folder = folder
+        self._directory = folder
         self._programs = ""
 
     def choose(self, variant: str) -> str:
-        """Use one of VARIANTS from now on; returns a folder in which it is called `iptables`, "" when it is anyway."""
+        """Select one of VARIANTS. Returns a directory in which it is named `iptables`, or "" if that is already its name."""
         self._programs = ""
         if variant != VARIANTS[0]:
-            folder = os.path.join(self._folder, variant)
-            os.makedirs(folder, exist_ok=True)
+            directory = os.path.join(self._directory, variant)
+            os.makedirs(directory, exist_ok=True)
             suffix = variant.removeprefix(VARIANTS[0])
             for name in ("iptables", "ip6tables", "iptables-save", "ip6tables-save"):
                 base, dash, rest = name.partition("-")
                 target = shutil.which(f"{base}{suffix}{dash}{rest}", path=search_path(""))
-                link = os.path.join(folder, name)
+                link = os.path.join(directory, name)
                 if target and not os.path.lexists(link):
                     os.symlink(target, link)
-            self._programs = folder
+            self._programs = directory
         return self._programs
 
     def open_bridge(
@@ -92,8 +92,8 @@ class Firewall:
                     accepted.append(["-i", name, "-s", subnet, "-d", routed])
                 for table, chain, rule in (
                     *(
-                        ("filter", ADMIN_CHAIN, [*one, *comment, "-j", "ACCEPT"])
-                        for one in accepted
+                        ("filter", ADMIN_CHAIN, [*match, *comment, "-j", "ACCEPT"])
+                        for match in accepted
                     ),
                     (
                         "nat",
@@ -132,18 +132,18 @@ class Firewall:
             rules = listed()
             if ["-N", chain] not in rules or any(rule[:2] == ["-A", chain] for rule in rules):
                 continue
-            unused = [one for one in (chain, *helpers) if ["-N", one] in rules]
+            unused = [name for name in (chain, *helpers) if ["-N", name] in rules]
             deleted += delete(
                 [r for r in rules if r[0] == "-A" and (r[1] in unused or r[-1] in unused)]
             )
-            for one in unused:
-                self._run([*command, "-X", one], "")
+            for unused_chain in unused:
+                self._run([*command, "-X", unused_chain], "")
         return deleted
 
     def guard(self, inside: str, ports: list[tuple[str, int]], *, v6: bool) -> None:
-        """Have a namespace refuse what comes from outside to these ports, protocol and number. Raises PluginError."""
+        """Reject connections from outside a namespace to these (protocol, port) pairs. Raises PluginError."""
         for program in ("iptables", "ip6tables"):
-            # Without IPv6 in the kernel there is nothing to refuse.
+            # A kernel without IPv6 has nothing to reject.
             may_fail = program == "ip6tables" and not v6
             for protocol, port in ports:
                 rule = ["!", "-i", "lo", "-p", protocol, "--dport", str(port), "-j", "REJECT"]
@@ -153,7 +153,7 @@ class Firewall:
                     self._run([program, "-w", "-A", "INPUT", *rule], inside, may_fail=may_fail)
 
     def redirect(self, inside: str, ports: list[tuple[str, int, int]]) -> None:
-        """Have connections within a namespace to an address and port go to another port there. Raises PluginError."""
+        """Within a namespace, redirect connections for an address and port to another port. Raises PluginError."""
         present = self._run(["iptables", "-w", "-t", "nat", "-S", "OUTPUT"], inside) or ""
         for address, port, instead in ports:
             if f"--to-destination {address}:{instead}\n" not in present:
@@ -174,7 +174,9 @@ class Firewall:
         """Within a namespace, send connections for these IPv4 addresses to a port on 127.0.0.1. Raises PluginError."""
         present = self._run(["iptables", "-w", "-t", "nat", "-S", "OUTPUT"], inside) or ""
         rule = f"-p tcp -m tcp --dport {port} -j DNAT --to-destination 127.0.0.1:{to}"
-        if missing := [one for one in addresses if f"-d {one}/32 {rule}" not in present]:
+        if missing := [
+            address for address in addresses if f"-d {address}/32 {rule}" not in present
+        ]:
             append = ["iptables", "-w", "-t", "nat", "-A", "OUTPUT", "-d", ",".join(missing)]
             self._run([*append, *rule.split()], inside)
 
@@ -184,10 +186,10 @@ class Firewall:
         listed = (self._run([*nat, "-S", "OUTPUT"], inside) or "").splitlines()
         present = [line for line in listed if f"--comment {purpose} " in line]
         wanted = [
-            f"-A OUTPUT -d {one.network} -p {one.protocol} "
-            + (f"-m {one.protocol} --dport {one.port} " if one.port else "")
-            + f"-m comment --comment {purpose} -j DNAT --to-destination 127.0.0.1:{one.to}"
-            for one in rules
+            f"-A OUTPUT -d {diversion.network} -p {diversion.protocol} "
+            + (f"-m {diversion.protocol} --dport {diversion.port} " if diversion.port else "")
+            + f"-m comment --comment {purpose} -j DNAT --to-destination 127.0.0.1:{diversion.to}"
+            for diversion in rules
         ]
         changes = [line for line in wanted if line not in present]
         changes += [line.replace("-A", "-D", 1) for line in present if line not in wanted]
@@ -195,16 +197,16 @@ class Firewall:
             self._run([*nat, *line.split()], inside)
 
     def rules(self) -> frozenset[str]:
-        """Every rule of the host. Raises PluginError."""
+        """Return all of the host's rules. Raises PluginError."""
         lines: list[str] = []
         for program in ("iptables-save", "ip6tables-save"):
             # A kernel without IPv6 has no rules for it.
-            found = self._run([program], "", may_fail=program != "iptables-save")
-            lines += (found or "").splitlines()
+            output = self._run([program], "", may_fail=program != "iptables-save")
+            lines += (output or "").splitlines()
         return frozenset(line for line in lines if line.startswith("-A "))
 
     def _run(self, command: list[str], inside: str, *, may_fail: bool = False) -> str | None:
-        """Its output; None when it failed and may."""
+        """Return the command's output, or None if it failed and `may_fail` is set."""
         program = shutil.which(command[0], path=search_path(self._programs))
         if program is None:
             if may_fail:
@@ -235,14 +237,14 @@ class Firewall:
     @contextmanager
     def _locked(self) -> Iterator[None]:
         """Keep other agents on this host from racing between checking for a rule and adding it."""
-        os.makedirs(self._folder, exist_ok=True)
-        with open(os.path.join(self._folder, "firewall.lock"), "w", encoding="ascii") as file:
+        os.makedirs(self._directory, exist_ok=True)
+        with open(os.path.join(self._directory, "firewall.lock"), "w", encoding="ascii") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield
 
 
 def belonging(rules: frozenset[str], container: str, addresses: list[str]) -> frozenset[str]:
-    """The rules without which an allocation is cut off: those that name it or its addresses, and those that lead there."""
+    """Return the rules that an allocation depends on: those that name it or its addresses, and the jumps to them."""
     marks = [container, *(f" {address}/" for address in addresses), *_SHARED]
     marks += [f"--to-destination {address}:" for address in addresses]
     return frozenset(rule for rule in rules if any(mark in rule for mark in marks))

@@ -22,12 +22,12 @@ ff02::2 ip6-allrouters
 
 
 def hosts_file(hostname: str, addresses: list[str]) -> str:
-    """The file /etc/hosts of an allocation."""
+    """Generate an allocation's /etc/hosts."""
     return _FIXED + "".join(f"{address} {hostname}\n" for address in addresses if address)
 
 
 def host_resolv_conf() -> str:
-    """The host's own settings; those behind the stub of systemd-resolved, which only the host itself can ask."""
+    """Return the host's resolv.conf, bypassing the systemd-resolved stub, which only the host can reach."""
     for path in (RESOLV_CONF, _BEHIND_STUB):
         try:
             with open(path, encoding="utf-8", errors="replace") as file:
@@ -47,22 +47,22 @@ def resolv_conf(dns: DNSConfig | None, host: str, own: str = "", search: str = "
     """
     # `domain` is the older spelling of a `search` with one entry.
     lines = [re.sub(r"^domain\b", "search", line) for line in reachable(host).splitlines()]
-    asked = dns or DNSConfig()
+    requested = dns or DNSConfig()
 
     def choose(key: str, values: list[str] | None, *, one_line: bool) -> list[str]:
         if not values:
             return [line for line in lines if line.split()[0] == key]
-        return [f"{key} {' '.join(values)}"] if one_line else [f"{key} {one}" for one in values]
+        return [f"{key} {' '.join(values)}"] if one_line else [f"{key} {value}" for value in values]
 
-    searches = choose("search", asked.searches, one_line=True)
-    if search and own and not asked.servers:
+    searches = choose("search", requested.searches, one_line=True)
+    if search and own and not requested.servers:
         # Resolvers use only the last `search` line.
         words = searches[-1].split() if searches else ["search"]
         searches = [" ".join(dict.fromkeys((*words, search)))]
     chosen = [
         *searches,
-        *choose("nameserver", asked.servers or ([own] if own else None), one_line=False),
-        *choose("options", asked.options, one_line=True),
+        *choose("nameserver", requested.servers or ([own] if own else None), one_line=False),
+        *choose("options", requested.options, one_line=True),
     ]
     return "".join(f"{line}\n" for line in chosen)
 

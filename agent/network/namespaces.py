@@ -38,7 +38,7 @@ class NamespaceError(DefiniteError):
 
 
 def create(path: str) -> None:
-    """Make a namespace with a loopback interface that is up. Raises NamespaceError; then there is none."""
+    """Create a namespace with its loopback interface up. Raises NamespaceError, leaving nothing behind."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     with open(path, "w", encoding="ascii"):
         pass
@@ -65,9 +65,9 @@ def remove(path: str) -> None:
 
 
 def exists(path: str) -> bool:
-    """Whether a namespace is held there, and not only the file that a restart of the host has left."""
+    """Whether a namespace is mounted at the path. A reboot leaves only the file."""
     with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as file:
-        # The fifth field is where it is mounted; after " - " comes the type.
+        # The fifth field is the mount point, and the file system type follows " - ".
         return any(line.split(" ", 5)[4] == path and " - nsfs " in line for line in file)
 
 

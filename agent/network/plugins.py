@@ -25,8 +25,8 @@ _SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def search_path(first: str) -> str:
-    """Where programs of the host are found: in `first`, as by the agent, and in the usual folders."""
-    return ":".join(one for one in (first, os.environ.get("PATH", ""), _SYSTEM_PATH) if one)
+    """Return a PATH made up of `first`, the agent's PATH and the standard system directories."""
+    return ":".join(part for part in (first, os.environ.get("PATH", ""), _SYSTEM_PATH) if part)
 
 
 class PluginError(DefiniteError):
@@ -54,13 +54,13 @@ class Plugins:
     def __init__(self, folders: Sequence[str]) -> None:
         self._folders = list(folders)
         self._versions: dict[tuple[str, float], str] = {}
-        # Plugins call `iptables` by name; a folder before the others says which one that is, see firewall.py.
+        # Plugins run `iptables` by name, so a directory at the front of PATH selects the variant; see firewall.py.
         self.programs = ""
 
     def find(self, name: str) -> str:
         """The path of a plugin. Raises PluginError."""
-        for folder in self._folders:
-            path = os.path.join(folder, name)
+        for directory in self._folders:
+            path = os.path.join(directory, name)
             if os.path.isfile(path) and os.access(path, os.X_OK):
                 return path
         raise PluginError(
@@ -69,15 +69,15 @@ class Plugins:
         )
 
     def versions(self) -> dict[str, str]:
-        """Every plugin's version by name. One that tells none has the newest version of the specification that it speaks."""
-        found: dict[str, str] = {}
-        for folder in reversed(self._folders):
+        """Return each plugin's version by name, or else the newest CNI specification version that it supports."""
+        versions: dict[str, str] = {}
+        for directory in reversed(self._folders):
             try:
-                names = sorted(os.listdir(folder))
+                names = sorted(os.listdir(directory))
             except OSError:
                 continue
             for name in names:
-                path = os.path.join(folder, name)
+                path = os.path.join(directory, name)
                 if not os.path.isfile(path) or not os.access(path, os.X_OK):
                     continue
                 key = (path, os.stat(path).st_mtime)
@@ -88,8 +88,8 @@ class Plugins:
                         # Not cached, so the next fingerprint retries.
                         continue
                 if self._versions[key]:
-                    found[name] = self._versions[key]
-        return dict(sorted(found.items()))
+                    versions[name] = self._versions[key]
+        return dict(sorted(versions.items()))
 
     def call(
         self,
@@ -100,10 +100,10 @@ class Plugins:
         inside: str = "",
         held: Sequence[int] = (),
     ) -> dict[str, Any]:
-        """Run the plugin `config["type"]` with ADD, DEL or CHECK; returns its result, {} when it has none.
+        """Run the plugin `config["type"]` with ADD, DEL or CHECK, and return its result or {}. Raises PluginError.
 
-        inside: the namespace that is the host's for this call, "" for the agent's. held: files that stay open as long as the
-        plugin runs, also when the agent dies. Raises PluginError.
+        inside: the namespace to treat as the host's, or "" for the agent's. held: files that stay open while the plugin
+        runs, even if the agent dies.
         """
         name = str(config.get("type", ""))
         program = [self.find(name)]
@@ -140,13 +140,13 @@ class Plugins:
         if done.returncode:
             raise PluginError(f"CNI plugin {name!r}: {command} failed: {_reason(done)}")
         try:
-            found = json.loads(done.stdout or "{}")
+            result = json.loads(done.stdout or "{}")
         except ValueError as error:
             raise PluginError(f"CNI plugin {name!r} returned invalid JSON: {error}") from error
-        return found if isinstance(found, dict) else {}
+        return result if isinstance(result, dict) else {}
 
     def _version(self, path: str) -> str:
-        """ "" for a program that is no CNI plugin. Raises subprocess.TimeoutExpired."""
+        """Return "" for a program that is not a CNI plugin. Raises subprocess.TimeoutExpired."""
         try:
             done = subprocess.run(
                 [path],
@@ -176,7 +176,7 @@ class Plugins:
 
 
 def _reason(done: subprocess.CompletedProcess[str]) -> str:
-    """What a plugin says of its failure: JSON with msg and details, or just text."""
+    """Extract a plugin's error, which is JSON with msg and details, or plain text."""
     try:
         error = json.loads(done.stdout)
         return ": ".join(str(error[key]) for key in ("msg", "details") if error.get(key))

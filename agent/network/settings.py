@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 PACKAGED = "/usr/lib/cni"
-"""Where Debian's package containernetworking-plugins puts them."""
+"""Where Debian's containernetworking-plugins package installs the CNI plugins."""
 
 
 class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):

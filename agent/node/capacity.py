@@ -40,11 +40,11 @@ def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
 
 def held_mhz(alloc: Allocation) -> int:
     """Return an allocation's peak CPU, given that prestart, main and poststop tasks run in separate phases."""
-    given = alloc.allocated_resources
+    resources = alloc.allocated_resources
     turns = {"prestart": 0, "": 0, "poststop": 0}
     sidecars = 0
-    for name, task in ((given.tasks if given else None) or {}).items():
-        lifecycle = ((given.task_lifecycles if given else None) or {}).get(name)
+    for name, task in ((resources.tasks if resources else None) or {}).items():
+        lifecycle = ((resources.task_lifecycles if resources else None) or {}).get(name)
         hook = lifecycle.hook if lifecycle is not None else ""
         if hook == "prestart" and lifecycle is not None and lifecycle.sidecar:
             sidecars += task.cpu.cpu_shares

@@ -36,8 +36,8 @@ class Metadata:
     @property
     def merged(self) -> Mapping[str, str]:
         """See NodeMetadata."""
-        both = {**self._static, **self._dynamic}
-        return {key: value for key, value in both.items() if value is not None}
+        combined = {**self._static, **self._dynamic}
+        return {key: value for key, value in combined.items() if value is not None}
 
     async def apply(self, changes: Mapping[str, str | None]) -> None:
         """See NodeMetadata."""

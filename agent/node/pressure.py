@@ -34,8 +34,8 @@ class PressureLimits(msgspec.Struct, frozen=True, kw_only=True):
 def under_pressure(
     before: tuple[str, ...], used: dict[str, float], limits: PressureLimits
 ) -> tuple[str, ...]:
-    """Return what is full now, of "disk" and "memory". before: what was; used: in percent, as far as it could be measured."""
-    found = []
+    """Return which of "disk" and "memory" are under pressure. before: the previous result. used: the measured percentages."""
+    pressured = []
     for name, limit in (("disk", limits.disk), ("memory", limits.memory)):
         if limit <= 0:
             continue
@@ -45,12 +45,12 @@ def under_pressure(
         else:
             full = used[name] >= (limit - limits.relief if name in before else limit)
         if full:
-            found.append(name)
-    return tuple(found)
+            pressured.append(name)
+    return tuple(pressured)
 
 
 def used_percent(stats: HostStats) -> dict[str, float]:
-    """The use of the allocations' disk and of the memory; page cache counts as free."""
+    """Return the usage of the allocation disk and of memory. Page cache counts as free."""
     used: dict[str, float] = {}
     disk, memory = stats.alloc_dir_stats, stats.memory
     if disk is not None and disk.used + disk.available > 0:
@@ -77,7 +77,7 @@ class Pressure:
 
     @property
     def text(self) -> str:
-        """What is full, as the attribute has it; "" nothing. It is the same until that changes."""
+        """The value of the pressure attribute, or "". It changes only when the set of resources under pressure does."""
         limits = {"disk": self._limits.disk, "memory": self._limits.memory}
         return ", ".join(f"{name} at least {limits[name]:g}% full" for name in self._full)
 

@@ -46,7 +46,7 @@ Describe = Callable[[Node], Node]
 
 
 async def load_identity(state: LocalState, entropy: Entropy) -> NodeIdentity:
-    """The node's identity, made on its first start."""
+    """Load the node's identity, generating it on the first start."""
     identity = await state.node()
     if identity is None:
         identity = NodeIdentity(id=entropy.uuid(), secret=entropy.uuid())
@@ -74,9 +74,10 @@ class Registration:
         home: Callable[[], str] = str,
         local_addresses: Callable[[], list[str]] = list,
     ) -> None:
-        """heard: told of every answer of a server. introduction: the token that a new node may need.
+        """on_reply: called with every server response. introduction: the token that a new node may need.
 
-        home: the id of the cluster whose tasks run here; "" when none run. local_addresses: lists the host's IP addresses.
+        home: the ID of the cluster whose tasks run here, or "" if none do. local_addresses: lists the host's IP
+        addresses.
         """
         self._caller = caller
         self._identity = NodeIdentity(id="", secret="")
@@ -91,7 +92,7 @@ class Registration:
         self._introduction = introduction
         self._home = home
         self._local_addresses = local_addresses
-        self._found = Node()
+        self._last_fingerprint = Node()
         self._node = Node()
         self._registered: Node | None = None
         self._doubts = 0  # how many times the servers may have lost an acknowledged registration
@@ -111,7 +112,7 @@ class Registration:
 
     @property
     def status(self) -> str:
-        """What the node says of itself: initializing | ready."""
+        """The status that the node reports: initializing | ready."""
         return self._status
 
     @property
@@ -120,11 +121,11 @@ class Registration:
         return self._ttl_s
 
     def contact_age_s(self) -> float:
-        """Seconds since a server last answered, or since the agent began."""
+        """Seconds since the last server response, or since the agent started."""
         return self._clock.monotonic() - self._contact_s
 
     def silence_s(self) -> float:
-        """Seconds since a server last answered (or the agent began), 0 while no answer is overdue."""
+        """Like `contact_age_s`, but 0 unless a response is overdue."""
         silence_s = self.contact_age_s()
         return silence_s if silence_s > self._next_within_s else 0.0
 
@@ -133,13 +134,13 @@ class Registration:
         self._identity = identity
 
     async def look(self) -> None:
-        """Take a fingerprint; must have run once before `run`."""
-        self._found = await self._fingerprint()
+        """Fingerprint the host. Must be called once before `run`."""
+        self._last_fingerprint = await self._fingerprint()
         self.refresh()
 
     def refresh(self) -> None:
-        """Put the node together again, e.g. with new metadata, and register it if that changed it."""
-        self._node = self._describe(self._found)
+        """Rebuild the node, for example with new metadata, and re-register it if it changed."""
+        self._node = self._describe(self._last_fingerprint)
         if self._registered is not None and not same(self._node, self._registered):
             self._wake.set()
 
@@ -156,23 +157,23 @@ class Registration:
     async def run(self) -> None:
         """Register, then send heartbeats forever."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._beat(), name="heartbeat")
+            group.create_task(self._heartbeat_loop(), name="heartbeat")
             group.create_task(self._look_again(), name="fingerprint")
 
     async def _look_again(self) -> None:
         while True:
-            drivers = (self._found.drivers or {}).values()
+            drivers = (self._last_fingerprint.drivers or {}).values()
             timed_out = any(driver.health_description == PROBE_TIMED_OUT for driver in drivers)
             interval_s = min(_PROBE_RETRY_S, self._interval_s) if timed_out else self._interval_s
             await asyncio.sleep(interval_s * self._entropy.uniform(0.9, 1.1))
             await self.look()
 
-    async def _beat(self) -> None:
+    async def _heartbeat_loop(self) -> None:
         backoff = Backoff(self._entropy)
         while True:
             self._wake.clear()
             try:
-                wait_s = await self._say()
+                wait_s = await self._register_or_heartbeat()
                 backoff.reset()
                 self.problem = ""
             except NotFoundError as cause:
@@ -190,7 +191,7 @@ class Registration:
             except TimeoutError:
                 continue
 
-    async def _say(self) -> float:
+    async def _register_or_heartbeat(self) -> float:
         """Register if needed, or else send a heartbeat. Returns the seconds until the next one."""
         if self._registered is None or not same(self._node, self._registered):
             node, doubts = self._node, self._doubts
@@ -213,11 +214,13 @@ class Registration:
         return self._pause_s(reply)
 
     async def _register(self, node: Node) -> NodeReply:
-        whole = msgspec.structs.replace(node, secret_id=self._identity.secret, status=self._status)
+        with_secret = msgspec.structs.replace(
+            node, secret_id=self._identity.secret, status=self._status
+        )
         reply: NodeReply = await self._caller.call(
             nodes.REGISTER,
             NodeRegister(
-                node=whole,
+                node=with_secret,
                 region=self._region,
                 introduction=self._introduction,
                 cluster_id=self._home(),
@@ -248,10 +251,10 @@ class Registration:
 
 def same(a: Node, b: Node) -> bool:
     """Whether two nodes are equal, ignoring timestamps."""
-    return _timeless(a) == _timeless(b)
+    return _without_timestamps(a) == _without_timestamps(b)
 
 
-def _timeless(node: Node) -> Node:
+def _without_timestamps(node: Node) -> Node:
     drivers = {
         name: msgspec.structs.replace(info, update_time=DriverInfo().update_time)
         for name, info in (node.drivers or {}).items()

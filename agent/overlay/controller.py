@@ -153,9 +153,9 @@ class Overlay:
             await self._updated.wait()
             self._updated.clear()
             node, wanted = self._proof(), self._wanted
-            own = self._table.of_node(node.node_id)
+            own_subnet = self._table.of_node(node.node_id)
             if wanted is None or (
-                own.endpoint == wanted if own else not self._table.config.enabled
+                own_subnet.endpoint == wanted if own_subnet else not self._table.config.enabled
             ):
                 self._claim_problem = ""
                 continue
@@ -182,14 +182,14 @@ class Overlay:
 
     def _rotation_can_wait(self) -> bool:
         """Whether the claim only replaces a key that is less than twice as old as it should be."""
-        own = self._table.of_node(self._proof().node_id)
+        own_subnet = self._table.of_node(self._proof().node_id)
         return (
-            own is not None
+            own_subnet is not None
             and len(self._keys) > 1
-            and own.endpoint.public_key == self._keys[0].public
+            and own_subnet.endpoint.public_key == self._keys[0].public
             and self._wanted is not None
             and self._wanted.public_key == self._keys[-1].public
-            and (own.endpoint.address, own.endpoint.vxlan)
+            and (own_subnet.endpoint.address, own_subnet.endpoint.vxlan)
             == (self._wanted.address, self._wanted.vxlan)
             and self._clock.now_ns() - self._keys[0].created_ns < 2 * self._settings.key_rotation
         )
@@ -243,7 +243,7 @@ class Overlay:
     def _converge(self) -> tuple[Member | None, str]:
         """Return the node's membership after updating the host, and why new allocations cannot join. Blocks."""
         config, node_id = self._table.config, self._proof().node_id
-        own = self._table.of_node(node_id)
+        own_subnet = self._table.of_node(node_id)
         address = self._settings.address or self._node_address()
         if obstacle := self._obstacle(address):
             self._wanted = None
@@ -256,20 +256,24 @@ class Overlay:
         tunnels = self._tunnels(address)
         lacks_tunnels = self._settings.enabled and not tunnels
         problem = self._without_tunnels() if lacks_tunnels else self._conflict
-        if own is None and (problem or not config.enabled):
+        if own_subnet is None and (problem or not config.enabled):
             self._wanted = None
             self._kernel.disconnect()
             return None, problem
         self._kernel.acquire(node_id)
-        key, next_key = self._select_keys(own.endpoint.public_key if own else "", tunnels)
+        key, next_key = self._select_keys(
+            own_subnet.endpoint.public_key if own_subnet else "", tunnels
+        )
         self._wanted = Endpoint(
             address=address, public_key=next_key.public if next_key else "", vxlan=VXLAN in tunnels
         )
-        if own is None or not tunnels:
+        if own_subnet is None or not tunnels:
             self._configured = ()
             return self._while_unassigned(has_tunnels=bool(tunnels)), problem or self._claim_problem
-        mtu = self._settings.mtu or self._uplink_mtu - max(plan.OVERHEAD[one] for one in tunnels)
-        member = Member(config=config, subnet=own.subnet, tunnels=tunnels, mtu=mtu)
+        mtu = self._settings.mtu or self._uplink_mtu - max(
+            plan.OVERHEAD[tunnel] for tunnel in tunnels
+        )
+        member = Member(config=config, subnet=own_subnet.subnet, tunnels=tunnels, mtu=mtu)
         keepalive = self._settings.behind_nat or len(self._table.subnets) <= KEEPALIVE_NODES
         wanted = (member, address, key)
         if wanted == self._configured:

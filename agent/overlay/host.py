@@ -82,16 +82,16 @@ def routes() -> Iterator[tuple[str, IPv4Network]]:
 
 def conflict(config: ClusterNetwork) -> str:
     """Return which address or route of the host overlaps the cluster's ranges, or ""."""
-    taken = [
+    in_use = [
         (name, IPv4Network(IPv4Address(entry.address)))
         for name, entries in psutil.net_if_addrs().items()
         for entry in entries
         if entry.family == socket.AF_INET
     ]
-    taken += [one for one in routes() if one[1].prefixlen >= _SHORTEST_SPECIFIC_PREFIX]
+    in_use += [route for route in routes() if route[1].prefixlen >= _SHORTEST_SPECIFIC_PREFIX]
     for flag, cidr in (("cidr", config.cidr), ("service-cidr", config.service_cidr)):
         wanted = IPv4Network(cidr)
-        for name, network in taken:
+        for name, network in in_use:
             if name not in _OWN and network.overlaps(wanted):
                 return (
                     f"{network} on interface {name} overlaps {cidr}: choose a free range with "
@@ -111,4 +111,6 @@ def uplink_mtu(address: str) -> int:
 
 def is_local(address: str) -> bool:
     """Whether an interface of this host has the address."""
-    return any(one.address == address for each in psutil.net_if_addrs().values() for one in each)
+    return any(
+        entry.address == address for entries in psutil.net_if_addrs().values() for entry in entries
+    )

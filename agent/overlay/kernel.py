@@ -171,7 +171,7 @@ def _lock_path(run_dir: str) -> Path:
 
 
 def _links() -> dict[str, dict[str, Any]]:
-    return {one["ifname"]: one for one in json.loads(run("ip", "-json", "-details", "link"))}
+    return {link["ifname"]: link for link in json.loads(run("ip", "-json", "-details", "link"))}
 
 
 def _label() -> tuple[str, ...]:
@@ -237,7 +237,7 @@ def _has_interfaces(member: Member) -> bool:
         wanted = {member.gateway, *([plan.mac_of(member.subnet)] if name == VXLAN else [])}
         if name not in stats or "up" not in stats[name].flags.split(","):
             return False
-        if not wanted <= {one.address for one in addresses.get(name, ())}:
+        if not wanted <= {entry.address for entry in addresses.get(name, ())}:
             return False
     return True
 

@@ -24,7 +24,7 @@ TABLE = "nomadpy_overlay"
 KEEPALIVE_S = 25
 """Short enough for common NAT timeouts, as WireGuard's documentation recommends."""
 OVERHEAD = {WIREGUARD: 80, VXLAN: 50}
-"""Bytes that a tunnel adds to each packet. WireGuard's figure allows for an IPv6 endpoint."""
+"""Bytes that a tunnel adds to each packet. WireGuard's value allows for an IPv6 endpoint."""
 # The source address of the inner packet follows the UDP (8), VXLAN (8) and Ethernet (14) headers and 12 bytes of IPv4.
 _INNER_SOURCE = f"@th,{(8 + 8 + 14 + 12) * 8},32"
 
@@ -115,7 +115,7 @@ def ruleset(member: Member) -> list[str]:
     talking through the host, where policy applies, so they get no ICMP redirects. Every hook and rule costs throughput.
     """
     cidr, mask = member.config.cidr, int(IPv4Network(member.subnet).netmask)
-    own, tunnels = OWN_INTERFACES, TUNNEL_INTERFACES
+    own_interfaces, tunnels = OWN_INTERFACES, TUNNEL_INTERFACES
     notrack = f"udp dport {VXLAN_PORT} ip daddr != {cidr} notrack"
     untracked = f"""
             chain prerouting {{
@@ -146,11 +146,11 @@ def ruleset(member: Member) -> list[str]:
             chain forward {{
                 type filter hook forward priority filter - 10
                 tcp flags & (syn | rst) == syn oifname {tunnels} tcp option maxseg size set rt mtu
-                iifname {own} oifname {own} ct state established accept
+                iifname {own_interfaces} oifname {own_interfaces} ct state established accept
                 iifname "{BRIDGE}" ip saddr != {member.subnet} drop
                 iifname {tunnels} oifname != "{BRIDGE}" ct state != {{ established, related }} drop
-                iifname != {own} oifname "{BRIDGE}" ip saddr {cidr} drop
-                iifname "{BRIDGE}" oifname != {own} ip daddr {cidr} reject
+                iifname != {own_interfaces} oifname "{BRIDGE}" ip saddr {cidr} drop
+                iifname "{BRIDGE}" oifname != {own_interfaces} ip daddr {cidr} reject
                 udp dport {VXLAN_PORT} ip daddr != {cidr} drop
             }}
         }}"""

@@ -72,10 +72,10 @@ async def _addresses(host: str, cidr: str) -> list[str]:
         log.warning("cannot check image registry against policy", host=host, error=str(error))
         return []
     addresses = [str(destination_of(str(row[4][0]))) for row in rows]
-    own = await asyncio.to_thread(host_ip_addresses)
-    is_local = any(ip in own or is_host_local(ip) for ip in addresses)
+    host_ips = await asyncio.to_thread(host_ip_addresses)
+    is_local = any(ip in host_ips or is_host_local(ip) for ip in addresses)
     # A mapped port accepts connections at each of the host's addresses.
-    return addresses + [ip for ip in own if not is_within(cidr, ip)] if is_local else addresses
+    return addresses + [ip for ip in host_ips if not is_within(cidr, ip)] if is_local else addresses
 
 
 def _is_blocked(

@@ -119,7 +119,7 @@ class PolicyEnforcer:
                 await self._apply_or_warn(verify=True)
 
     def _without(self, alloc_id: str) -> dict[str, Port]:
-        return {key: one for key, one in self._state.ports.items() if one.alloc_id != alloc_id}
+        return {key: port for key, port in self._state.ports.items() if port.alloc_id != alloc_id}
 
     def _set_ports(self, ports: dict[str, Port]) -> None:
         self._state = msgspec.structs.replace(self._state, ports=ports)
@@ -262,7 +262,7 @@ class PolicyEnforcer:
 def _lost_backends(before: _State, after: _State) -> list[tuple[str, str]]:
     if not after.ports:
         return []
-    old, new = (rules.backends(one.ports.values(), one.view) for one in (before, after))
+    old, new = (rules.backends(state.ports.values(), state.view) for state in (before, after))
     return [
         (virtual, instance)
         for virtual, instances in old.items()
@@ -280,7 +280,7 @@ def _saved(path: Path) -> _State:
         log.warning("ignoring saved network policy", file=str(path), error=str(error))
         return _State()
     present = {name for _, name in socket.if_nameindex()}
-    ports = {key: one for key, one in state.ports.items() if one.interface in present}
+    ports = {key: port for key, port in state.ports.items() if port.interface in present}
     return msgspec.structs.replace(state, ports=ports, view=state.view if ports else View())
 
 

@@ -46,25 +46,29 @@ def replacement(new: Ruleset) -> list[str]:
 def difference(old: Ruleset, new: Ruleset) -> list[str]:
     """Return the commands for what changed, ordered so that objects exist while something refers to them."""
     lines = [
-        f"add {_kind(one)} {_at(name)} {{ type {one.type}; }}"
-        for name, one in new.sets.items()
+        f"add {_kind(nft_set)} {_qualified_name(name)} {{ type {nft_set.type}; }}"
+        for name, nft_set in new.sets.items()
         if name not in old.sets
     ]
     lines += [
-        f"add chain {_at(name)}" + (f" {{ type {chain.hook}; }}" if chain.hook else "")
+        f"add chain {_qualified_name(name)}" + (f" {{ type {chain.hook}; }}" if chain.hook else "")
         for name, chain in new.chains.items()
         if name not in old.chains
     ]
     for name, chain in new.chains.items():
         if chain != old.chains.get(name):
-            lines += [f"flush chain {_at(name)}"] if name in old.chains else []
-            lines += [f"add rule {_at(name)} {rule}" for rule in chain.rules]
-    for name, one in new.sets.items():
-        lines += _element_changes(name, old.sets.get(name, Set("", {})).elements, one.elements)
+            lines += [f"flush chain {_qualified_name(name)}"] if name in old.chains else []
+            lines += [f"add rule {_qualified_name(name)} {rule}" for rule in chain.rules]
+    for name, nft_set in new.sets.items():
+        lines += _element_changes(name, old.sets.get(name, Set("", {})).elements, nft_set.elements)
     unused = [name for name in old.chains if name not in new.chains]
-    lines += [f"{verb} chain {_at(name)}" for verb in ("flush", "delete") for name in unused]
     lines += [
-        f"delete {_kind(one)} {_at(name)}" for name, one in old.sets.items() if name not in new.sets
+        f"{verb} chain {_qualified_name(name)}" for verb in ("flush", "delete") for name in unused
+    ]
+    lines += [
+        f"delete {_kind(nft_set)} {_qualified_name(name)}"
+        for name, nft_set in old.sets.items()
+        if name not in new.sets
     ]
     return lines
 
@@ -75,15 +79,15 @@ def _element_changes(name: Name, old: dict[str, str], new: dict[str, str]) -> li
         f"{key} : {value}" if value else key for key, value in new.items() if old.get(key) != value
     ]
     return [
-        f"{verb} element {_at(name)} {{ {', '.join(elements)} }}"
+        f"{verb} element {_qualified_name(name)} {{ {', '.join(elements)} }}"
         for verb, elements in (("delete", removed), ("add", added))
         if elements
     ]
 
 
-def _kind(one: Set) -> str:
-    return "map" if " : " in one.type else "set"
+def _kind(nft_set: Set) -> str:
+    return "map" if " : " in nft_set.type else "set"
 
 
-def _at(name: Name) -> str:
+def _qualified_name(name: Name) -> str:
     return f"{name[0]} {TABLE} {name[1]}"

@@ -65,61 +65,67 @@ def backends(ports: Collection[Port], view: View) -> dict[str, list[str]]:
 
     An address without any gets its standby instances.
     """
-    callers = list({one.profile: None for one in map(view.endpoint_of, ports) if one})
+    callers = list(
+        {endpoint.profile: None for endpoint in map(view.endpoint_of, ports) if endpoint}
+    )
     reachable: dict[Profile, bool] = {}
-    found: dict[str, list[str]] = {}
+    by_address: dict[str, list[str]] = {}
     standby: dict[str, list[str]] = {}
-    for one in view.endpoints.values():
-        if (one.serves or one.standby) and one.profile not in reachable:
-            reachable[one.profile] = any(
-                may_connect(caller, one.profile, isolated=view.isolated) for caller in callers
+    for endpoint in view.endpoints.values():
+        if (endpoint.serves or endpoint.standby) and endpoint.profile not in reachable:
+            reachable[endpoint.profile] = any(
+                may_connect(caller, endpoint.profile, isolated=view.isolated) for caller in callers
             )
-        for address in one.serves if reachable.get(one.profile) else ():
-            found.setdefault(address, []).append(one.address)
-        for address in one.standby if reachable.get(one.profile) else ():
-            standby.setdefault(address, []).append(one.address)
-    return {address: sorted(instances) for address, instances in (standby | found).items()}
+        for address in endpoint.serves if reachable.get(endpoint.profile) else ():
+            by_address.setdefault(address, []).append(endpoint.address)
+        for address in endpoint.standby if reachable.get(endpoint.profile) else ():
+            standby.setdefault(address, []).append(endpoint.address)
+    return {address: sorted(instances) for address, instances in (standby | by_address).items()}
 
 
 class _Builder:
     def __init__(self, member: Member, view: View) -> None:
         self._member = member
         self._view = view
-        self._any_isolated = any(one.profile.isolate for one in view.endpoints.values())
+        self._any_isolated = any(endpoint.profile.isolate for endpoint in view.endpoints.values())
         self._groups: dict[Group, Set] = {}
         self.chains = _base_chains(member)
         self.sets: dict[Name, Set] = {}
 
     def add_ports(self, ports: Collection[Port]) -> None:
         for name, kind, keys in (
-            ("ports", "ifname", [f'"{one.interface}"' for one in ports]),
+            ("ports", "ifname", [f'"{port.interface}"' for port in ports]),
             (
                 "senders",
                 "ifname . ether_addr . ipv4_addr",
-                [f'"{one.interface}" . {one.mac} . {one.address}' for one in ports],
+                [f'"{port.interface}" . {port.mac} . {port.address}' for port in ports],
             ),
         ):
             self.sets["bridge", name] = Set(kind, dict.fromkeys(keys, ""))
-        hairpins = {f"{one.address} . {one.address}": "" for one in ports}
+        hairpins = {f"{port.address} . {port.address}": "" for port in ports}
         self.sets["ip", "hairpins"] = Set("ipv4_addr . ipv4_addr", hairpins)
 
     def add_policies(self, local: list[AllocEndpoint]) -> None:
-        names = {one.profile: _digest(one.profile) for one in local}
+        names = {endpoint.profile: _digest(endpoint.profile) for endpoint in local}
         for profile, name in names.items():
             self.chains["ip", f"out_{name}"] = Chain(self._outbound(profile, f"peers_{name}"))
             self.chains["ip", f"peers_{name}"] = Chain(self._peers(profile))
             self.chains["ip", f"in_{name}"] = Chain(self._inbound(profile))
         for name, prefix in (("sources", "out"), ("destinations", "in")):
-            verdicts = {one.address: f"goto {prefix}_{names[one.profile]}" for one in local}
+            verdicts = {
+                endpoint.address: f"goto {prefix}_{names[endpoint.profile]}" for endpoint in local
+            }
             self.sets["ip", name] = Set(_VERDICTS, verdicts)
-        for one in self._view.endpoints.values():
-            for group in _groups_of(one.profile):
+        for endpoint in self._view.endpoints.values():
+            for group in _groups_of(endpoint.profile):
                 if group in self._groups:
-                    self._groups[group].elements[one.address] = ""
+                    self._groups[group].elements[endpoint.address] = ""
 
     def add_services(self, services: dict[str, list[str]]) -> None:
         for address, instances in services.items():
-            choices = ", ".join(f"{number} : {one}" for number, one in enumerate(instances))
+            choices = ", ".join(
+                f"{number} : {instance}" for number, instance in enumerate(instances)
+            )
             rule = f"dnat to numgen random mod {len(instances)} map {{ {choices} }}"
             self.chains["ip", f"service_{address}"] = Chain([rule])
         verdicts = {address: f"goto service_{address}" for address in services}
@@ -129,12 +135,12 @@ class _Builder:
         """Call this last, because the mark is a digest of all other rules."""
         contents = list(self.chains.items()), list(self.sets.items())
         mark = f"{int(_digest(contents)[:8], 16) or 1:#x}"
-        forward, own = self.chains["ip", "forward"], f"iifname {OWN_INTERFACES}"
+        forward, from_own_interface = self.chains["ip", "forward"], f"iifname {OWN_INTERFACES}"
         self.chains["ip", "forward"] = forward._replace(
             rules=[
-                f"ct mark {mark} {own} accept",
+                f"ct mark {mark} {from_own_interface} accept",
                 *forward.rules,
-                f"{own} oifname {OWN_INTERFACES} ct mark set {mark}",
+                f"{from_own_interface} oifname {OWN_INTERFACES} ct mark set {mark}",
             ]
         )
 
@@ -186,7 +192,7 @@ class _Builder:
         if EVERYONE in profile.allow_from:
             return [f"{_CLIENT} {self._member.config.cidr} return", "drop"]
         entries = dict.fromkeys((profile.implied_entry, *profile.allow_from))
-        return [*(f"{_CLIENT} {self._set(('named', one))} return" for one in entries), "drop"]
+        return [*(f"{_CLIENT} {self._set(('named', entry))} return" for entry in entries), "drop"]
 
     def _set(self, group: Group) -> str:
         name = f"{group[0]}_{_digest(group[1])}"
@@ -221,12 +227,12 @@ def _digest(value: object) -> str:
 
 def _base_chains(member: Member) -> dict[Name, Chain]:
     config, bridge = member.config, f'"{member.bridge}"'
-    inside = OWN_INTERFACES
+    interfaces = OWN_INTERFACES
     forward = [
-        f"iifname != {inside} oifname != {inside} accept",
+        f"iifname != {interfaces} oifname != {interfaces} accept",
         "ct state { invalid, untracked } drop",
         f"ip daddr {config.service_cidr} goto refuse",
-        f"ct direction original iifname != {inside} jump foreign",
+        f"ct direction original iifname != {interfaces} jump foreign",
         f"{_CLIENT} {member.subnet} jump outbound",
         f"{_SERVER} {member.subnet} jump inbound",
     ]

@@ -22,9 +22,9 @@ def port_of(record: Record) -> Port:
     """Return the port that the bridge plugin created for a network."""
     interfaces = (record.result or {})["interfaces"]
     outer = next(
-        one for one in interfaces if not one.get("sandbox") and one["name"] != record.bridge
+        link for link in interfaces if not link.get("sandbox") and link["name"] != record.bridge
     )
-    inner = next(one for one in interfaces if one.get("sandbox"))
+    inner = next(link for link in interfaces if link.get("sandbox"))
     return Port(
         alloc_id=record.container,
         address=addresses(record)[0],
@@ -48,7 +48,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
         endpoints = {} if changes.complete else dict(self.endpoints)
         for address in changes.removed:
             endpoints.pop(address, None)
-        endpoints.update((one.address, one) for one in changes.changed)
+        endpoints.update((endpoint.address, endpoint) for endpoint in changes.changed)
         unchanged = changes.closed_mark == self.closed_mark
         return View(
             index=changes.index,
@@ -61,5 +61,5 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
 
     def endpoint_of(self, port: Port) -> AllocEndpoint | None:
         """Return a port's endpoint; None while the view has no owner for its address, or a previous one."""
-        found = self.endpoints.get(port.address)
-        return found if found is not None and found.alloc_id == port.alloc_id else None
+        endpoint = self.endpoints.get(port.address)
+        return endpoint if endpoint is not None and endpoint.alloc_id == port.alloc_id else None

@@ -24,15 +24,18 @@ def choose(
     turn: the service's connection counter. connections: open connections by instance ID. tried: instances that
     already refused this connection. resting: instances that recently refused another, and are tried last.
     """
-    left = [one for one in instances if one.id not in tried]
-    left = [one for one in left if one.id not in resting] or left
-    if not left:
+    candidates = [instance for instance in instances if instance.id not in tried]
+    candidates = [instance for instance in candidates if instance.id not in resting] or candidates
+    if not candidates:
         return None
-    first = turn % len(left)
+    first = turn % len(candidates)
     if balance != LEAST_CONNECTIONS:
-        return left[first]
+        return candidates[first]
     # Break ties round-robin.
-    return min(left[first:] + left[:first], key=lambda one: connections.get(one.id, 0))
+    return min(
+        candidates[first:] + candidates[:first],
+        key=lambda instance: connections.get(instance.id, 0),
+    )
 
 
 def steady(instances: Sequence[ProxiedInstance], client: str) -> ProxiedInstance | None:
@@ -40,7 +43,7 @@ def steady(instances: Sequence[ProxiedInstance], client: str) -> ProxiedInstance
 
     Uses rendezvous hashing, so all processes agree, and adding or removing an instance does not move other clients.
     """
-    return max(instances, key=lambda one: _weight(one.id, client), default=None)
+    return max(instances, key=lambda instance: _weight(instance.id, client), default=None)
 
 
 def _weight(instance: str, client: str) -> bytes:

@@ -32,13 +32,13 @@ class Control:
         self._keep = keep
 
     async def serve(self) -> None:
-        """Listen in the working directory, in the place of an older process, and answer forever."""
+        """Listen in the working directory, replacing any older process, and serve forever."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as listener:
-            own = f"{SOCKET}.{os.getpid()}"
-            listener.bind(own)
-            os.chmod(own, 0o600)
+            temp_name = f"{SOCKET}.{os.getpid()}"
+            listener.bind(temp_name)
+            os.chmod(temp_name, 0o600)
             listener.listen(64)
-            os.rename(own, SOCKET)
+            os.rename(temp_name, SOCKET)
             async with asyncio.TaskGroup() as group:
                 while True:
                     try:
@@ -47,9 +47,9 @@ class Control:
                         # Connections may have used up all file descriptors; keep serving them.
                         await asyncio.sleep(ACCEPT_PAUSE_S)
                         continue
-                    group.create_task(self._answer(sock), name="request")
+                    group.create_task(self._serve_request(sock), name="request")
 
-    async def _answer(self, sock: socket.socket) -> None:
+    async def _serve_request(self, sock: socket.socket) -> None:
         with sock:
             try:
                 async with asyncio.timeout(REQUEST_S):
@@ -60,19 +60,19 @@ class Control:
                 return
             try:
                 async with asyncio.timeout(REQUEST_S):
-                    await send(sock, _encode(status), [one.fileno() for one in handed])
+                    await send(sock, _encode(status), [listener.fileno() for listener in handed])
             except OSError:
                 if handed:
                     self._keep()
                 return
-            for one in handed:
-                one.close()
+            for listener in handed:
+                listener.close()
 
 
 async def take_over() -> tuple[Status, list[socket.socket]] | None:
-    """Ask the process that serves the working directory for its listening sockets; None where none answers.
+    """Request the listening sockets of the process that serves the working directory; None if there is none.
 
-    Raises TimeoutError or OSError for one that breaks off.
+    Raises TimeoutError or OSError if the handover is interrupted.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         try:
@@ -87,7 +87,7 @@ async def take_over() -> tuple[Status, list[socket.socket]] | None:
 
 
 async def send(sock: socket.socket, body: bytes, fds: list[int] | None = None) -> None:
-    """Send one message; descriptors go with single bytes before it."""
+    """Send one message, preceded by single bytes that carry the file descriptors."""
     loop = asyncio.get_running_loop()
     count = len(fds or ())
     await loop.sock_sendall(sock, struct.pack(">II", len(body), count))
@@ -103,23 +103,23 @@ async def send(sock: socket.socket, body: bytes, fds: list[int] | None = None) -
 
 
 async def receive(sock: socket.socket, fds: list[int] | None = None) -> bytes:
-    """Receive one message, and its descriptors into `fds`. Raises OSError when it ends too soon or is too long."""
-    size, count = struct.unpack(">II", await _exactly(sock, 8))
+    """Receive one message, appending its descriptors to `fds`. Raises OSError if it is truncated or too long."""
+    size, count = struct.unpack(">II", await _recv_exactly(sock, 8))
     if size > MAX_MESSAGE or (count and fds is None):
         raise ConnectionError("invalid control message")
     while fds is not None and len(fds) < count:
         try:
-            data, more, _, _ = socket.recv_fds(sock, 1, FDS_AT_ONCE)
+            data, received_fds, _, _ = socket.recv_fds(sock, 1, FDS_AT_ONCE)
         except BlockingIOError:
             await asyncio.sleep(0.01)
             continue
         if not data:
             raise ConnectionResetError("connection closed")
-        fds += more
-    return await _exactly(sock, size)
+        fds += received_fds
+    return await _recv_exactly(sock, size)
 
 
-async def _exactly(sock: socket.socket, count: int) -> bytes:
+async def _recv_exactly(sock: socket.socket, count: int) -> bytes:
     loop = asyncio.get_running_loop()
     data = bytearray()
     while len(data) < count:

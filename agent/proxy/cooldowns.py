@@ -45,6 +45,6 @@ class Cooldowns:
 
     def keep(self, instance_ids: Container[str]) -> None:
         """Forget all other instances."""
-        for gone in [one for one in self._until_s if one not in instance_ids]:
-            del self._until_s[gone]
-            self._backoff_s.pop(gone, None)
+        for removed_id in [key for key in self._until_s if key not in instance_ids]:
+            del self._until_s[removed_id]
+            self._backoff_s.pop(removed_id, None)

@@ -56,7 +56,7 @@ class Datagrams:
         self._selector = selector
         self._loop = asyncio.get_running_loop()
         self._flows: dict[Address, Flow] = {}
-        self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_silent)
+        self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_idle)
         # A reply must come from the address that was queried, even if the socket is bound to all addresses.
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
@@ -74,7 +74,7 @@ class Datagrams:
     def _from_clients(self, _: int) -> None:
         for _turn in range(MAX_AT_ONCE):
             try:
-                data, more, _flags, client = self._sock.recvmsg(MAX_DATAGRAM, _SPACE)
+                data, ancillary, _flags, client = self._sock.recvmsg(MAX_DATAGRAM, _SPACE)
             except BlockingIOError:
                 return
             except OSError:
@@ -86,7 +86,7 @@ class Datagrams:
                 service.stats.refused += 1
                 continue
             flow.used_s = self._loop.time()
-            flow.came_to = [_answer_from(*one) for one in more]
+            flow.came_to = [_reply_source(*item) for item in ancillary]
             service.stats.bytes_in += len(data)
             if flow.responded:
                 service.stats.requests += 1
@@ -101,7 +101,7 @@ class Datagrams:
     def _flow(self, service: Service, client: Address) -> Flow | None:
         flow = self._flows.get(client)
         if flow is not None:
-            if any(one.id == flow.instance.id for one in service.spec.instances):
+            if any(candidate.id == flow.instance.id for candidate in service.spec.instances):
                 return flow
             # The instance is gone, and there is no session state to keep the client pinned to it.
             self._end(flow)
@@ -120,7 +120,7 @@ class Datagrams:
         try:
             sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         except OSError:
-            # The process has no file descriptor left, which is no error of the instance.
+            # The process is out of file descriptors, which must not count against the instance.
             return None
         try:
             sock.connect((instance.address, instance.port))
@@ -167,19 +167,21 @@ class Datagrams:
             flow.sock.close()
             flow.ended()
 
-    def _drop_silent(self) -> None:
+    def _drop_idle(self) -> None:
         oldest_s = self._loop.time() - SILENT_S
-        for flow in [one for one in self._flows.values() if one.used_s < oldest_s]:
+        for flow in [
+            candidate for candidate in self._flows.values() if candidate.used_s < oldest_s
+        ]:
             self._end(flow)
-        self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_silent)
+        self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_idle)
 
 
 _PKTINFO = 8
 """IP_PKTINFO, which the socket module of Python 3.11 does not have."""
 
 
-def _answer_from(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:
-    """The address that a datagram came to, as the one that its answer is to come from."""
+def _reply_source(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:
+    """Turn a datagram's destination address into the source address for its reply."""
     if level == socket.IPPROTO_IP:
         _interface, local, _header = struct.unpack("i4s4s", data)
         return level, kind, struct.pack("i4s4s", 0, local, bytes(4))

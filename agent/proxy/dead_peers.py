@@ -25,7 +25,7 @@ async def close_dead_relays() -> None:
     while True:
         await asyncio.sleep(INTERVAL_S)
         for number, relay in enumerate(list(OPEN_RELAYS), 1):
-            # A relay that ended meanwhile may have passed its client on to another.
+            # A relay that has since closed may have passed its client on to another.
             if relay in OPEN_RELAYS and any(is_dead(sock, SILENT_S) for sock in relay.sockets):
                 relay.abort()
             if number % _BATCH == 0:

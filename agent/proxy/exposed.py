@@ -29,7 +29,7 @@ class ExposedPaths:
         self._open: Counter[str] = Counter()
 
     def accept(self, client: socket.socket, owner: Resident | None, port: int) -> None:
-        """Take a connection to a port in `owner`'s network."""
+        """Accept a connection to a port in `owner`'s network."""
         if owner is None or self._open[owner.alloc_id] >= MAX_OPEN:
             client.close()
             return
@@ -37,7 +37,9 @@ class ExposedPaths:
         self._tasks.create_task(self._serve(client, owner, port), name="exposed path")
 
     async def _serve(self, client: socket.socket, owner: Resident, port: int) -> None:
-        targets = {one.path: one.target for one in owner.exposed if one.port == port}
+        targets = {
+            exposed.path: exposed.target for exposed in owner.exposed if exposed.port == port
+        }
         loop = asyncio.get_running_loop()
         try:
             client.setblocking(False)
@@ -47,7 +49,7 @@ class ExposedPaths:
                     if not (data := await loop.sock_recv(client, MAX_HEAD)):
                         return
                     head += data
-                await self._answer(client, owner, route(head, targets))
+                await self._respond(client, owner, route(head, targets))
         except OSError:
             # One side disconnected or took too long.
             return
@@ -55,20 +57,20 @@ class ExposedPaths:
             client.close()
             self._open -= Counter([owner.alloc_id])
 
-    async def _answer(
-        self, client: socket.socket, owner: Resident, found: tuple[int, bytes] | None
+    async def _respond(
+        self, client: socket.socket, owner: Resident, routed: tuple[int, bytes] | None
     ) -> None:
         loop = asyncio.get_running_loop()
-        if found is None:
+        if routed is None:
             await loop.sock_sendall(client, _empty_response("404 Not Found"))
             return
         try:
-            task = self._dial(owner, found[0])
+            task = self._dial(owner, routed[0])
         except OSError:
             await loop.sock_sendall(client, _empty_response("503 Service Unavailable"))
             return
         with task:
-            await loop.sock_sendall(task, found[1])
+            await loop.sock_sendall(task, routed[1])
             while data := await loop.sock_recv(task, 65_536):
                 await loop.sock_sendall(client, data)
 
@@ -85,7 +87,9 @@ def route(received: bytes, targets: Mapping[str, int]) -> tuple[int, bytes] | No
     port = targets.get(words[1].partition(b"?")[0].decode("latin-1"))
     if port is None:
         return None
-    kept = [one for one in headers if one.partition(b":")[0].strip().lower() not in _DROPPED]
+    kept = [
+        header for header in headers if header.partition(b":")[0].strip().lower() not in _DROPPED
+    ]
     return port, b"\r\n".join((first, *kept, b"Connection: close", b"", b""))
 
 

@@ -31,26 +31,31 @@ class Names:
         Lookups stop after a while, so that slow names cannot delay all others. The next call continues with the
         namespaces and names that have waited longest.
         """
-        named: dict[str, dict[str, str]] = {}
+        hostnames: dict[str, dict[str, str]] = {}
         for service in services:
-            for one in service.instances:
-                if destination_of(one.address) is None:
-                    named.setdefault(service.namespace, {})[one.address] = one.forbidden_cidr
-        self._known = {name: self._entry(name) for names in named.values() for name in names}
-        self._turns_s = {namespace: self._turns_s.get(namespace, -1.0) for namespace in named}
-        await self._refresh(named)
-        return [self._with_addresses(one) if one.namespace in named else one for one in services]
+            for instance in service.instances:
+                if destination_of(instance.address) is None:
+                    hostnames.setdefault(service.namespace, {})[instance.address] = (
+                        instance.forbidden_cidr
+                    )
+        self._known = {name: self._entry(name) for names in hostnames.values() for name in names}
+        self._turns_s = {namespace: self._turns_s.get(namespace, -1.0) for namespace in hostnames}
+        await self._refresh(hostnames)
+        return [
+            self._with_addresses(service) if service.namespace in hostnames else service
+            for service in services
+        ]
 
     def _entry(self, name: str) -> tuple[float, str]:
         """Return when a name was last looked up, and its address."""
         return self._known.get(name, (-RESOLVED_S, ""))
 
-    async def _refresh(self, named: dict[str, dict[str, str]]) -> None:
-        """named: the forbidden CIDR block of each host name, by namespace."""
+    async def _refresh(self, hostnames: dict[str, dict[str, str]]) -> None:
+        """hostnames: the forbidden CIDR block of each host name, by namespace."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + _LOOKUP_S
-        for namespace in sorted(named, key=self._turns_s.__getitem__):
-            for name in sorted(named[namespace], key=self._entry):
+        for namespace in sorted(hostnames, key=self._turns_s.__getitem__):
+            for name in sorted(hostnames[namespace], key=self._entry):
                 asked_s, address = self._entry(name)
                 if not asked_s + RESOLVED_S <= loop.time() < deadline_s:
                     break
@@ -58,7 +63,7 @@ class Names:
                 address = await _look_up(name) or address
                 self._known[name] = (loop.time(), address)
                 self._turns_s[namespace] = loop.time()
-                if is_within(named[namespace][name], address):
+                if is_within(hostnames[namespace][name], address):
                     log.warning(
                         "ignoring service address that resolves into the cluster network",
                         namespace=namespace,
@@ -67,10 +72,14 @@ class Names:
 
     def _with_addresses(self, service: ProxiedService) -> ProxiedService:
         instances: list[ProxiedInstance] = []
-        for one in service.instances:
-            address = self._known[one.address][1] if one.address in self._known else one.address
-            if address and not is_within(one.forbidden_cidr, address):
-                instances.append(replace(one, address=address, forbidden_cidr=""))
+        for instance in service.instances:
+            address = (
+                self._known[instance.address][1]
+                if instance.address in self._known
+                else instance.address
+            )
+            if address and not is_within(instance.forbidden_cidr, address):
+                instances.append(replace(instance, address=address, forbidden_cidr=""))
         return replace(service, instances=instances)
 
 

@@ -61,7 +61,7 @@ class WebPort:
     def accept_from_haproxy(
         self, client: socket.socket, caller_at: Callable[[str], Resident | None]
     ) -> None:
-        """Take a connection that starts with a PROXY protocol line, which HAProxy sends in one piece."""
+        """Accept a connection that starts with a PROXY protocol line, which HAProxy sends in one piece."""
         prepare(client)
         selector = self._around.selector
 
@@ -74,7 +74,7 @@ class WebPort:
             except BlockingIOError:
                 return
             except (OSError, ValueError):
-                self._refuse(client, b"")
+                self._reject(client, b"")
                 return
             selector.drop(client.fileno())
             selector.attend()
@@ -83,10 +83,10 @@ class WebPort:
         selector.handle(client.fileno(), READ, read_header)
 
     def accept(self, client: socket.socket, caller: Resident | None, address: str = "") -> None:
-        """Take a connection, and wait until it names its host. address: where it reached HAProxy, if it did."""
+        """Accept a connection and wait for its hostname. address: where it reached HAProxy, if it did."""
         prepare(client)
         selector = self._around.selector
-        late = self._around.loop.call_later(FIRST_BYTES_S, self._refuse, client, b"")
+        timeout = self._around.loop.call_later(FIRST_BYTES_S, self._reject, client, b"")
 
         def look(_: int) -> None:
             data, name = b"", None
@@ -97,46 +97,48 @@ class WebPort:
                 return
             except (OSError, NoNameError):
                 name = ""
-            # Fewer bytes than were waited for mean that the client has closed its side.
+            # A short read means that the client has closed its side.
             if name is None and len(data) >= client.getsockopt(
                 socket.SOL_SOCKET, socket.SO_RCVLOWAT
             ):
-                # Wake up when there is more than that.
+                # Wake up only when more data arrives.
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, len(data) + 1)
                 return
-            late.cancel()
+            timeout.cancel()
             selector.attend()
             service = self._find(name, address or client.getsockname()[0]) if name else None
             if self.reject_plain_http and not address and data[:1] != bytes([HANDSHAKE]):
-                self._refuse(client, _TLS_ONLY)
+                self._reject(client, _TLS_ONLY)
                 return
             if service is None or not self._permits(service, caller):
                 secure = data[:1] == bytes([HANDSHAKE])
-                self._refuse(client, _UNKNOWN_TLS if secure else _UNKNOWN_HTTP)
+                self._reject(client, _UNKNOWN_TLS if secure else _UNKNOWN_HTTP)
                 return
             selector.drop(client.fileno())
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
             if data[0] == HANDSHAKE and self.certificate and not address:
-                self._around.tasks.create_task(self._end_tls(client, service, caller), name="tls")
+                self._around.tasks.create_task(
+                    self._terminate_tls(client, service, caller), name="tls"
+                )
             else:
                 service.accept(client, caller)
 
         selector.handle(client.fileno(), READ, look)
 
-    def _refuse(self, client: socket.socket, answer: bytes) -> None:
+    def _reject(self, client: socket.socket, response: bytes) -> None:
         self._around.selector.drop(client.fileno())
         with contextlib.suppress(OSError):
             # Drain unread data, which would otherwise reset the connection and lose the response.
             client.recv(MAX_BYTES)
-            client.send(answer)
+            client.send(response)
         client.close()
 
-    async def _end_tls(
+    async def _terminate_tls(
         self, client: socket.socket, service: Service, caller: Resident | None
     ) -> None:
         """Terminate the client's TLS and relay plaintext to the instance through a socket pair."""
         loop = self._around.loop
-        ours, theirs = socket.socketpair()
+        tls_end, relay_end = socket.socketpair()
         try:
             reader = asyncio.StreamReader(limit=CHUNK_BYTES)
             protocol = asyncio.StreamReaderProtocol(reader)
@@ -146,17 +148,17 @@ class WebPort:
                 ssl=self._context(),
                 ssl_handshake_timeout=peers.HANDSHAKE_S,
             )
-            inner = await asyncio.open_connection(sock=ours, limit=CHUNK_BYTES)
+            inner = await asyncio.open_connection(sock=tls_end, limit=CHUNK_BYTES)
         except (OSError, ValueError):
-            for one in (client, ours, theirs):
-                one.close()
+            for sock in (client, tls_end, relay_end):
+                sock.close()
             return
-        service.accept(theirs, caller)
+        service.accept(relay_end, caller)
         writer = asyncio.StreamWriter(transport, protocol, reader, loop)
-        await _join((reader, writer), inner)
+        await _copy_both_ways((reader, writer), inner)
 
     def _context(self) -> ssl.SSLContext:
-        """Raises OSError for a file that cannot be used. A renewed one counts from the next connection on."""
+        """Raises OSError for an unusable certificate file. A renewed certificate applies to the next connection."""
         key = (self.certificate, os.stat(self.certificate).st_mtime_ns)
         if self._certificate is None or self._certificate[0] != key:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -166,8 +168,8 @@ class WebPort:
         return self._certificate[1]
 
 
-async def _join(client: _Streams, instance: _Streams) -> None:
-    """Copy both ways until both sides have ended, or one has broken off."""
+async def _copy_both_ways(client: _Streams, instance: _Streams) -> None:
+    """Copy until both sides reach EOF or one fails."""
     try:
         async with asyncio.TaskGroup() as group:
             group.create_task(_copy(client[0], instance[1]), name="to the instance")

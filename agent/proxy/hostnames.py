@@ -16,19 +16,19 @@ class NoNameError(ValueError):
 
 
 def host_of(data: bytes) -> str | None:
-    """The host in lower case and without a port; None while more is needed. Raises NoNameError."""
+    """Return the lowercase hostname without its port, or None if more data is needed. Raises NoNameError."""
     if not data:
         return None
     try:
-        found = _of_tls(data) if data[0] == HANDSHAKE else _of_http(data)
+        host = _tls_host(data) if data[0] == HANDSHAKE else _http_host(data)
     except IndexError:
-        found = None
-    if found is None and len(data) >= MAX_BYTES:
+        host = None
+    if host is None and len(data) >= MAX_BYTES:
         raise NoNameError(f"no host in the first {MAX_BYTES} bytes")
-    return found
+    return host
 
 
-def _of_http(data: bytes) -> str | None:
+def _http_host(data: bytes) -> str | None:
     if data[0] not in _METHOD_LETTERS:
         raise NoNameError("neither TLS nor HTTP/1")
     lines = data.split(b"\r\n")
@@ -50,8 +50,8 @@ def _without_port(value: bytes) -> str:
         raise NoNameError("the Host header is not ASCII") from error
 
 
-def _of_tls(data: bytes) -> str | None:
-    """The server name of a ClientHello, which may lie in several records. IndexError: more is needed."""
+def _tls_host(data: bytes) -> str | None:
+    """Return the server name in a ClientHello, which may span records. Raises IndexError if more data is needed."""
     hello, place = bytearray(), 0
     while place < len(data):
         if data[place] != HANDSHAKE:
@@ -68,26 +68,26 @@ def _server_name(hello: bytes) -> str:
     if hello[0] != _CLIENT_HELLO:
         raise NoNameError("the TLS handshake does not begin with a ClientHello")
     try:
-        place = 4 + 2 + 32
-        place += 1 + hello[place]
-        place += 2 + _number(hello, place, 2)
-        place += 1 + hello[place]
-        ends = place + 2 + _number(hello, place, 2)
-        place += 2
-        while place < ends:
-            kind, size = _number(hello, place, 2), _number(hello, place + 2, 2)
+        offset = 4 + 2 + 32
+        offset += 1 + hello[offset]
+        offset += 2 + _number(hello, offset, 2)
+        offset += 1 + hello[offset]
+        extensions_end = offset + 2 + _number(hello, offset, 2)
+        offset += 2
+        while offset < extensions_end:
+            kind, size = _number(hello, offset, 2), _number(hello, offset + 2, 2)
             if kind == _SERVER_NAME:
                 # A list with one entry: its length, type 0, the name's length, the name.
-                length = _number(hello, place + 7, 2)
-                return _without_port(hello[place + 9 : place + 9 + length])
-            place += 4 + size
+                length = _number(hello, offset + 7, 2)
+                return _without_port(hello[offset + 9 : offset + 9 + length])
+            offset += 4 + size
     except IndexError as error:
         raise NoNameError("the ClientHello is truncated") from error
     raise NoNameError("the client sent no server name (SNI)")
 
 
-def _number(data: bytes | bytearray, place: int, size: int) -> int:
-    """Raises IndexError when it is not there."""
-    if place + size > len(data):
+def _number(data: bytes | bytearray, offset: int, size: int) -> int:
+    """Raises IndexError if the data is too short."""
+    if offset + size > len(data):
         raise IndexError
-    return int.from_bytes(data[place : place + size], "big")
+    return int.from_bytes(data[offset : offset + size], "big")

@@ -37,13 +37,13 @@ _DOCKER = re.compile(r"docker0|br-[0-9a-f]{12}")
 
 
 def addresses_of(options: Mapping[str, str]) -> tuple[str, ...]:
-    """The addresses that an operator has chosen, with commas between them; none without the option. Raises ValueError."""
+    """Parse the operator's comma-separated listen addresses; empty if unset. Raises ValueError."""
     parts = [part.strip() for part in options.get(ADDRESSES, "").split(",")]
     return tuple(str(ipaddress.ip_address(part)) for part in parts if part)
 
 
 def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
-    """What else an operator says of the proxy, as a table without services. kept: the agent's ports. Raises ValueError."""
+    """Parse the other proxy options into a table without services. kept: the agent's ports. Raises ValueError."""
     certificate = options.get(WEB_CERTIFICATE, "")
     if certificate and not os.path.isabs(certificate):
         raise ValueError(f'"{WEB_CERTIFICATE}" must be an absolute path, not {certificate!r}')
@@ -55,7 +55,7 @@ def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
             )
     return Table(
         unattributed=tuple(name for name in namespaces if name),
-        # Both sides show certificates there.
+        # That port uses mutual TLS.
         peers=Listener("tcp", ANYWHERE[0], port_of(options)),
         kept=(*kept, port_of(options)),
         web_port=port_of(options, WEB_PORT),
@@ -81,20 +81,20 @@ def port_of(options: Mapping[str, str], name: str = PORT) -> int:
 
 
 def peer_attribute(options: Mapping[str, str], address: str) -> dict[str, str]:
-    """What a node says of where its proxy lets others in; nothing before its address is known."""
+    """Return the node attribute that advertises the proxy's peer address; {} until the address is known."""
     host = f"[{address}]" if ":" in address else address
     return {PEER_ATTRIBUTE: f"{host}:{port_of(options)}"} if address else {}
 
 
 def local_addresses(bridge: str) -> tuple[str, ...]:
-    """Loopback, and this host's addresses on the bridges of tasks. bridge: name of the agent's own."""
-    found = dict.fromkeys(LOOPBACK)
+    """Return loopback and this host's addresses on task bridges. bridge: the name of the agent's own bridge."""
+    addresses = dict.fromkeys(LOOPBACK)
     for name, entries in sorted(psutil.net_if_addrs().items()):
         if name in (bridge, BRIDGE) or _DOCKER.fullmatch(name):
             for entry in entries:
                 if entry.family in (socket.AF_INET, socket.AF_INET6) and "%" not in entry.address:
-                    found[entry.address] = None
-    return tuple(found)
+                    addresses[entry.address] = None
+    return tuple(addresses)
 
 
 def dns_port_addresses(reserved: Collection[str]) -> tuple[str, ...]:

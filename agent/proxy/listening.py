@@ -42,7 +42,7 @@ class Listening:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, accept: Accept, datagrams: ServeDatagrams
     ) -> None:
-        """accept: takes each connection with the key of its service, where it came in, and the address that it came from."""
+        """accept: called with each connection, its service key, its listener and its source address."""
         self._serve_datagrams = datagrams
         self._datagrams: dict[Listener, Datagrams] = {}
         self._loop = loop
@@ -61,7 +61,7 @@ class Listening:
             self._serve(listener, sock)
 
     def follow(self, wanted: Mapping[Listener, ServiceKey]) -> None:
-        """Close and open what is needed. What cannot be opened is in `faults`, and tried again by the next call."""
+        """Open and close listeners to match `wanted`. Failures are recorded in `faults` and retried by the next call."""
         self._wanted = wanted
         closed, opened = changes(self._sockets, wanted)
         for listener in closed:
@@ -75,18 +75,18 @@ class Listening:
                     self.problems[listener] = _reason(error)
 
     def open(self) -> list[Listener]:
-        """Those that are open now."""
+        """The listeners that are currently open."""
         return list(self._sockets)
 
     def hand_over(self) -> dict[Listener, socket.socket]:
         """Stop accepting, and return the sockets so that another process can continue serving them."""
         for listener, sock in self._sockets.items():
-            self._leave(listener, sock)
+            self._stop_reading(listener, sock)
         self._handed, self._sockets = self._sockets, {}
         return self._handed
 
     def resume(self) -> None:
-        """Accept again after `hand_over` whose sockets nobody took."""
+        """Resume accepting after a failed handover."""
         self.adopt(self._handed, self._wanted)
 
     def _serve(self, listener: Listener, sock: socket.socket) -> None:
@@ -110,7 +110,7 @@ class Listening:
                     self._loop.remove_reader(sock)
                     self._loop.call_later(PAUSE_S, self._resume, listener, sock)
                     return
-                # The client has gone already.
+                # The client has already disconnected.
                 continue
             self._accept(self._wanted[listener], client, listener, address[0] if address else "")
 
@@ -120,14 +120,13 @@ class Listening:
 
     def _close(self, listener: Listener) -> None:
         sock = self._sockets.pop(listener)
-        self._leave(listener, sock)
+        self._stop_reading(listener, sock)
         sock.close()
         if listener.protocol == "unix":
             with contextlib.suppress(OSError):
                 os.unlink(listener.address)
 
-    def _leave(self, listener: Listener, sock: socket.socket) -> None:
-        """Read nothing more from a socket."""
+    def _stop_reading(self, listener: Listener, sock: socket.socket) -> None:
         if listener.protocol == "udp":
             self._datagrams.pop(listener).close()
         else:
@@ -159,16 +158,16 @@ def _listen(listener: Listener) -> socket.socket:
 def _listen_unix(path: str) -> socket.socket:
     """Listen for HAProxy's unprivileged workers. A directory above `path` keeps other users out."""
     directory, name = os.path.split(path)
-    folder = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    dir_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
         # A socket path is limited to 107 bytes, and the data directory's path may be longer.
         sock = socket.create_server(
-            f"/proc/self/fd/{folder}/{name}", family=socket.AF_UNIX, backlog=BACKLOG
+            f"/proc/self/fd/{dir_fd}/{name}", family=socket.AF_UNIX, backlog=BACKLOG
         )
     finally:
-        os.close(folder)
+        os.close(dir_fd)
     os.chmod(path, 0o666)  # noqa: S103
     return sock
 

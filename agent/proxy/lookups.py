@@ -20,17 +20,17 @@ def readable(table: Table, caller: Resident | None) -> frozenset[str] | None:
     if caller is None:
         return None if ALL in table.unattributed else frozenset(table.unattributed)
     grants = {
-        (one.job, one.group, one.task): one.readable
-        for one in table.lookups
-        if one.namespace == caller.namespace
+        (grant.job, grant.group, grant.task): grant.readable
+        for grant in table.lookups
+        if grant.namespace == caller.namespace
     }
-    found = {caller.namespace}
+    namespaces = {caller.namespace}
     job, group = caller.job, caller.group
     for task in caller.tasks:
         scopes = ((job, group, task), (job, group, ""), (job, "", ""), ("", "", ""))
         # The narrowest grant already includes the policies of the wider ones.
-        found.update(next((grants[scope] for scope in scopes if scope in grants), ()))
-    return frozenset(found)
+        namespaces.update(next((grants[scope] for scope in scopes if scope in grants), ()))
+    return frozenset(namespaces)
 
 
 def policy_names(caller: Resident | None) -> frozenset[str]:

@@ -65,14 +65,14 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def code_version() -> str:
-    """A digest of the code that the process runs, as it is on the disk now."""
+    """Return a digest of the proxy's code on disk."""
     digest = hashlib.blake2b(digest_size=16)
-    here = os.path.dirname(os.path.abspath(__file__))
-    folders = (here, os.path.dirname(os.path.abspath(settings.__file__)))
+    package_dir = os.path.dirname(os.path.abspath(__file__))
+    directories = (package_dir, os.path.dirname(os.path.abspath(settings.__file__)))
     files = [
-        os.path.join(folder, name)
-        for folder in folders
-        for name in sorted(os.listdir(folder))
+        os.path.join(directory, name)
+        for directory in directories
+        for name in sorted(os.listdir(directory))
         if name.endswith(".py")
     ]
     for path in (*files, os.path.abspath(shared.__file__)):

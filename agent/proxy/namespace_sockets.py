@@ -20,16 +20,16 @@ _IP_BIND_ADDRESS_NO_PORT = 24
 
 
 def socket_in(namespace: str, family: int, kind: int, protocol: int = 0) -> socket.socket:
-    """A socket in the namespace at this path; "" is the caller's own. Takes some microseconds. Raises OSError."""
+    """Create a socket in the namespace at this path, or the caller's for "". Takes microseconds. Raises OSError."""
     if not namespace:
         return socket.socket(family, kind, protocol)
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        there = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
+        target_fd = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            libc.setns(there, libc.CLONE_NEWNET)
+            libc.setns(target_fd, libc.CLONE_NEWNET)
         finally:
-            os.close(there)
+            os.close(target_fd)
         try:
             return socket.socket(family, kind, protocol)
         finally:

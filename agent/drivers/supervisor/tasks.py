@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 READ_SIZE = 65536
-# Within a bundle: what the runtime writes.
+# Files that the runtime writes in a bundle.
 PID_FILE = "pid"
 RUNTIME_LOG = "runtime.log"
 DRAIN_S = 1.0
@@ -33,7 +33,7 @@ class Stream:
         self.log = log
 
     def pump(self) -> bool:
-        """Move what is there, at most one buffer; False at the end of the stream."""
+        """Copy up to one buffer of output to the log. Returns False at EOF."""
         try:
             data = os.read(self.fd, READ_SIZE)
         except BlockingIOError:
@@ -43,7 +43,6 @@ class Stream:
         return bool(data)
 
     def close(self) -> None:
-        """No more is read."""
         os.close(self.fd)
         self.log.close()
 
@@ -65,7 +64,7 @@ class Task:
         self.mark = "" if self.cgroups else request["mark"]
         self.spec = _spec(request, self.mark)
         if self.bundle:
-            # The runtime makes the groups, and must not be in them.
+            # The runtime creates the cgroups and must stay outside them.
             self.spec.cgroups = []
         self.streams: list[Stream] = []
         self.identity = process.Identity(0, 0)
@@ -78,7 +77,7 @@ class Task:
         self._oom_before = 0
 
     def start(self) -> None:
-        """Run the program. Raises process.StartError or OSError; nothing is left then."""
+        """Start the process. Raises process.StartError or OSError, leaving nothing behind."""
         readers: list[int] = []
         writers: list[int] = []
         null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
@@ -120,7 +119,7 @@ class Task:
             ]
 
     def _write_bundle(self) -> None:
-        """Only root may read it: the environment is in it."""
+        """Only root may read the bundle, because it contains the environment."""
         process.remove_tree(self.bundle)
         os.makedirs(self.bundle, mode=0o700)
         with open(f"{self.bundle}/config.json", "w", encoding="utf-8") as file:
@@ -139,22 +138,22 @@ class Task:
         except (OSError, ValueError):
             pid = 0
         if not pid:
-            why = _last_error(f"{self.bundle}/{RUNTIME_LOG}")
-            return why or f"the container runtime exited with status {status}"
+            reason = _last_error(f"{self.bundle}/{RUNTIME_LOG}")
+            return reason or f"the container runtime exited with status {status}"
         facts = process.read_stat(pid)
         self.identity = process.Identity(pid, facts.start_ticks if facts else 0)
         self.save()
         return ""
 
     def abandon(self) -> None:
-        """There is no container: remove what its runtime may have left."""
+        """Clean up after a runtime that failed to create the container."""
         self.kill()
         for stream in self.streams:
             stream.close()
         self.forget()
 
     def ended(self, status: int) -> None:
-        """The main process was reaped: kill what it left behind, so that its pipes end too."""
+        """After the main process is reaped, kill its remaining descendants so that its pipes close."""
         self.status = status
         process.kill_family(self.identity, self.mark, self.cgroups, strayed=True)
         self.drain_until = time.monotonic() + DRAIN_S  # noqa: TID251 - its own process, no Clock
@@ -181,11 +180,11 @@ class Task:
         self.save()
 
     def members(self) -> list[int]:
-        """Its live processes."""
+        """Return the task's live PIDs."""
         return process.members_of(self.identity, self.mark, self.cgroups)
 
     def kill(self) -> None:
-        """SIGKILL all of it."""
+        """SIGKILL all of the task's processes."""
         process.kill_family(self.identity, self.mark, self.cgroups, strayed=True)
 
     def save(self) -> None:
@@ -220,7 +219,7 @@ class Task:
 
 
 def exec_in(task: Task, request: dict[str, Any], fds: list[int]) -> process.Identity:
-    """Run one more program as `task` runs, on the given descriptors. Raises process.StartError, OSError."""
+    """Run a command in the task's context, on the given descriptors. Raises process.StartError, OSError."""
     spec = process.Spec(
         argv=request["argv"],
         path=request["path"],
@@ -241,7 +240,7 @@ def exec_in(task: Task, request: dict[str, Any], fds: list[int]) -> process.Iden
 
 
 def _last_error(path: str) -> str:
-    """What a runtime said last in its log of JSON lines; "" when it said nothing."""
+    """Return the last message in a runtime's JSON log, or ""."""
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             lines = [json.loads(line) for line in file if line.startswith("{")]
@@ -254,12 +253,12 @@ def _last_error(path: str) -> str:
 
 
 def record_name(key: str) -> str:
-    """The file of a task's record, in the supervisor's directory."""
+    """Return the file name of a task's record in the supervisor's directory."""
     return f"{key}.json"
 
 
 def key_of(name: str) -> str | None:
-    """The task whose record a file is; None for other files."""
+    """Return the task key for a record's file name, or None for other files."""
     return name.removesuffix(".json") if name.endswith(".json") else None
 
 

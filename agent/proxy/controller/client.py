@@ -40,7 +40,7 @@ class ProxyClient:
         self._moved = 0
 
     async def ask(self, request: Request) -> Status:
-        """Send a request. Raises ProxyError when nobody answers."""
+        """Send a request. Raises ProxyError if the process does not respond."""
         try:
             async with asyncio.timeout(ANSWER_S + request.wait_s):
                 with self._connect() as sock:
@@ -111,12 +111,12 @@ class ProxyClient:
     def _connect(self) -> socket.socket:
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         try:
-            folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 # A socket path is limited to 107 bytes, and the data directory's path may be longer.
-                sock.connect(f"/proc/self/fd/{folder}/{SOCKET}")
+                sock.connect(f"/proc/self/fd/{dir_fd}/{SOCKET}")
             finally:
-                os.close(folder)
+                os.close(dir_fd)
         except BaseException:
             sock.close()
             raise

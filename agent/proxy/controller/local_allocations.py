@@ -36,7 +36,7 @@ class Residents:
     """The allocations that have their own network. The agent creates one instance."""
 
     def __init__(self, region: str, alloc_dir: str, *, names: bool = False) -> None:
-        """alloc_dir: where the folders of tasks are, in which their certificates are. names: whether the proxy answers names of services."""
+        """alloc_dir: the root of the task directories, which hold their certificates. names: whether the proxy serves DNS."""
         self.names = names
         self._region = region
         self._alloc_dir = alloc_dir
@@ -52,34 +52,34 @@ class Residents:
         self.changes = ChangeNotifier()
 
     def all(self) -> list[Resident]:
-        """All of them, in the order of their ids."""
+        """Return all residents, sorted by ID."""
         return [self._known[alloc_id] for alloc_id in sorted(self._known)]
 
     def inside_of(self, address: str) -> str:
-        """The network namespace from which alone an address is reached; "" for any other address."""
+        """Return the only network namespace that can reach an address, or "" if it is not restricted to one."""
         return self._guarded.get(address, "")
 
     async def join(
         self, alloc: Allocation, inside: str, addresses: list[str], gateway: str = ""
     ) -> None:
-        """An allocation has its network. Returns when its upstreams are open, or have taken too long. gateway: see Resident."""
+        """Register an allocation's network, and wait until its upstreams are open or time out. gateway: see Resident."""
         tasks = task_env.group_of(alloc).tasks or ()
         secrets = [f"{self._alloc_dir}/{alloc.id}/{task.name}" for task in tasks]
-        found = resident_of(alloc, self._region, inside, addresses, secrets)
-        found = msgspec.structs.replace(
-            found, gateway=gateway, made=await asyncio.to_thread(_number, inside)
+        resident = resident_of(alloc, self._region, inside, addresses, secrets)
+        resident = msgspec.structs.replace(
+            resident, gateway=gateway, made=await asyncio.to_thread(_number, inside)
         )
         if guarded_ports(alloc):
             self._guarded.update(dict.fromkeys(addresses, inside))
-        if self._known.get(alloc.id) != found:
-            self._known[alloc.id] = found
+        if self._known.get(alloc.id) != resident:
+            self._known[alloc.id] = resident
             self._served -= {alloc.id}
             self.changes.beat()
-        if (found.upstreams or found.transparent) and not await self._is_served(alloc.id):
+        if (resident.upstreams or resident.transparent) and not await self._is_served(alloc.id):
             log.warning("allocation upstreams are not listening yet", alloc_id=alloc.id)
 
     async def until_names(self, alloc_id: str) -> None:
-        """Return when `name_server` can be asked for an allocation, or that has taken too long."""
+        """Wait, with a timeout, until `name_server` is valid for an allocation."""
         if self.names and not await self._is_served(alloc_id):
             log.warning("service DNS is not ready yet", alloc_id=alloc_id)
 
@@ -100,14 +100,14 @@ class Residents:
     def redirected_name_servers(self, inside: str) -> list[str]:
         """Return the IPv4 addresses that a network's own DNS listener stands in for; none unless it has one."""
         served = self._names_at if inside in self._names_inside else ()
-        return sorted(one for one in served if "." in one and not one.startswith("127."))
+        return sorted(ip for ip in served if "." in ip and not ip.startswith("127."))
 
     def name_server(self, gateways: Collection[str]) -> str:
         """The first gateway of a network that serves DNS; "" if there is none."""
-        return next((one for one in gateways if one in self._names_at), "")
+        return next((gateway for gateway in gateways if gateway in self._names_at), "")
 
     async def _is_served(self, alloc_id: str) -> bool:
-        """Wait until the proxy knows the allocation; whether it does in time."""
+        """Wait until the proxy knows the allocation. Returns False on timeout."""
         try:
             async with asyncio.timeout(SERVED_S):
                 while alloc_id not in self._served:
@@ -117,10 +117,10 @@ class Residents:
         return True
 
     def leave(self, alloc_id: str) -> None:
-        """Its network is about to go."""
-        gone = self._known.pop(alloc_id, None)
-        if gone is not None:
-            for address in gone.addresses:
+        """Deregister an allocation before its network is removed."""
+        removed = self._known.pop(alloc_id, None)
+        if removed is not None:
+            for address in removed.addresses:
                 self._guarded.pop(address, None)
             self.changes.beat()
 
@@ -136,10 +136,12 @@ class Residents:
         self._containers_served = has_names
         self._names_inside = frozenset(names_inside)
         self._names_at = frozenset(names_at)
-        self._served = frozenset(one.alloc_id for one in residents if self._is(one))
+        self._served = frozenset(
+            resident.alloc_id for resident in residents if self._is_current(resident)
+        )
         self._progress.beat()
 
-    def _is(self, resident: Resident) -> bool:
+    def _is_current(self, resident: Resident) -> bool:
         return self._known.get(resident.alloc_id) == resident
 
 
@@ -156,7 +158,7 @@ def _number(namespace: str) -> int:
 def resident_of(
     alloc: Allocation, region: str, inside: str, addresses: list[str], secrets: list[str]
 ) -> Resident:
-    """What the proxy needs to know of an allocation."""
+    """Describe an allocation for the proxy."""
     services = list(_services(alloc))
     return Resident(
         alloc_id=alloc.id,
@@ -176,11 +178,12 @@ def resident_of(
         upstreams=[listener for _, listener in _upstreams(alloc)],
         transparent=is_transparent(alloc),
         exposed=[
-            ExposedPath(path=one.path, port=port, target=one.local_path_port)
+            ExposedPath(path=exposed.path, port=port, target=exposed.local_path_port)
             for task, service in services
-            for one in service.exposed_paths
+            for exposed in service.exposed_paths
             # Where the ports are the same, the task serves the path itself.
-            if (port := _port(alloc, task, one.listener_port)) not in (0, one.local_path_port)
+            if (port := _port(alloc, task, exposed.listener_port))
+            not in (0, exposed.local_path_port)
         ],
         namespace=alloc.namespace,
         job=(alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id,
@@ -196,30 +199,37 @@ def is_transparent(alloc: Allocation) -> bool:
 
 def redirects(alloc: Allocation) -> list[tuple[str, int, int]]:
     """Address, the port that tasks connect to and the port at which the proxy listens, where the two differ."""
-    return [(one.address, port, one.port) for port, one in _upstreams(alloc) if port != one.port]
+    return [
+        (upstream.address, port, upstream.port)
+        for port, upstream in _upstreams(alloc)
+        if port != upstream.port
+    ]
 
 
 def _upstreams(alloc: Allocation) -> Iterator[tuple[int, Upstream]]:
-    """The port that tasks connect to, and the listener behind it.
+    """Yield each port that tasks connect to, with its listener.
 
-    A listener at port 80 of any address keeps tasks from listening at port 80 of all addresses. A redirected one does not.
+    A listener on port 80 of any one address would keep tasks from binding port 80 on all addresses. Redirecting avoids
+    that.
     """
     spare = iter(SPARE_PORTS)
     for _, service in _services(alloc):
-        for one in service.upstreams:
-            address = one.local_bind_address or LOCAL
+        for upstream in service.upstreams:
+            address = upstream.local_bind_address or LOCAL
             redirected = _REDIRECTED.fullmatch(address)
             listener = Upstream(
                 address=address,
-                port=next(spare, one.local_bind_port) if redirected else one.local_bind_port,
-                namespace=one.destination_namespace or alloc.namespace,
-                service=one.destination_name,
+                port=next(spare, upstream.local_bind_port)
+                if redirected
+                else upstream.local_bind_port,
+                namespace=upstream.destination_namespace or alloc.namespace,
+                service=upstream.destination_name,
             )
-            yield one.local_bind_port, listener
+            yield upstream.local_bind_port, listener
 
 
 def guarded_ports(alloc: Allocation) -> list[tuple[str, int]]:
-    """Protocols and ports inside that only the node's proxy may reach: those of services that choose who may connect."""
+    """Return the (protocol, port) pairs that only the node's proxy may reach, because their services restrict callers."""
     return [
         (service.proxy.protocol or "tcp", port)
         for task, service in _services(alloc)
@@ -231,15 +241,15 @@ def guarded_ports(alloc: Allocation) -> list[tuple[str, int]]:
 
 def upstream_variables(alloc: Allocation) -> dict[str, str]:
     """NOMAD_UPSTREAM_ADDR_x, NOMAD_UPSTREAM_IP_x and NOMAD_UPSTREAM_PORT_x of each upstream."""
-    found = {}
+    env = {}
     for _, service in _services(alloc):
-        for one in service.upstreams:
-            name = task_env.variable_part(one.destination_name)
-            address, port = one.local_bind_address or LOCAL, str(one.local_bind_port)
-            found[f"NOMAD_UPSTREAM_ADDR_{name}"] = f"{address}:{port}"
-            found[f"NOMAD_UPSTREAM_IP_{name}"] = address
-            found[f"NOMAD_UPSTREAM_PORT_{name}"] = port
-    return found
+        for upstream in service.upstreams:
+            name = task_env.variable_part(upstream.destination_name)
+            address, port = upstream.local_bind_address or LOCAL, str(upstream.local_bind_port)
+            env[f"NOMAD_UPSTREAM_ADDR_{name}"] = f"{address}:{port}"
+            env[f"NOMAD_UPSTREAM_IP_{name}"] = address
+            env[f"NOMAD_UPSTREAM_PORT_{name}"] = port
+    return env
 
 
 def _services(alloc: Allocation) -> Iterator[tuple[str, Service]]:
@@ -252,7 +262,7 @@ def _services(alloc: Allocation) -> Iterator[tuple[str, Service]]:
 
 
 def _port(alloc: Allocation, task: str, label: str) -> int:
-    """A label or a number as the port inside; 0 for neither."""
+    """Resolve a label or number to the port inside the namespace; 0 if it is neither."""
     for port in task_env.ports_of(alloc, task):
         if label and port.label == label:
             return port.to if port.to > 0 else port.value

@@ -29,17 +29,17 @@ class LocalDestinations:
 
     def _filter(self, service: ProxiedService, logged: set[tuple[str, str]]) -> ProxiedService:
         allowed: list[ProxiedInstance] = []
-        for one in service.instances:
-            if not (one.maybe_local and is_host_local(one.address)):
-                allowed.append(one)
+        for instance in service.instances:
+            if not (instance.maybe_local and is_host_local(instance.address)):
+                allowed.append(instance)
                 continue
-            self._denied.add((service.namespace, one.id))
-            if (service.namespace, one.id) not in logged:
+            self._denied.add((service.namespace, instance.id))
+            if (service.namespace, instance.id) not in logged:
                 log.warning(
                     "ignoring service address that is local to this host",
                     namespace=service.namespace,
                     service=service.name,
-                    address=one.address,
+                    address=instance.address,
                     option=DENY_LOCAL,
                 )
         return replace(service, instances=allowed)
@@ -61,10 +61,10 @@ class BlockedDestinations:
         ]
         if not limited:
             return services
-        own = await asyncio.to_thread(host_ip_addresses)
+        host_ips = await asyncio.to_thread(host_ip_addresses)
         logged, self._logged = self._logged, set()
         for service, instance in limited:
-            if _is_blocked(instance, own):
+            if _is_blocked(instance, host_ips):
                 self._logged.add(key := (service.namespace, service.name, instance.address))
                 if key not in logged:
                     log.warning(
@@ -78,19 +78,19 @@ class BlockedDestinations:
             replace(
                 row,
                 instances=[
-                    instance for instance in row.instances if not _is_blocked(instance, own)
+                    instance for instance in row.instances if not _is_blocked(instance, host_ips)
                 ],
             )
             for row in services
         ]
 
 
-def _is_blocked(instance: ProxiedInstance, own: Collection[str]) -> bool:
+def _is_blocked(instance: ProxiedInstance, host_ips: Collection[str]) -> bool:
     if not instance.forbidden_hosts and instance.egress is None:
         return False
     address = str(destination_of(instance.address))
     # The servers do not know all of this host's addresses, such as those of its bridges.
-    aliases = own if address in own or is_host_local(address) else (address,)
+    aliases = host_ips if address in host_ips or is_host_local(address) else (address,)
     if any(alias in instance.forbidden_hosts for alias in aliases):
         return True
     return instance.egress is not None and not any(

@@ -55,7 +55,7 @@ async def tables(
             ),
         )
         try:
-            answer = await caller.call(
+            reply = await caller.call(
                 method, request, timeout_s=longest_wait_s(wait_s) + _CALL_TIMEOUT_S
             )
         except UnsupportedError:
@@ -66,10 +66,10 @@ async def tables(
             await asyncio.sleep(backoff.next_s())
         else:
             backoff.reset()
-            mark = answer.mark
-            yield answer
+            mark = reply.mark
+            yield reply
 
 
 def pause_s(services: list[ProxiedService]) -> float:
     """The delay between queries, which keeps a large cluster's names from saturating its network."""
-    return 0.5 + sum(len(one.instances) for one in services) / INSTANCES_PER_S
+    return 0.5 + sum(len(service.instances) for service in services) / INSTANCES_PER_S

@@ -43,8 +43,8 @@ class TrafficReports:
         self._traffic: list[ServiceTraffic] = []
 
     def put(self, figures: Sequence[ServiceFigures], now_s: float) -> None:
-        """Take what the proxy has counted until `now_s`, a monotonic time."""
-        counts = {(one.namespace, one.name): one.requests for one in figures}
+        """Record the proxy's counters as of the monotonic time `now_s`."""
+        counts = {(stats.namespace, stats.name): stats.requests for stats in figures}
         if self._counted is None:
             self._counted = (now_s, counts)
         before_s, before = self._counted
@@ -55,13 +55,13 @@ class TrafficReports:
         self._publish()
 
     def put_ingress(self, services: Sequence[ServiceTraffic]) -> None:
-        """Take HAProxy's latest measurement."""
+        """Record HAProxy's latest measurement."""
         self._ingress = services
         self._publish()
 
     def _publish(self) -> None:
         previous, self._traffic = self._traffic, merged(self._proxied, self._ingress)
-        # One empty report says that the traffic has ended.
+        # Send one empty report when the traffic stops.
         if previous or self._traffic:
             self._changes.beat()
 
@@ -92,32 +92,34 @@ def rates(
 
 
 def traffic(figures: Sequence[ServiceFigures], known: Rates) -> list[ServiceTraffic]:
-    """What a report says: the services that have any traffic."""
-    found = [
+    """Build a report of the services that have traffic."""
+    rows = [
         ServiceTraffic(
-            namespace=one.namespace,
-            service=one.name,
-            requests_per_s=known.get((one.namespace, one.name), 0.0),
-            connections=one.open + one.waiting,
-            waiting=one.waiting,
+            namespace=stats.namespace,
+            service=stats.name,
+            requests_per_s=known.get((stats.namespace, stats.name), 0.0),
+            connections=stats.open + stats.waiting,
+            waiting=stats.waiting,
         )
-        for one in figures
+        for stats in figures
     ]
-    busy = [one for one in found if one.requests_per_s or one.connections]
-    return sorted(busy, key=lambda one: -one.waiting)[:MAX_SERVICES]
+    busy = [row for row in rows if row.requests_per_s or row.connections]
+    return sorted(busy, key=lambda row: -row.waiting)[:MAX_SERVICES]
 
 
 def merged(
     proxied: Sequence[ServiceTraffic], ingress: Sequence[ServiceTraffic]
 ) -> list[ServiceTraffic]:
     """Return one row per service, in the order of `proxied`."""
-    rows = {(one.namespace, one.service): one for one in proxied}
-    for one in ingress:
-        other = rows.get((one.namespace, one.service)) or ServiceTraffic(namespace="", service="")
-        rows[one.namespace, one.service] = msgspec.structs.replace(
-            one,
-            requests_per_s=one.requests_per_s + other.requests_per_s,
-            connections=one.connections + other.connections,
+    rows = {(row.namespace, row.service): row for row in proxied}
+    for ingress_row in ingress:
+        other = rows.get((ingress_row.namespace, ingress_row.service)) or ServiceTraffic(
+            namespace="", service=""
+        )
+        rows[ingress_row.namespace, ingress_row.service] = msgspec.structs.replace(
+            ingress_row,
+            requests_per_s=ingress_row.requests_per_s + other.requests_per_s,
+            connections=ingress_row.connections + other.connections,
             waiting=other.waiting,
         )
     return list(rows.values())[:MAX_SERVICES]
