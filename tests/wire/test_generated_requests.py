@@ -47,6 +47,7 @@ ENDLESS = (
     "/v1/agent/monitor",
     "/v1/agent/monitor/export",
     "/v1/client/allocation/{alloc}/exec",
+    "/v1/client/allocation/{alloc}/port-forward",
     "/v1/job/{job}/action",
 )
 """Streams; they have tests of their own."""

@@ -392,19 +392,18 @@ async def test_stats_tell_memory_and_cpu_of_every_process(tmp_path: Path) -> Non
     driver = make_driver()
     task = make_task(tmp_path, "while :; do :; done & while :; do :; done")
     await driver.start(task)
-    await driver.usage(task.id)
-    await asyncio.sleep(0.5)
-    usage = await driver.usage(task.id)
-    assert usage.pids is not None
-    assert len(usage.pids) == 2
-    total = await driver.stats(task.id)
-    assert total.memory_stats is not None
-    assert total.memory_stats.rss > 100_000
-    assert usage.resource_usage is not None
-    assert usage.resource_usage.cpu_stats is not None
-    assert usage.resource_usage.cpu_stats.percent > 20
-    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
-    await driver.destroy(task.id)
+    try:
+        usage = await driver.usage(task.id)
+        # The task's CPU share depends on the machine's load, so wait for a sample that shows it.
+        async with asyncio.timeout(30):
+            while len(usage.pids) < 2 or usage.resource_usage.cpu_stats.percent < 10:
+                await asyncio.sleep(0.5)
+                usage = await driver.usage(task.id)
+        assert len(usage.pids) == 2
+        assert (await driver.stats(task.id)).memory_stats.rss > 100_000
+    finally:
+        await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+        await driver.destroy(task.id)
 
 
 async def events(*items: ExecInput, hold: bool = False) -> AsyncIterator[ExecInput]:

@@ -102,7 +102,7 @@ async def test_a_task_outlives_the_service_of_its_agent_with_every_log_line(
 async def test_a_task_of_an_earlier_version_leaves_the_service_when_it_is_found_again(
     service: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    handle = start_in_service(service, tmp_path, "sleep 300", earlier=True)
+    handle = start_in_service(service, tmp_path, "exec sleep 300", earlier=True)
     pid = handle.state["pid"]
     assert pid in process.cgroup_pids(service)
     # The next agent of the service.

@@ -1,7 +1,7 @@
 /** A CodeMirror editor for job files, with highlighting, completion and inline errors. */
 import { autocompletion, closeBrackets, closeBracketsKeymap, type CompletionContext, snippetCompletion } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
-import { bracketMatching, foldGutter, HighlightStyle, indentOnInput, syntaxHighlighting, syntaxTree } from "@codemirror/language";
+import { bracketMatching, ensureSyntaxTree, foldGutter, HighlightStyle, indentOnInput, syntaxHighlighting, syntaxTree } from "@codemirror/language";
 import { type Diagnostic, forceLinting, linter, lintGutter } from "@codemirror/lint";
 import { highlightSelectionMatches, searchKeymap } from "@codemirror/search";
 import { EditorState, StateEffect } from "@codemirror/state";
@@ -84,7 +84,9 @@ function complete(context: CompletionContext) {
   const word = context.matchBefore(/^\s*\w*/);
   const typed = word?.text.trimStart() ?? "";
   if (!word || (!typed && !context.explicit)) return null;
-  const found = suggestions(schemas as Schemas, context.state.doc.toString(), syntaxTree(context.state), context.pos);
+  // On a slow machine, the background parser can lag behind the cursor.
+  const tree = ensureSyntaxTree(context.state, context.state.doc.length, 1000) ?? syntaxTree(context.state);
+  const found = suggestions(schemas as Schemas, context.state.doc.toString(), tree, context.pos);
   return {
     from: context.pos - typed.length,
     options: found.map((one) => snippetCompletion(one.template, { label: one.name, detail: one.type })),
