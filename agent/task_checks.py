@@ -70,7 +70,9 @@ def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
         if "unknown field" in problem or "${" not in str(value):
             yield f"config: {problem}"
     if driver in ("podman", "qemu") and not problems(dict(config), schema):
-        yield from (f"config: {one}" for one in _value_problems(driver, config) if "${" not in one)
+        yield from (
+            f"config: {error}" for error in _value_problems(driver, config) if "${" not in error
+        )
 
 
 def _value_problems(driver: str, config: Mapping[str, Any]) -> list[str]:

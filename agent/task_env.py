@@ -42,21 +42,21 @@ class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
     template_names: dict[str, str] = {}
 
     def resolve(self, text: str) -> str:
-        """Replace what is known in `text`; the rest stays verbatim."""
+        """Interpolate the defined names in `text`, leaving the rest unchanged."""
         return interpolate(text, self.names)
 
     def resolve_all(self, value: object) -> object:
-        """The same for every string within lists and maps."""
+        """Interpolate every string in nested lists and maps."""
         resolved: object = interpolate_value(value, self.names)
         return resolved
 
     def resolve_on_host(self, value: object) -> object:
-        """As `resolve_all`, for what names files of the host."""
+        """Like `resolve_all`, but with host paths."""
         resolved: object = interpolate_value(value, self.host_names)
         return resolved
 
     def unknown(self, value: object) -> list[str]:
-        """The names in `${...}` within strings, lists and maps that stand for nothing, each once."""
+        """Return the distinct undefined `${...}` names in nested strings, lists and maps."""
         return list(dict.fromkeys(name for text in _strings(value) for name in self._unknown(text)))
 
     def _unknown(self, text: str) -> list[str]:
@@ -112,8 +112,10 @@ def build(
     variables.update(chosen or {})
     variables.update(devices or {})
     names = known | variables
-    names |= evaluated((one for text in _strings(task.config) for one in references(text)), names)
-    found = TaskEnvironment(
+    names |= evaluated(
+        (reference for text in _strings(task.config) for reference in references(text)), names
+    )
+    environment = TaskEnvironment(
         variables=variables,
         names=names,
         host_names=names,
@@ -121,7 +123,7 @@ def build(
         template_names=template_names,
     )
     if seen == paths:
-        return found
+        return environment
     on_host = build(
         alloc,
         task,
@@ -135,7 +137,7 @@ def build(
         inherited=inherited,
         ports_inside=ports_inside,
     )
-    return msgspec.structs.replace(found, host_names=on_host.names)
+    return msgspec.structs.replace(environment, host_names=on_host.names)
 
 
 def group_of(alloc: Allocation) -> TaskGroup:
@@ -147,21 +149,21 @@ def group_of(alloc: Allocation) -> TaskGroup:
 
 
 def task_resources(alloc: Allocation, task: str) -> AllocatedTaskResources | None:
-    """What the scheduler gave the task."""
-    given = alloc.allocated_resources
-    return (given.tasks or {}).get(task) if given is not None else None
+    """Return the resources that the scheduler allocated to the task."""
+    allocated = alloc.allocated_resources
+    return (allocated.tasks or {}).get(task) if allocated is not None else None
 
 
 def ports_of(alloc: Allocation, task: str) -> list[PortMapping]:
     """All ports the task may use: the group's, and its own legacy network's."""
-    given = alloc.allocated_resources
-    if given is None:
+    allocated = alloc.allocated_resources
+    if allocated is None:
         return []
-    ports = list(given.shared.ports or [])
+    ports = list(allocated.shared.ports or [])
     known = {port.label for port in ports}
-    resources = (given.tasks or {}).get(task)
+    resources = (allocated.tasks or {}).get(task)
     networks = [
-        *(given.shared.networks or []),
+        *(allocated.shared.networks or []),
         *((resources.networks if resources else None) or []),
     ]
     for network in networks:
@@ -176,12 +178,12 @@ def ports_of(alloc: Allocation, task: str) -> list[PortMapping]:
 
 def alloc_index(name: str) -> str:
     """The index in an allocation's name, `web.frontend[3]`; "" when it has none."""
-    found = _INDEX.search(name)
-    return found.group(1) if found else ""
+    match = _INDEX.search(name)
+    return match.group(1) if match else ""
 
 
 def names_of(alloc: Allocation, node: Node, region: str) -> dict[str, str]:
-    """What `${...}` may refer to in the definition of a group: the node, the allocation, its ports and its meta."""
+    """Return the `${...}` values available to a group: the node, the allocation, its ports and its metadata."""
     names = {**_node_names(node, region), **_identity(alloc, node, region)}
     for mapping in ports_of(alloc, ""):
         names.update(_port(mapping, mapping.to))
@@ -260,19 +262,19 @@ def _directories(paths: TaskPaths) -> dict[str, str]:
 
 
 def _port(mapping: PortMapping, to: int) -> dict[str, str]:
-    """to: the port inside, 0 for that of the host."""
+    """to: the mapped port, or 0 to use the host port."""
     label = variable_part(mapping.label)
     host = str(mapping.value)
-    inside = str(to) if to > 0 else host
+    task_port = str(to) if to > 0 else host
     address = mapping.host_ip
     joined = f"[{address}]" if ":" in address else address
     return {
         f"NOMAD_IP_{label}": address,
-        f"NOMAD_PORT_{label}": inside,
+        f"NOMAD_PORT_{label}": task_port,
         f"NOMAD_ADDR_{label}": f"{joined}:{host}",
-        f"NOMAD_ALLOC_PORT_{label}": inside,
+        f"NOMAD_ALLOC_PORT_{label}": task_port,
         # Nomad sets this one with the label as it is written.
-        f"NOMAD_ALLOC_PORT_{mapping.label}": inside,
+        f"NOMAD_ALLOC_PORT_{mapping.label}": task_port,
         f"NOMAD_HOST_IP_{label}": address,
         f"NOMAD_HOST_PORT_{label}": host,
         f"NOMAD_HOST_ADDR_{label}": f"{joined}:{host}",
@@ -282,8 +284,8 @@ def _port(mapping: PortMapping, to: int) -> dict[str, str]:
 def _task_networks(alloc: Allocation, task: str) -> dict[str, str]:
     """Variables for ports in the `resources` of tasks. Those of other tasks have the task's name before the label."""
     variables = {}
-    given = alloc.allocated_resources
-    for name, resources in ((given.tasks if given is not None else None) or {}).items():
+    allocated = alloc.allocated_resources
+    for name, resources in ((allocated.tasks if allocated is not None else None) or {}).items():
         for network in resources.networks or []:
             ip = network.ip
             for port in [*(network.reserved_ports or []), *(network.dynamic_ports or [])]:
@@ -308,16 +310,16 @@ def _merged_meta(alloc: Allocation, group: TaskGroup, task: Task | None) -> dict
 
 
 def _meta_variables(meta: Mapping[str, str], known: Mapping[str, str]) -> dict[str, str]:
-    """Each key as it is and in capitals. Dots stay, as in Nomad; the form without them is for shells, which have no such names."""
+    """Export each key both as written and in uppercase. Dots are kept, as in Nomad; a form without them is added for shells."""
     exact: dict[str, str] = {}
-    plain: dict[str, str] = {}
+    shell_safe: dict[str, str] = {}
     entries = {interpolate(key, known): value for key, value in meta.items()}
     for key, value in _resolved(entries, known, "NOMAD_META_").items():
-        for found, unfit in ((exact, _UNFIT_IN_META), (plain, _UNFIT)):
-            name = unfit.sub("_", key)
-            found[f"NOMAD_META_{name}"] = value
-            found[f"NOMAD_META_{name.upper()}"] = value
-    return {**plain, **exact}
+        for target, invalid_chars in ((exact, _UNFIT_IN_META), (shell_safe, _UNFIT)):
+            name = invalid_chars.sub("_", key)
+            target[f"NOMAD_META_{name}"] = value
+            target[f"NOMAD_META_{name.upper()}"] = value
+    return {**shell_safe, **exact}
 
 
 def _strings(value: object) -> Iterator[str]:
@@ -347,5 +349,5 @@ def _node_names(node: Node, region: str) -> dict[str, str]:
 
 
 def variable_part(name: str) -> str:
-    """A label as a part of a variable's name."""
+    """Sanitize a label for use in a variable name."""
     return _UNFIT.sub("_", name)

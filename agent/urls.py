@@ -10,9 +10,9 @@ _KEPT = "%/?:@!$&'()*+,;=[]"
 
 
 def request_url(text: str) -> URL:
-    """Escape what cannot stand in a request, such as spaces. Raises ValueError.
+    """Escape characters that are invalid in a request, such as spaces. Raises ValueError.
 
-    Everything else stays as it is written. yarl would normalize escapes, which breaks signed URLs.
+    Everything else is kept verbatim. yarl would normalize escapes, which breaks signed URLs.
     """
     parts = urlsplit(text)
     path, query = (

@@ -43,49 +43,53 @@ class Certificates:
     """TLS contexts for task certificates, reloaded when a certificate is renewed."""
 
     def __init__(self) -> None:
-        self._made: dict[tuple[str, bool], tuple[int, ssl.SSLContext]] = {}
+        self._contexts: dict[tuple[str, bool], tuple[int, ssl.SSLContext]] = {}
 
     def context(self, resident: Resident, *, server: bool) -> ssl.SSLContext:
         """Return an allocation's TLS context. Raises OSError if no task has a certificate or its files are corrupt."""
-        for folder in resident.secrets:
-            path = os.path.join(folder, CERTIFICATE)
+        for directory in resident.secrets:
+            path = os.path.join(directory, CERTIFICATE)
             try:
                 changed = os.stat(path).st_mtime_ns
             except OSError:
                 continue
-            known = self._made.get((folder, server))
+            known = self._contexts.get((directory, server))
             if known is None or known[0] != changed:
-                known = (changed, _context(folder, server=server))
-                self._made[folder, server] = known
+                known = (changed, _context(directory, server=server))
+                self._contexts[directory, server] = known
             return known[1]
         raise PeerError(f"no task in allocation {resident.alloc_id} has a certificate")
 
     def keep(self, residents: Mapping[str, Resident]) -> None:
-        """Forget those of allocations that are gone."""
-        folders = {folder for one in residents.values() for folder in one.secrets}
-        self._made = {key: one for key, one in self._made.items() if key[0] in folders}
+        """Drop the contexts of removed allocations."""
+        directories = {
+            directory for resident in residents.values() for directory in resident.secrets
+        }
+        self._contexts = {
+            key: entry for key, entry in self._contexts.items() if key[0] in directories
+        }
 
 
-def _context(folder: str, *, server: bool) -> ssl.SSLContext:
+def _context(directory: str, *, server: bool) -> ssl.SSLContext:
     kind = ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT
     context = ssl.SSLContext(kind)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # What counts is the URI of the certificate, which is compared after the handshake.
+    # The certificate's URI is checked after the handshake instead.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     with (
-        pinned_file(os.path.join(folder, BUNDLE), folder) as bundle,
-        pinned_file(os.path.join(folder, CERTIFICATE), folder) as certificate,
-        pinned_file(os.path.join(folder, KEY), folder) as key,
+        pinned_file(os.path.join(directory, BUNDLE), directory) as bundle,
+        pinned_file(os.path.join(directory, CERTIFICATE), directory) as certificate,
+        pinned_file(os.path.join(directory, KEY), directory) as key,
     ):
         context.load_verify_locations(bundle)
-        # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
+        # Without a password argument, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(certificate, key, password=b"")
     return context
 
 
 def identity_of(sock: ssl.SSLSocket) -> str:
-    """The URI that names the task on the other side."""
+    """Return the URI that identifies the peer's task."""
     certificate = sock.getpeercert() or {}
     names: Any = certificate.get("subjectAltName", ())
     return next((str(value) for kind, value in names if kind == "URI"), "")
@@ -98,15 +102,15 @@ async def call(
     instance: ProxiedInstance,
     identity: str,
 ) -> ssl.SSLSocket:
-    """Reach an instance on another node. identity: how its name has to begin. Raises OSError or TimeoutError."""
+    """Connect to an instance on another node. identity: the required prefix of its URI. Raises OSError or TimeoutError."""
     if not instance.via or not identity:
         raise PeerError("the instance's node does not advertise a proxy address")
     host, _, port = instance.via.rpartition(":")
     context = certificates.context(caller, server=False)
     async with asyncio.timeout(HANDSHAKE_S):
-        plain = await _connect(host.strip("[]"), int(port))
+        tcp_socket = await _connect(host.strip("[]"), int(port))
         sock = context.wrap_socket(
-            plain, do_handshake_on_connect=False, server_hostname=instance.alloc_id
+            tcp_socket, do_handshake_on_connect=False, server_hostname=instance.alloc_id
         )
         try:
             await step(sock, sock.do_handshake)
@@ -156,17 +160,17 @@ class Peers:
         self._dial = dial
         self._listening: socket.socket | None = None
         self._at: Listener | None = None
-        self._context = self._entrance()
+        self._context = self._server_context()
         self._stats = ServiceStats()
         self.problem = ""
 
     @property
     def open(self) -> int:
-        """Connections to instances here."""
+        """The number of open connections to local instances."""
         return self._stats.open
 
     def follow(self, wanted: Listener | None) -> None:
-        """Listen there from now on. What goes wrong is in `fault`."""
+        """Switch to this listener. Any error is recorded in `fault`."""
         if wanted == self._at and not self.problem:
             return
         self.close()
@@ -178,16 +182,16 @@ class Peers:
         except OSError as error:
             self.problem = str(error)
             return
-        self._accept_more()
+        self._resume_accepting()
 
     def close(self) -> None:
-        """Accept nothing more."""
+        """Stop accepting connections."""
         if self._listening is not None:
             asyncio.get_running_loop().remove_reader(self._listening)
             self._listening.close()
             self._listening = None
 
-    def _entrance(self) -> ssl.SSLContext:
+    def _server_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
@@ -207,54 +211,54 @@ class Peers:
         context.sni_callback = choose
         return context
 
-    def _accept_more(self) -> None:
+    def _resume_accepting(self) -> None:
         if self._listening is not None:
             asyncio.get_running_loop().add_reader(self._listening, self._accept, self._listening)
 
     def _accept(self, listening: socket.socket) -> None:
         for _ in range(ACCEPTED_AT_ONCE):
             try:
-                plain, _ = listening.accept()
+                tcp_socket, _ = listening.accept()
             except BlockingIOError:
                 return
             except OSError as error:
                 if error.errno in FULL:
                     loop = asyncio.get_running_loop()
                     loop.remove_reader(listening)
-                    loop.call_later(PAUSE_S, self._accept_more)
+                    loop.call_later(PAUSE_S, self._resume_accepting)
                     return
-                # The other side has gone already.
+                # The peer has already disconnected.
                 continue
-            self._tasks.create_task(self._serve(plain), name="serve a peer")
+            self._tasks.create_task(self._serve(tcp_socket), name="serve a peer")
 
-    async def _serve(self, plain: socket.socket) -> None:
-        there: socket.socket | None = None
-        sock: socket.socket = plain
+    async def _serve(self, tcp_socket: socket.socket) -> None:
+        upstream: socket.socket | None = None
+        sock: socket.socket = tcp_socket
         try:
-            prepare(plain)
+            prepare(tcp_socket)
             secure = sock = self._context.wrap_socket(
-                plain, server_side=True, do_handshake_on_connect=False
+                tcp_socket, server_side=True, do_handshake_on_connect=False
             )
             async with asyncio.timeout(HANDSHAKE_S):
                 await step(secure, secure.do_handshake)
-                line = await _line(secure)
-                there = self._instance(line, identity_of(secure))
+                line = await _read_request_line(secure)
+                upstream = self._instance(line, identity_of(secure))
                 await step(secure, lambda: secure.send(_YES))
         except (OSError, ValueError):
             with contextlib.suppress(OSError):
                 sock.send(b"-\n")
-            for one in (sock, there):
-                if one is not None:
-                    one.close()
+            for connection in (sock, upstream):
+                if connection is not None:
+                    connection.close()
             return
         self._stats.open += 1
-        Relay(secure, there, self._selector, self._stats, self._ended, ends=(SecureEnd, End))
+        Relay(secure, upstream, self._selector, self._stats, self._ended, ends=(SecureEnd, End))
 
     def _ended(self) -> None:
         self._stats.open -= 1
 
     def _instance(self, line: str, identity: str) -> socket.socket:
-        """Connect to the instance that the other side asks for. Raises OSError or ValueError."""
+        """Connect to the instance that the peer requested. Raises OSError or ValueError."""
         alloc_id, name = line.split()
         resident = self._residents().get(alloc_id)
         if resident is None or not resident.ports.get(name):
@@ -265,8 +269,8 @@ class Peers:
         return self._dial(resident, resident.ports[name])
 
 
-async def _line(sock: ssl.SSLSocket) -> str:
-    """What the other side asks for; it says nothing more until it is answered. Raises OSError or ValueError."""
+async def _read_request_line(sock: ssl.SSLSocket) -> str:
+    """The peer sends nothing after this line until it gets a reply. Raises OSError or ValueError."""
     line = b""
     while not line.endswith(b"\n"):
         data = await step(sock, lambda: sock.recv(_MAX_LINE))
@@ -294,5 +298,5 @@ def _listen(listener: Listener) -> socket.socket:
 
 
 def _namespace(identity: str) -> str:
-    # spiffe://REGION.nomad/ns/NAMESPACE/job/JOB/; names of namespaces are written as they are.
+    # spiffe://REGION.nomad/ns/NAMESPACE/job/JOB/, where the namespace is not escaped.
     return identity.split("/")[4]

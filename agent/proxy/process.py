@@ -69,7 +69,7 @@ class ProxyProcess:
     """The components of the proxy process."""
 
     def __init__(self, selector: RelaySelector, directory: str, tasks: asyncio.TaskGroup) -> None:
-        """tasks: for connections through other proxies; they are cancelled when the process ends."""
+        """tasks: runs connections through other proxies, which are canceled when the process exits."""
         self._directory = directory
         self._version = code_version()
         self._table = Table()
@@ -85,7 +85,7 @@ class ProxyProcess:
             lambda _key, client, listener, _address: self._names.accept(client, listener.inside),
             lambda sock, _key, listener: self._names.datagrams(sock, listener.inside),
         )
-        self._web = WebPort(self._around, self._named, self._may_name)
+        self._web = WebPort(self._around, self._service_for_host, self._may_name)
         self._exposed = ExposedPaths(tasks, dial_inside)
         self._virtual: dict[str, dict[str, str]] = {}
         self._peers = Peers(
@@ -115,21 +115,23 @@ class ProxyProcess:
             looking.cancel()
 
     async def _predecessor(self) -> Table | None:
-        found = await control.take_over()
-        if found is None:
+        handover = await control.take_over()
+        if handover is None:
             return None
-        status, sockets = found
+        status, sockets = handover
         self._alarms = status.alarms
-        for one in status.services:
-            self._past[one.namespace, one.name] = _totals(one)
+        for service in status.services:
+            self._past[service.namespace, service.name] = _totals(service)
         table = status.table or Table()
-        # Before the sockets are read: a connection that waits in one of them needs its service.
+        # Do this before reading the sockets, because a queued connection needs its service.
         self._define(table)
         handed = dict(zip(status.listeners, sockets, strict=True))
         names = name_listeners(table)
-        of_names = {one: handed.pop(one) for one in list(handed) if one in names}
+        dns_sockets = {
+            listener: handed.pop(listener) for listener in list(handed) if listener in names
+        }
         self._listening.adopt(handed, wanted=split(table)[0])
-        self._name_listening.adopt(of_names, wanted=names)
+        self._name_listening.adopt(dns_sockets, wanted=names)
         return table
 
     # -- requests ---------------------------------------------------------------------------------
@@ -155,8 +157,10 @@ class ProxyProcess:
             pid=os.getpid(),
             alarms=self._alarms,
             services=[
-                ServiceFigures(namespace=key[0], name=key[1], **msgspec.structs.asdict(one.stats))
-                for key, one in self._services.items()
+                ServiceFigures(
+                    namespace=key[0], name=key[1], **msgspec.structs.asdict(service.stats)
+                )
+                for key, service in self._services.items()
             ],
             problems=[
                 ListenerError(listener=listener, reason=reason)
@@ -172,14 +176,14 @@ class ProxyProcess:
                 if listener is not None and self._peers.problem
             ],
             names_at=[
-                one.address
-                for one in self._name_listening.open()
-                if (one.protocol, one.port) == ("udp", PORT)
+                listener.address
+                for listener in self._name_listening.open()
+                if (listener.protocol, listener.port) == ("udp", PORT)
             ],
             names_inside=[
-                one.inside
-                for one in self._name_listening.open()
-                if one.inside and one.protocol == "udp"
+                listener.inside
+                for listener in self._name_listening.open()
+                if listener.inside and listener.protocol == "udp"
             ],
             name_errors=[
                 ListenerError(listener=listener, reason=reason)
@@ -192,8 +196,8 @@ class ProxyProcess:
         handed = {**self._listening.hand_over(), **self._name_listening.hand_over()}
         self._peers.close()
         self._handed_over = True
-        whole = msgspec.structs.replace(status, table=self._table, listeners=list(handed))
-        return whole, list(handed.values())
+        full_status = msgspec.structs.replace(status, table=self._table, listeners=list(handed))
+        return full_status, list(handed.values())
 
     def _keep(self) -> None:
         """Resume serving, because the new process died before taking over the sockets."""
@@ -213,12 +217,14 @@ class ProxyProcess:
 
     def _define(self, table: Table) -> None:
         self._table = table
-        self._around.residents = {one.alloc_id: one for one in table.residents}
+        self._around.residents = {resident.alloc_id: resident for resident in table.residents}
         self._virtual = {
             namespace: {
                 at: name for name, at in virtual_addresses(table.services, namespace).items()
             }
-            for namespace in {one.namespace for one in table.residents if one.transparent}
+            for namespace in {
+                resident.namespace for resident in table.residents if resident.transparent
+            }
         }
         self._around.preserving = table.preserving
         self._around.identities = table.identities
@@ -234,10 +240,10 @@ class ProxyProcess:
                 missing = ProxiedService(namespace=key[0], name=key[1], meshed=True)
                 wanted.setdefault(key, missing)
         for key in [key for key in self._services if key not in wanted]:
-            gone = self._services.pop(key)
-            gone.give_up()
+            removed = self._services.pop(key)
+            removed.give_up()
             # Its connections continue, and the service may return.
-            self._past[key] = gone.stats
+            self._past[key] = removed.stats
         quiet = [key for key, stats in self._past.items() if not stats.open]
         for key in quiet[: max(len(self._past) - MAX_PAST, 0)]:
             del self._past[key]
@@ -284,7 +290,7 @@ class ProxyProcess:
     ) -> Datagrams:
         return Datagrams(sock, lambda: self._services[key()], self._around.selector)
 
-    def _named(self, name: str, address: str) -> Service | None:
+    def _service_for_host(self, name: str, address: str) -> Service | None:
         key = service_named(self._table, name, address)
         return None if key is None else self._services[key]
 
@@ -295,11 +301,11 @@ class ProxyProcess:
         self._around.selector.attend()
 
     async def _look(self) -> None:
-        """End with the directory, or after the last connection once another process has taken over."""
+        """Exit if the directory is removed, or once the last connection closes after a handover."""
         idle_s = 0.0
         while True:
             await asyncio.sleep(LOOK_S)
-            if not _is_here(self._directory):
+            if not _is_current_directory(self._directory):
                 self._over.set()
             elif self._handed_over:
                 if not self._busy():
@@ -312,17 +318,17 @@ class ProxyProcess:
                 self._over.set()
 
     def _busy(self) -> bool:
-        known = [*(one.stats for one in self._services.values()), *self._past.values()]
-        return self._peers.open > 0 or any(one.open or one.waiting for one in known)
+        all_stats = [*(service.stats for service in self._services.values()), *self._past.values()]
+        return self._peers.open > 0 or any(stats.open or stats.waiting for stats in all_stats)
 
 
-def _totals(figures: ServiceFigures) -> ServiceStats:
-    """What another process had counted, without the connections that stay with it."""
-    kept = {name: getattr(figures, name) for name in ServiceStats.__struct_fields__}
+def _totals(previous: ServiceFigures) -> ServiceStats:
+    """Return the previous process's counters, without its open connections."""
+    kept = {name: getattr(previous, name) for name in ServiceStats.__struct_fields__}
     return ServiceStats(**{**kept, "open": 0, "waiting": 0})
 
 
-def _is_here(directory: str) -> bool:
+def _is_current_directory(directory: str) -> bool:
     """Whether the directory is still the one that the process serves."""
     try:
         return os.path.samestat(os.stat(directory), os.stat("."))
@@ -331,12 +337,12 @@ def _is_here(directory: str) -> bool:
 
 
 def main(directory: str) -> None:
-    """Serve the agent whose folder for the proxy this is."""
+    """Run the proxy in an agent's proxy directory."""
     os.chdir(directory)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     # Existing objects are long-lived, and connections create no reference cycles.
     gc.freeze()
     loop, selector = make_loop(SystemClock().monotonic)

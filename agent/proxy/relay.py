@@ -99,12 +99,12 @@ class End:
         self.wait(self._events | WRITE)
 
     def send_first(self, data: bytes) -> None:
-        """Send this before anything that the other side says."""
+        """Send this before any data from the other side."""
         self.keep(memoryview(data))
 
     @property
     def interest(self) -> int:
-        """The events that are waited for."""
+        """The events that this side is waiting for."""
         return self._events
 
     def wait(self, events: int) -> None:
@@ -135,13 +135,13 @@ class End:
         self.pass_on(BUFFER_VIEW[:count])
 
     def finish(self) -> None:
-        """This side sends no more."""
+        """Handle EOF from this side."""
         self.finished = True
         self.wait(self._events & ~READ)
         self.peer.end()
 
     def pass_on(self, data: memoryview) -> None:
-        """Give the other side what this one has sent."""
+        """Forward data to the other side."""
         peer, stats, relay, count = self.peer, self._stats, self._relay, len(data)
         relay.can_reopen = False
         if self.is_client:
@@ -169,7 +169,7 @@ class End:
             peer.keep(data[sent:])
 
     def _flush(self) -> bool:
-        """Send what waits; whether all has gone and the connection is still there."""
+        """Send buffered data. Returns True if all of it was sent and the connection is still open."""
         try:
             sent = self._write(self._pending)
         except BlockingIOError:
@@ -262,7 +262,7 @@ class Relay:
 
     @property
     def sockets(self) -> tuple[socket.socket, socket.socket]:
-        """The client's and the instance's."""
+        """The client and instance sockets."""
         return self._client.sock, self._instance.sock
 
     def repeat(self) -> bool:

@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 
 
 async def step(sock: ssl.SSLSocket, act: Callable[[], _T]) -> _T:
-    """Do what needs the other side to take part, such as a handshake or a read. Raises OSError."""
+    """Retry a nonblocking TLS operation, such as a handshake or read, until it completes. Raises OSError."""
     loop = asyncio.get_running_loop()
     while True:
         ready = asyncio.Event()
@@ -52,7 +52,7 @@ class SecureEnd(End):
         self.send = self._send_chunks
         self._write = self._put
         self._tls = sock
-        # Of the chunk that is being read: the bytes still to come, and the beginning of the next one's length.
+        # The bytes remaining in the current chunk, and the partial length prefix of the next.
         self._left = 0
         self._length = b""
         self._sent_all = False
@@ -66,7 +66,7 @@ class SecureEnd(End):
             raise BlockingIOError from None
 
     def _send_chunks(self, data: memoryview) -> int:
-        """Takes all of it; what cannot go now is kept."""
+        """Accept all the data, buffering what cannot be sent yet."""
         chunks = bytearray()
         for start in range(0, len(data), CHUNK_BYTES):
             part = data[start : start + CHUNK_BYTES]
@@ -89,7 +89,7 @@ class SecureEnd(End):
         self._send_chunks(memoryview(data))
 
     def end(self) -> None:
-        """See End. TLS cannot end one direction alone, so an empty chunk says it."""
+        """See End. TLS has no half-close, so an empty chunk signals EOF."""
         if self._pending:
             return
         if not self._sent_all:
@@ -106,7 +106,7 @@ class SecureEnd(End):
     # -- reading ----------------------------------------------------------------------------------
 
     def wait(self, events: int) -> None:
-        """See End. What TLS has decrypted already is reported by no event."""
+        """See End. Data that TLS has already decrypted triggers no event."""
         resumes = events & READ and not self.interest & READ
         super().wait(events)
         if resumes and self._tls.pending():
@@ -120,7 +120,7 @@ class SecureEnd(End):
                 return
             except OSError:
                 count = 0
-            if not count or not self._take(count):
+            if not count or not self._forward_chunks(count):
                 # The connection was reset, or the peer is not a nomadpy proxy.
                 if self.is_client or not self._relay.repeat():
                     self._relay.abort()
@@ -128,8 +128,8 @@ class SecureEnd(End):
             if self.sock.fileno() < 0 or not self.interest & READ or not self._tls.pending():
                 return
 
-    def _take(self, count: int) -> bool:
-        """Pass on what chunks hold; False for a chunk that is too long."""
+    def _forward_chunks(self, count: int) -> bool:
+        """Forward the chunks' payloads. Returns False if a chunk is too long."""
         at, parts, is_last = 0, [], False
         while at < count and not is_last:
             if self._left:

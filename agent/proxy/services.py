@@ -70,14 +70,14 @@ class Service:
     def replace(self, spec: ProxiedService) -> None:
         """Switch to a new definition. Open connections are unaffected, and waiting ones retry."""
         if spec is not self.spec and spec.instances != self.spec.instances:
-            self.resting.keep({one.id for one in spec.instances})
+            self.resting.keep({instance.id for instance in spec.instances})
         self.spec = spec
         if spec.instances:
             for opening in list(self._waiting):
                 opening.go()
 
     def accept(self, client: socket.socket, caller: Resident | None) -> None:
-        """Take a connection, which is accepted and does not block. caller: None when it came from no allocation's network."""
+        """Route an accepted, nonblocking connection. caller: None if it is not from an allocation's network."""
         prepare(client)
         if may_connect(self.spec, caller.identity if caller is not None else ""):
             Opening(self, client, caller).go()
@@ -91,14 +91,14 @@ class Service:
         client.close()
 
     def give_up(self) -> None:
-        """The service is gone: refuse what waits."""
+        """Reject the waiting connections of a removed service."""
         for opening in list(self._waiting):
             opening.refuse()
 
     def choose(self, tried: set[str]) -> ProxiedInstance | None:
         """The instance for the next connection."""
         spec = self.spec
-        found = choose(
+        instance = choose(
             spec.instances,
             spec.balance,
             self._turn,
@@ -107,15 +107,15 @@ class Service:
             resting=self.resting,
         )
         self._turn += 1
-        if found is not None:
-            self.resting.chosen(found.id)
-        return found
+        if instance is not None:
+            self.resting.chosen(instance.id)
+        return instance
 
     def choose_for(self, client: str, address: str = "") -> ProxiedInstance | None:
-        """The instance that a client without a connection always gets, while it is there and does not refuse."""
+        """Choose a connectionless client's instance, which stays the same while it is available."""
         instances = [row for row in self.spec.instances if self.admits(row, address)]
-        well = [one for one in instances if one.id not in self.resting]
-        return steady(well or instances, client)
+        available = [instance for instance in instances if instance.id not in self.resting]
+        return steady(available or instances, client)
 
     def admits(self, instance: ProxiedInstance, address: str) -> bool:
         """Whether network policy lets the client at an IP address reach an instance."""
@@ -130,7 +130,7 @@ class Service:
         self.resting.failed(instance.id, timed_out=timed_out)
 
     def wait(self, opening: Opening) -> bool:
-        """Count a connection that waits; False when too many do."""
+        """Register a waiting connection. Returns False if too many are waiting."""
         if opening in self._waiting:
             return True
         if len(self._waiting) >= MAX_WAITING:
@@ -142,7 +142,7 @@ class Service:
         return True
 
     def waits_no_more(self, opening: Opening) -> None:
-        """It has an instance, or was refused."""
+        """Deregister a waiting connection that got an instance or was rejected."""
         if self._waiting.pop(opening, opening) is None:
             self.stats.waiting = len(self._waiting)
 
@@ -156,9 +156,10 @@ class Service:
         *,
         retried: bool = False,
     ) -> None:
-        """Both sides are connected, by TLS when another node's proxy is between. request: what another instance has left without an answer.
+        """Relay between two connected sockets, over TLS if the upstream is another node's proxy.
 
-        retried: another instance has already closed this client's connection.
+        request: data that another instance did not respond to. retried: another instance has already closed this
+        client's connection.
         """
 
         def send_again(request: bytes) -> None:
@@ -183,7 +184,7 @@ class Service:
         )
 
     def begin(self, instance: ProxiedInstance) -> Callable[[], None]:
-        """Count a connection to an instance; returns what to call when it has ended."""
+        """Count a connection to an instance, and return the callback for when it closes."""
         stats, identity = self.stats, instance.id
         stats.connections += 1
         stats.open += 1
@@ -254,32 +255,34 @@ class Opening:
                 self._stop()
                 self._service.deny(self._client)
                 return
-            here = port_here(around.residents, spec, instance) if spec.meshed else None
-            if spec.meshed and here is None and self._caller is not None:
+            local_target = port_here(around.residents, spec, instance) if spec.meshed else None
+            if spec.meshed and local_target is None and self._caller is not None:
                 self._calls = around.tasks.create_task(
                     self._call(self._caller, instance), name="call a peer"
                 )
                 around.selector.attend()
                 return
             try:
-                if here is not None:
-                    there = dial_inside(*here)
+                if local_target is not None:
+                    upstream = dial_inside(*local_target)
                 elif spec.allow is None and instance.id in around.preserving:
-                    there = self._dial_as_client(instance, around.preserving[instance.id])
+                    upstream = self._dial_as_client(instance, around.preserving[instance.id])
                 elif spec.allow is None:
-                    there = dial(instance.address, instance.port)
+                    upstream = dial(instance.address, instance.port)
                 else:
                     raise ConnectionRefusedError
             except OSError:
                 self._service.failed(instance)
                 continue
-            if is_connected(there):
+            if is_connected(upstream):
                 # Connected immediately, which is typical for a local instance.
-                self._connected(instance, there)
+                self._connected(instance, upstream)
                 return
-            self._there = there
+            self._there = upstream
             self._timer = around.loop.call_later(CONNECT_S, self._done, instance, _LATE)
-            around.selector.handle(there.fileno(), WRITE, functools.partial(self._done, instance))
+            around.selector.handle(
+                upstream.fileno(), WRITE, functools.partial(self._done, instance)
+            )
 
     def _dial_as_client(self, instance: ProxiedInstance, local: LocalInstance) -> socket.socket:
         client = ""
@@ -312,34 +315,34 @@ class Opening:
         self._client.close()
 
     def _done(self, instance: ProxiedInstance, events: int) -> None:
-        """The instance accepted, refused, or let the time pass."""
-        there, around = self._there, self._service.around
-        assert there is not None
+        """Handle a connection attempt that succeeded, was refused or timed out."""
+        upstream, shared = self._there, self._service.around
+        assert upstream is not None
         assert self._timer is not None
         failed = (
             errno.ETIMEDOUT
             if events == _LATE
-            else there.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            else upstream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         )
-        if not failed and not is_connected(there):
-            # An event of an earlier socket with the same number.
+        if not failed and not is_connected(upstream):
+            # A stale event from an earlier socket with the same descriptor.
             return
-        around.selector.attend()
-        around.selector.drop(there.fileno())
+        shared.selector.attend()
+        shared.selector.drop(upstream.fileno())
         self._timer.cancel()
         self._there = None
         if failed:
-            there.close()
+            upstream.close()
             self._service.failed(instance, timed_out=failed in _NO_RESPONSE)
             self.go()
         else:
-            self._connected(instance, there)
+            self._connected(instance, upstream)
 
     async def _call(self, caller: Resident, instance: ProxiedInstance) -> None:
-        """Reach an instance on another node through the proxy there."""
+        """Connect to an instance on another node through that node's proxy."""
         service = self._service
         try:
-            there = await peers.call(
+            upstream = await peers.call(
                 service.around.certificates,
                 caller,
                 service.spec,
@@ -352,17 +355,17 @@ class Opening:
             service.failed(instance, timed_out=silent)
             self.go()
             return
-        self._connected(instance, there)
+        self._connected(instance, upstream)
 
-    def _connected(self, instance: ProxiedInstance, there: socket.socket) -> None:
+    def _connected(self, instance: ProxiedInstance, upstream: socket.socket) -> None:
         self._stop()
         self._service.resting.connected(instance.id)
         self._service.relay(
-            instance, self._client, there, self._caller, self._request, retried=self._retried
+            instance, self._client, upstream, self._caller, self._request, retried=self._retried
         )
 
     def _wait(self) -> None:
-        """Try again when there is another instance, or soon; not for longer than the service says."""
+        """Retry shortly or when a new instance appears, up to the service's timeout."""
         service, loop = self._service, self._service.around.loop
         if not service.spec.wait_s or not service.wait(self):
             self.refuse()

@@ -149,8 +149,8 @@ def completed(table: Table, previous: Table) -> Table:
     """Fill a partial table from the previous one, so that running tasks keep their upstreams and DNS while the agent restarts."""
     if not table.partial:
         return table
-    known = {one.alloc_id for one in table.residents}
-    missing = [one for one in previous.residents if one.alloc_id not in known]
+    known = {resident.alloc_id for resident in table.residents}
+    missing = [resident for resident in previous.residents if resident.alloc_id not in known]
     names = table if table.dns is not None else previous
     return msgspec.structs.replace(
         table,
@@ -173,42 +173,46 @@ def waiting_socket(key: ServiceKey) -> str:
 
 
 def listeners(table: Table) -> dict[Listener, ServiceKey]:
-    """Every listener that the table asks for, and whose it is. Of two services with one port the first one has it."""
-    found: dict[Listener, ServiceKey] = {}
+    """Map each required listener to its service. If two services use the same port, the first wins."""
+    owners: dict[Listener, ServiceKey] = {}
     for service in table.services:
         if service.port and not _takes_ingress(table, service):
             for listener in _own_listeners(table, service):
-                found.setdefault(listener, key_of(service))
-    named = [service for service in table.services if service.host_names]
+                owners.setdefault(listener, key_of(service))
+    with_hostnames = [service for service in table.services if service.host_names]
     for key in table.routed:
-        found[Listener("unix", f"{table.haproxy_sockets}/{waiting_socket(key)}", 0)] = key
-    if named and table.haproxy_sockets:
-        found[Listener("unix", f"{table.haproxy_sockets}/{HOSTS_SOCKET}", 0)] = WEB
-    elif named and table.web_port:
-        published = any(service.publish for service in named)
+        owners[Listener("unix", f"{table.haproxy_sockets}/{waiting_socket(key)}", 0)] = key
+    if with_hostnames and table.haproxy_sockets:
+        owners[Listener("unix", f"{table.haproxy_sockets}/{HOSTS_SOCKET}", 0)] = WEB
+    elif with_hostnames and table.web_port:
+        published = any(service.publish for service in with_hostnames)
         for address in ANYWHERE if published else table.addresses:
-            found.setdefault(Listener("tcp", address, table.web_port), WEB)
+            owners.setdefault(Listener("tcp", address, table.web_port), WEB)
     for resident in table.residents:
-        for one in resident.upstreams:
-            listener = Listener("tcp", one.address, one.port, resident.inside, resident.made)
-            found.setdefault(listener, (one.namespace, one.service))
-        inside = (resident.inside, resident.made)
+        for upstream in resident.upstreams:
+            listener = Listener(
+                "tcp", upstream.address, upstream.port, resident.inside, resident.made
+            )
+            owners.setdefault(listener, (upstream.namespace, upstream.service))
+        netns = (resident.inside, resident.made)
         for path in resident.exposed:
-            found.setdefault(Listener("tcp", ANYWHERE[0], path.port, *inside), EXPOSED)
+            owners.setdefault(Listener("tcp", ANYWHERE[0], path.port, *netns), EXPOSED)
         if resident.transparent:
-            found[Listener("tcp", LOOPBACK[0], transparent.PORT, *inside)] = VIRTUAL
-    return found
+            owners[Listener("tcp", LOOPBACK[0], transparent.PORT, *netns)] = VIRTUAL
+    return owners
 
 
 def split(table: Table) -> tuple[dict[Listener, ServiceKey], list[Listener]]:
     """The listeners that the process may open, and those at ports of the agent or of its ingress."""
     wanted = listeners(table)
-    kept = [one for one in wanted if not one.inside and one.port in table.kept]
-    allowed = {one: key for one, key in wanted.items() if one not in kept}
+    reserved = [
+        listener for listener in wanted if not listener.inside and listener.port in table.kept
+    ]
+    allowed = {listener: key for listener, key in wanted.items() if listener not in reserved}
     for service in table.services:
         if _takes_ingress(table, service):
-            kept += _own_listeners(table, service)
-    return allowed, kept
+            reserved += _own_listeners(table, service)
+    return allowed, reserved
 
 
 def _own_listeners(table: Table, service: ProxiedService) -> list[Listener]:
@@ -224,45 +228,45 @@ def _takes_ingress(table: Table, service: ProxiedService) -> bool:
     """Whether a service's port would receive the traffic for other services' host names."""
     on_port = service.port > 0 and (service.protocol, service.port) == ("tcp", table.web_port)
     return on_port and (
-        bool(table.haproxy_sockets) or any(one.host_names for one in table.services)
+        bool(table.haproxy_sockets) or any(other.host_names for other in table.services)
     )
 
 
 def name_listeners(table: Table) -> dict[Listener, ServiceKey]:
-    """Where names are answered, unless a service has the same address and port."""
-    asked = table.dns.listen if table.dns is not None else ()
-    wanted = [Listener(kind, *one) for one in asked for kind in ("udp", "tcp")]
+    """Return the DNS listeners, except where a service uses the same address and port."""
+    addresses = table.dns.listen if table.dns is not None else ()
+    wanted = [Listener(kind, *address) for address in addresses for kind in ("udp", "tcp")]
     if table.dns is not None and table.dns.consul:
         wanted += [
-            Listener(kind, *INSIDE, one.inside, one.made)
-            for one in table.residents
-            if one.gateway
+            Listener(kind, *INSIDE, resident.inside, resident.made)
+            for resident in table.residents
+            if resident.gateway
             for kind in ("udp", "tcp")
         ]
-    taken = listeners(table)
-    return {one: NAMES for one in wanted if one not in taken}
+    in_use = listeners(table)
+    return {listener: NAMES for listener in wanted if listener not in in_use}
 
 
 def changes(
     present: Collection[Listener], wanted: Mapping[Listener, ServiceKey]
 ) -> tuple[list[Listener], list[Listener]]:
     """Which listeners to close, and then which to open."""
-    closed = sorted(one for one in present if one not in wanted)
-    opened = sorted(one for one in wanted if one not in present)
+    closed = sorted(listener for listener in present if listener not in wanted)
+    opened = sorted(listener for listener in wanted if listener not in present)
     return closed, opened
 
 
 def service_named(table: Table, name: str, address: str) -> ServiceKey | None:
-    """The service with a host name that answers at an address of the node."""
+    """Return the service that serves a hostname at one of the node's addresses."""
     for service in table.services:
         if name in service.host_names:
-            near = address.removeprefix("::ffff:") in table.addresses
-            return key_of(service) if near or service.publish else None
+            is_local = address.removeprefix("::ffff:") in table.addresses
+            return key_of(service) if is_local or service.publish else None
     return None
 
 
 def may_connect(service: ProxiedService, identity: str) -> bool:
-    """Whether a caller may reach a service. identity: the beginning of its certificate's name, or all of it; "" is nobody."""
+    """Whether a caller may reach a service. identity: its certificate name or a prefix of it; "" if anonymous."""
     if service.allow is None:
         return True
     return any(identity.startswith(allowed) for allowed in service.allow) if identity else False
@@ -277,17 +281,17 @@ def policy_admits(instance: ProxiedInstance, caller: Resident | None) -> bool:
 
 
 def caller_at(residents: Collection[Resident], listener: Listener, address: str) -> Resident | None:
-    """Who has connected: the allocation whose network the listener is in, or whose address it came from."""
-    for one in residents:
-        if one.inside == listener.inside if listener.inside else address in one.addresses:
-            return one
+    """Identify the calling allocation by the listener's network or by the source address."""
+    for resident in residents:
+        if resident.inside == listener.inside if listener.inside else address in resident.addresses:
+            return resident
     return None
 
 
 def port_here(
     residents: Mapping[str, Resident], service: ProxiedService, instance: ProxiedInstance
 ) -> tuple[Resident, int] | None:
-    """The allocation and the port inside it of an instance on this node that is reached through its own network."""
+    """Return the allocation and internal port of a local instance that is reached through its own network."""
     resident = residents.get(instance.alloc_id)
     port = resident.ports.get(service.name, 0) if resident is not None else 0
     return (resident, port) if resident is not None and port else None

@@ -21,15 +21,17 @@ _SO_ORIGINAL_DST = 80
 
 def virtual_addresses(services: Iterable[ProxiedService], namespace: str) -> dict[str, str]:
     """Return an address for each of a namespace's mesh services, by name. It depends on the name alone unless two collide."""
-    found: dict[str, str] = {}
-    taken: set[int] = set()
-    for name in sorted(one.name for one in services if one.meshed and one.namespace == namespace):
+    addresses: dict[str, str] = {}
+    used: set[int] = set()
+    for name in sorted(
+        service.name for service in services if service.meshed and service.namespace == namespace
+    ):
         number = zlib.crc32(name.encode()) % _SIZE
-        while number in taken:
+        while number in used:
             number = (number + 1) % _SIZE
-        taken.add(number)
-        found[name] = str(ipaddress.IPv4Address(_FIRST + number))
-    return found
+        used.add(number)
+        addresses[name] = str(ipaddress.IPv4Address(_FIRST + number))
+    return addresses
 
 
 def original_address(client: socket.socket) -> str:

@@ -66,14 +66,14 @@ class AllocCleanup:
             await self._hooks.stop()
 
     async def clean_up(self) -> None:
-        """Remove what drivers and hooks have left, e.g. because an agent died in between; costs nothing when that is nothing."""
+        """Remove anything that drivers and hooks left behind, for example after an agent crash. A no-op if there is nothing."""
         async with self._cleaning:
             for runner in self._tasks:
                 await runner.clean_up()
             await self._hooks.stop_rest()
 
     async def retry(self, until: Callable[[], bool]) -> None:
-        """Try again what failed at the end, until it is done or `until` is true."""
+        """Retry a failed cleanup until it succeeds or `until` is true."""
         backoff = Backoff(self._context.entropy, first_s=1.0, most_s=_CLEAN_MOST_S)
         while not until() and not (
             self._hooks.is_clean and all(runner.is_clean for runner in self._tasks)

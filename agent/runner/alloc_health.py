@@ -37,7 +37,7 @@ class Watched(Protocol):
         """The task group that it runs."""
 
     def definitions(self) -> list[Task]:
-        """The tasks by their current definition."""
+        """Return the current task definitions."""
 
     def states(self) -> dict[str, TaskState]:
         """Every task's state."""
@@ -58,7 +58,7 @@ class AllocHealth:
         *,
         ending: Callable[[], bool],
     ) -> None:
-        """pulse: beats at each change of the allocation. ending: whether its end is decided."""
+        """pulse: fires on each change to the allocation. ending: whether it is stopping."""
         self.status = record.health
         self._context = context
         self._runner = runner
@@ -74,9 +74,9 @@ class AllocHealth:
             if rule is None:
                 await upcoming.wait()
             else:
-                await self._judge(rule, self._runner.alloc.deployment_id)
+                await self._evaluate(rule, self._runner.alloc.deployment_id)
 
-    async def _judge(self, rule: health.HealthRule, deployment_id: str) -> None:
+    async def _evaluate(self, rule: health.HealthRule, deployment_id: str) -> None:
         clock = self._context.clock
         watch = health.HealthWatch(rule, self._runner.definitions(), clock.monotonic())
         while self._runner.alloc.deployment_id == deployment_id and not self._ending():
@@ -105,8 +105,8 @@ class AllocHealth:
         if name := self._context.unhealthy_check(self._runner.alloc):
             return f"Check {name} of a service"
         for runner in self._runner.tasks.values():
-            if why := runner.failing_check:
-                return f'Health check of task "{runner.name}" ({why})'
+            if reason := runner.failing_check:
+                return f'Health check of task "{runner.name}" ({reason})'
         return ""
 
     def _exhausted_check(self) -> str:
@@ -118,7 +118,7 @@ class AllocHealth:
         return ""
 
     async def judge_end(self) -> None:
-        """An allocation that ended with a failed task, and was not judged yet, is unhealthy."""
+        """Mark an allocation with undetermined health as unhealthy if it stopped with a failed task."""
         failed = [name for name, state in self._runner.states().items() if state.failed]
         if failed and self._rule() is not None:
             await self._decide(False, f"Unhealthy because of failed task {failed[0]}")
@@ -140,6 +140,6 @@ class AllocHealth:
         try:
             await self._context.state.put_health(self._runner.alloc.id, self.status)
         except OSError as cause:
-            # A full disk must not end a task; after a restart of the agent the health is judged again.
+            # A full disk must not stop a task. Health is reevaluated after an agent restart.
             self._log.error("failed to store allocation health", error=str(cause))
         self._changes.beat()

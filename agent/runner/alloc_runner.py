@@ -69,7 +69,7 @@ class AllocRunner:
         predecessors: Predecessors,
         renew_lease: Renew | None = None,
     ) -> None:
-        """record: with task records when an earlier agent process ran it. Raises LookupError for a job without the group."""
+        """record: includes task records if an earlier agent process ran it. Raises LookupError if the job lacks the group."""
         self.alloc = record.alloc
         self.since_ns = record.since_ns
         self.restored = asyncio.Event()
@@ -123,7 +123,7 @@ class AllocRunner:
         )
         self._take_over_desire()
 
-    # -- what others see --------------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------
 
     @property
     def is_terminal(self) -> bool:
@@ -137,7 +137,7 @@ class AllocRunner:
 
     @property
     def stage(self) -> str:
-        """How the node counts it: blocked (others must end first) | pending | running | terminal."""
+        """The stage for node metrics: blocked (waiting for others to stop) | pending | running | terminal."""
         status, _ = lifecycle.client_status(self.states())
         if self._broken or status not in ("pending", "running"):
             return "terminal"
@@ -147,7 +147,7 @@ class AllocRunner:
 
     @property
     def finished_ns(self) -> int:
-        """Wall time of the last task's end; 0 before, or when no task ever ended."""
+        """The wall-clock time when the last task finished; 0 until then, or if no task ever finished."""
         if not self.is_terminal:
             return 0
         return max((gotime.to_ns(s.finished_at or "") for s in self.states().values()), default=0)
@@ -170,7 +170,7 @@ class AllocRunner:
         elif self._completed and status == "complete":
             description = self._completed
         network = self._hooks.prepared.network
-        # What an earlier agent process reported holds until this one has looked; None leaves it as it is.
+        # None keeps what an earlier agent process reported until this one has checked.
         unknown = None if self.resumed and not self._hooks.is_decided else AllocNetworkStatus()
         return Allocation(
             id=self.alloc.id,
@@ -197,7 +197,7 @@ class AllocRunner:
             raise UnknownTaskError(f"Could not find task runner for task: {name}")
         return runner
 
-    # -- what others want -------------------------------------------------------------------------
+    # -- commands ----------------------------------------------------------------------------------
 
     async def update(self, alloc: Allocation) -> None:
         """Apply changes from the servers: an in-place update, a new deployment, or a request to stop."""
@@ -228,7 +228,7 @@ class AllocRunner:
             self._log.error("failed to store updated allocation", error=str(cause))
 
     def stop(self, reason: str = "", *, no_delay: bool = False) -> None:
-        """End all tasks in order; poststop tasks run. `finished` is set at the end."""
+        """Stop all tasks in order and run the poststop tasks. `finished` is set afterward."""
         if self._stop is None or (no_delay and not self._stop.no_delay):
             self._stop = messages.Kill(reason=reason, no_delay=no_delay)
             self._changes.beat()
@@ -257,7 +257,7 @@ class AllocRunner:
                 runner.post(messages.Restart(reason=reason))
 
     async def signal(self, signal: str, task: str = "") -> None:
-        """Send a signal to one task or to all that run. Raises UnknownTaskError, TaskNotRunningError, DriverError."""
+        """Signal one task, or all running tasks. Raises UnknownTaskError, TaskNotRunningError, DriverError."""
         if task:
             await self.task(task).signal(signal)
             return
@@ -268,9 +268,9 @@ class AllocRunner:
             await runner.signal(signal)
 
     async def destroy(self) -> bool:
-        """End everything without delays or poststop tasks, then remove directories and stored state; needs `run`.
+        """Stop all tasks without delays or poststop tasks, then remove directories and stored state. Requires `run`.
 
-        False when a driver or hook could not undo something: the state that tells what is kept, so call it again later.
+        Returns False if a driver or hook failed to clean up. Its state is kept, so retry later.
         """
         self._destroying = True
         self.stop(no_delay=True)
@@ -285,11 +285,11 @@ class AllocRunner:
         return True
 
     async def kill_now(self) -> None:
-        """Stop the workloads after `run` was cancelled, and remove everything: a throw-away agent's exit."""
+        """Stop the workloads and remove everything after `run` was canceled, when a dev agent exits."""
         await self._cleanup.kill_workloads(ended=self.is_terminal)
         self.has_record = not await self._cleanup.remove()
 
-    # -- life -------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Run the allocation to completion."""
@@ -337,13 +337,13 @@ class AllocRunner:
             ]
             await self._coordinate()
             for runner in self.tasks.values():
-                # The last one to end may not be removed from its driver yet.
+                # The last task to exit may not have been removed from its driver yet.
                 await runner.until_idle()
             for child in children:
                 child.cancel()
 
     async def _begin(self) -> None:
-        """Wait for those on this node that we replace or that hold what we need, then let the tasks start."""
+        """Wait for local allocations that this one replaces or that hold its resources, then let the tasks start."""
         for runner in self.tasks.values():
             await runner.restored.wait()
         self.restored.set()
@@ -368,9 +368,9 @@ class AllocRunner:
                 await self._hooks.prepare(undo=not self.resumed)
             except NomadError as cause:
                 self._log.warning("failed to prepare allocation", error=cause.message)
-                passing = isinstance(cause, SetupError) and cause.recoverable
-                again = self.resumed or (passing and attempt < _ATTEMPTS)
-                if not again or await self._ends_within(backoff.next_s()):
+                is_temporary = isinstance(cause, SetupError) and cause.recoverable
+                should_retry = self.resumed or (is_temporary and attempt < _ATTEMPTS)
+                if not should_retry or await self._ends_within(backoff.next_s()):
                     self._hooks.give_up(cause.message)
                     return False
                 attempt += 1
@@ -416,7 +416,7 @@ class AllocRunner:
             if self._is_over(states):
                 return
             self._decide_end(states)
-            self._let_start(states)
+            self._start_due_tasks(states)
             await upcoming.wait()
 
     def _decide_end(self, states: dict[str, TaskState]) -> None:
@@ -428,7 +428,7 @@ class AllocRunner:
                 self._report_reason(cause)
                 self._end = messages.Kill()
             if self._end is not None:
-                # Wakes _kill_all, which may have looked before.
+                # Wake _kill_all, which may have already checked.
                 self._changes.beat()
         elif self._stop is not None and self._stop.no_delay and not self._end.no_delay:
             self._end = self._stop
@@ -436,7 +436,7 @@ class AllocRunner:
                 if runner.machine.phase in _HELD_BACK:
                     runner.post(self._end)
 
-    def _let_start(self, states: dict[str, TaskState]) -> None:
+    def _start_due_tasks(self, states: dict[str, TaskState]) -> None:
         """Start the tasks that are due. Once the allocation is stopping, only poststop tasks start."""
         if not self._may_begin and self._end is None:
             return
@@ -455,7 +455,7 @@ class AllocRunner:
                 runner.post(messages.Allowed())
 
     async def _kill_all(self) -> None:
-        """Once the end is decided, kill the tasks wave by wave; hooks and the group's shutdown_delay come first."""
+        """Once the allocation is stopping, kill the tasks in waves, after the hooks and the group's shutdown_delay."""
         await self._until(lambda: self._end is not None)
         await self._hooks.before_stop()
         delay_ns = self._group.shutdown_delay or 0
@@ -489,7 +489,7 @@ class AllocRunner:
     # -- helpers ----------------------------------------------------------------------------------
 
     def definitions(self) -> list[Task]:
-        """The tasks by their current definition; an update in place adds and removes none."""
+        """Return the current task definitions. An in-place update never adds or removes tasks."""
         return [task for task in self._group.tasks or [] if task.name in self.tasks]
 
     def _take_over_desire(self) -> None:

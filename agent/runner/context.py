@@ -52,7 +52,7 @@ class RunnerContext:
     watchdogs: Watchdogs | None = None
 
     def kill_timeout_ns(self, task: Task) -> int:
-        """How long the task may take to end after its signal."""
+        """How long the task has to exit after its kill signal."""
         return min(task.kill_timeout, int(self.max_kill_timeout_s * 1_000_000_000))
 
 

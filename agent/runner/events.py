@@ -18,7 +18,7 @@ WITHIN_POLICY = "Restart within policy"
 
 
 def appended(events: list[TaskEvent] | None, event: TaskEvent) -> list[TaskEvent]:
-    """The list with one event more, the oldest dropped beyond MAX_EVENTS."""
+    """Return the list with the event appended, keeping the latest MAX_EVENTS."""
     return [*(events or []), event][-MAX_EVENTS:]
 
 
@@ -38,7 +38,7 @@ def setup_failure(now_ns: int, error: str) -> TaskEvent:
 
 
 def hook_failed(now_ns: int, message: str) -> TaskEvent:
-    """One step before the start failed; it may be tried again."""
+    """A setup step failed and may be retried."""
     return _event("Task hook failed", now_ns, message, {"message": message}, message=message)
 
 
@@ -67,7 +67,7 @@ def driver_message(now_ns: int, message: str) -> TaskEvent:
 
 
 def started(now_ns: int) -> TaskEvent:
-    """The task runs."""
+    """The task started."""
     return _event("Started", now_ns, "Task started by client")
 
 
@@ -76,8 +76,8 @@ def terminated(now_ns: int, result: ExitResult) -> TaskEvent:
     text = f"Exit Code: {result.exit_code}"
     if result.signal:
         text += f", Signal: {result.signal}"
-    found = ("OOM Killed" if result.oom_killed else "", result.limits_met)
-    message = result.error or ": ".join(filter(None, found))
+    causes = ("OOM Killed" if result.oom_killed else "", result.limits_met)
+    message = result.error or ": ".join(filter(None, causes))
     if message:
         text += f', Exit Message: "{message}"'
     details = {
@@ -99,7 +99,7 @@ def terminated(now_ns: int, result: ExitResult) -> TaskEvent:
 
 
 def killing(now_ns: int, timeout_ns: int, reason: str = "") -> TaskEvent:
-    """The kill signal goes out."""
+    """The kill signal is being sent."""
     wait = format_duration(timeout_ns)
     details = {"kill_timeout": wait}
     text = (
@@ -150,7 +150,7 @@ def not_restarting(now_ns: int, reason: str) -> TaskEvent:
 
 
 def restart_signaled(now_ns: int, reason: str) -> TaskEvent:
-    """Someone asked for a restart."""
+    """A restart was requested."""
     return _event(
         "Restart Signaled",
         now_ns,
@@ -161,12 +161,12 @@ def restart_signaled(now_ns: int, reason: str) -> TaskEvent:
 
 
 def signaling(now_ns: int, signal: str, reason: str = "") -> TaskEvent:
-    """Someone sends the task a signal."""
+    """A signal is being sent to the task."""
     return _event("Signaling", now_ns, reason or "Task being sent a signal", {"signal": signal})
 
 
 def sibling_failed(now_ns: int, sibling: str) -> TaskEvent:
-    """Another task of the group failed, so this one must end."""
+    """Another task in the group failed, so this one must stop."""
     return _event(
         "Sibling Task Failed",
         now_ns,
@@ -177,12 +177,12 @@ def sibling_failed(now_ns: int, sibling: str) -> TaskEvent:
 
 
 def leader_dead(now_ns: int) -> TaskEvent:
-    """The group's leader ended, so this task must end."""
+    """The group's leader exited, so this task must stop."""
     return _event("Leader Task Dead", now_ns, "Leader Task in Group dead")
 
 
 def main_dead(now_ns: int) -> TaskEvent:
-    """All main tasks ended, so this sidecar must end."""
+    """All main tasks exited, so this sidecar must stop."""
     return _event("Main Tasks Dead", now_ns, "Main tasks in the group died")
 
 
@@ -192,13 +192,13 @@ def reconnected(now_ns: int) -> TaskEvent:
 
 
 def shutdown_delay(now_ns: int, delay_ns: int) -> TaskEvent:
-    """The kill signal is held back."""
+    """The kill signal is delayed."""
     text = f"Waiting for shutdown_delay of {format_duration(delay_ns)} before killing the task."
     return _event("Waiting for shutdown delay", now_ns, text, {"message": text}, message=text)
 
 
 def skip_shutdown_delay(now_ns: int) -> TaskEvent:
-    """The kill signal is no longer held back."""
+    """The shutdown delay was skipped."""
     text = "Skipping shutdown_delay"
     return _event("Skipping shutdown delay", now_ns, text, {"message": text}, message=text)
 

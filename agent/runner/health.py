@@ -43,31 +43,31 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def rule_for(alloc: Allocation, group: TaskGroup) -> HealthRule | None:
-    """The rule by which this allocation is to be judged, or None when nobody waits for it.
+    """Return the allocation's health rule, or None if nothing depends on its health.
 
-    A deployment uses the group's update block; a service outside one its migrate block, for drains.
+    A deployment uses the group's `update` block. Otherwise, a service uses its `migrate` block, for drains.
     """
     job = alloc.job
     if job is None or job.type in ("batch", "sysbatch") or is_decided(alloc.deployment_status):
         return None
     if alloc.deployment_id and group.update is not None:
-        how = group.update.health_check
+        mode = group.update.health_check
         rule = HealthRule(
             min_healthy_ns=group.update.min_healthy_time,
             deadline_ns=group.update.healthy_deadline,
-            checks=how == "checks",
+            checks=mode == "checks",
             max_restarts=0 if group.update.progress_deadline else _restart_limit(alloc),
         )
     elif not alloc.deployment_id and group.migrate is not None and job.type == "service":
-        how = group.migrate.health_check
+        mode = group.migrate.health_check
         rule = HealthRule(
             min_healthy_ns=group.migrate.min_healthy_time,
             deadline_ns=group.migrate.healthy_deadline,
-            checks=how == "checks",
+            checks=mode == "checks",
         )
     else:
         return None
-    return None if how == "manual" or rule.deadline_ns <= 0 else rule
+    return None if mode == "manual" or rule.deadline_ns <= 0 else rule
 
 
 def _restart_limit(alloc: Allocation) -> int:
@@ -107,9 +107,9 @@ class HealthWatch:
         fetching: bool = False,
         exhausted: str = "",
     ) -> Finding:
-        """Look at the tasks' states as they are now. check: names one that has not passed, "" when all have.
+        """Evaluate the current task states. check: names a check that has not passed, or "".
 
-        fetching: whether a task waits for its image or the like, which does not count against the deadline.
+        fetching: whether a task is waiting for a download such as its image, which does not count against the deadline.
         exhausted: names a check that has used up its retries.
         """
         if self._fetching_since is not None:
@@ -155,5 +155,8 @@ class HealthWatch:
     def _is_good(task: Task, state: TaskState) -> bool:
         if state.state == lifecycle.RUNNING:
             return True
-        ends = lifecycle.hook(task) in ("prestart", "poststart") and not lifecycle.is_sidecar(task)
-        return ends and state.state == lifecycle.DEAD and not state.failed
+        is_short_lived = lifecycle.hook(task) in (
+            "prestart",
+            "poststart",
+        ) and not lifecycle.is_sidecar(task)
+        return is_short_lived and state.state == lifecycle.DEAD and not state.failed

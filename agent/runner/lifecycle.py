@@ -43,7 +43,7 @@ def is_sidecar(task: Task) -> bool:
 
 
 def may_start(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> list[str]:
-    """Names of the tasks whose turn has come (those that run or are dead among them), in the group's order."""
+    """Return the tasks that are allowed to start, including running and dead ones, in group order."""
     unfinished: set[str] = set()
     waiting: set[str] = set()
     for task in (t for t in tasks if hook(t) == "prestart"):
@@ -51,7 +51,7 @@ def may_start(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> list[st
         if unfinished.intersection((task.meta or {}).get(START_AFTER, "").split()):
             waiting.add(task.name)
         state = states[task.name]
-        if not (_has_started(state) if is_sidecar(task) else _ended_well(state)):
+        if not (_has_started(state) if is_sidecar(task) else _succeeded(state)):
             unfinished.add(task.name)
     prestart_done = not unfinished
     main_started = prestart_done and all(_has_started(states[t.name]) for t in tasks if not hook(t))
@@ -93,9 +93,9 @@ def kill_waves(tasks: Sequence[Task]) -> list[list[str]]:
 
 
 def client_status(states: Mapping[str, TaskState]) -> tuple[str, str]:
-    """The allocation's client status and description.
+    """Return the allocation's client status and description.
 
-    It is terminal only when no task lives any more: a server may give the resources away from then on.
+    It is terminal only once every task is dead, because servers may then reassign its resources.
     """
     kinds = {state.state for state in states.values()}
     if RUNNING in kinds:
@@ -111,5 +111,5 @@ def _has_started(state: TaskState) -> bool:
     return state.started_at != ZERO_TIME
 
 
-def _ended_well(state: TaskState) -> bool:
+def _succeeded(state: TaskState) -> bool:
     return state.state == DEAD and not state.failed

@@ -79,7 +79,7 @@ def decide(
 
 
 def restarts_on_success(job_type: str, task: Task) -> bool:
-    """Whether a successful end is followed by a restart: tasks of services and sidecars must not end."""
+    """Whether to restart after a successful exit. Service tasks and sidecars must keep running."""
     if task.lifecycle is None:
         return job_type not in ("batch", "sysbatch")
     return task.lifecycle.sidecar and task.lifecycle.hook != "poststop"

@@ -125,26 +125,26 @@ class TaskMachine:
 
     @property
     def state(self) -> TaskState:
-        """The task's state as the wire has it."""
+        """The task's state in the API's format."""
         return self.record.state
 
     @property
     def ending(self) -> bool:
-        """Whether a kill was asked for, or the task is dead."""
+        """Whether a kill was requested or the task is dead."""
         return self._kill is not None or self.phase is Phase.DEAD
 
     def begin(self) -> list[Instruction]:
-        """What to do first; only a task that was started before has something."""
+        """Return the initial instructions, which are empty unless the task was started before."""
         if self.phase is Phase.RECOVERING:
             return [Recover(handle=self.record.handle)]
         return [Discard()] if self.record.remains else []
 
     def discarded(self) -> None:
-        """The driver keeps nothing of the ended task any more."""
+        """Record that the driver has removed the exited task."""
         self._set(remains=False)
 
     def handle(self, event: Event, now_ns: int) -> list[Instruction]:
-        """Take one event; an event that means nothing in this phase is ignored."""
+        """Handle one event. Events that do not apply to the current phase are ignored."""
         match event:
             case Note(event=note):
                 self._add(note)
@@ -251,13 +251,13 @@ class TaskMachine:
         return [Watch(), *self._run_or_leave()]
 
     def _run_or_leave(self) -> list[Instruction]:
-        # A kill or restart may have been asked for while the driver was busy.
+        # A kill or restart may have been requested while the driver was busy.
         self.phase = Phase.RUNNING
         if self._kill is not None or self._restart is not None:
             return self._leave()
         return []
 
-    # -- ends -------------------------------------------------------------------------------------
+    # -- exits -------------------------------------------------------------------------------------
 
     def _on_exit(self, result: ExitResult, now_ns: int) -> list[Instruction]:
         if self.phase not in LIVE:
@@ -307,7 +307,7 @@ class TaskMachine:
         return [*self._forget(), *self._prepare()]
 
     def _wait_for_turn(self) -> list[Instruction]:
-        # The whole group starts over in its order, which looks at who has started.
+        # The whole group restarts in lifecycle order, which depends on which tasks have started.
         self.phase = Phase.WAITING
         self._set(state=msgspec.structs.replace(self.state, started_at=ZERO_TIME), restart_at_ns=0)
         return []
@@ -340,7 +340,7 @@ class TaskMachine:
     def _on_kill(self, kill: Kill, now_ns: int) -> list[Instruction]:
         if self.phase is Phase.DEAD:
             return []
-        again, self._kill = self._kill is not None, kill
+        already_killing, self._kill = self._kill is not None, kill
         match self.phase:
             case Phase.WAITING:
                 return self._dead_by_kill(now_ns)
@@ -350,7 +350,7 @@ class TaskMachine:
                 return [CancelTimer(), *self._dead_by_kill(now_ns)]
             case Phase.RUNNING:
                 return self._leave()
-            case Phase.STOPPING if not again:
+            case Phase.STOPPING if not already_killing:
                 # It is being stopped for a restart; it will not be started again.
                 self._add(events.killing(now_ns, self.spec.kill_timeout_ns, kill.reason))
                 return []
@@ -367,7 +367,7 @@ class TaskMachine:
     def _on_ready_to_stop(self, now_ns: int) -> list[Instruction]:
         if self.phase is not Phase.LEAVING:
             return []
-        # A kill may have followed a restart, or another kill without delay the first one.
+        # A kill may have superseded a restart, or a kill without delay may have superseded the first kill.
         if self._kill is not None:
             at_once = self._kill.no_delay
         else:
@@ -412,8 +412,8 @@ class TaskMachine:
                 self._restart = restart
                 return []
             case Phase.BACKOFF:
-                again = self._wait_for_turn() if restart.revive else self._prepare()
-                return [CancelTimer(), *again]
+                next_steps = self._wait_for_turn() if restart.revive else self._prepare()
+                return [CancelTimer(), *next_steps]
             case _:
                 return []
 

@@ -85,9 +85,9 @@ class TaskRunner:
         hook_states: Mapping[str, bytes],
         lease: StartGate | None = None,
     ) -> None:
-        """record: None for a task new to this node. changed: called after every change of `state`.
+        """record: None for a task that is new to this node. changed: called after every change to `state`.
 
-        shared: the hooks of the allocation. hook_states: of the task's own, from an earlier agent process.
+        shared: the allocation's hooks. hook_states: the task's hook states from an earlier agent process.
         """
         self.name = task.name
         self.task_id = f"{alloc.id}/{task.name}"
@@ -98,10 +98,10 @@ class TaskRunner:
         self._inbox: asyncio.Queue[messages.Event] = asyncio.Queue()
         self._children: dict[str, asyncio.Task[None]] = {}
         self._config: TaskConfig | None = None
-        # Whether the driver fetches what a start needs, such as an image.
+        # Whether the driver is downloading something, such as an image.
         self.is_fetching = False
         # A task lost while the agent was down may have been rescheduled, so wait for the servers before restarting it.
-        self._ask_first = record is not None
+        self._needs_server_contact = record is not None
         # An earlier agent process may have started an attempt that the record does not show.
         self._unverified = record is not None
         now_ns = context.clock.now_ns()
@@ -119,7 +119,7 @@ class TaskRunner:
 
     @property
     def state(self) -> TaskState:
-        """The task's state as the wire has it."""
+        """The task's state in the API's format."""
         return self.machine.state
 
     @property
@@ -139,7 +139,7 @@ class TaskRunner:
 
     @property
     def failing_check(self) -> str:
-        """Why a health check that the running task brings has not passed; "" when it has, or when there is none."""
+        """Why the running task's built-in health check has not passed; "" if it has or there is none."""
         if not self.is_running:
             return ""
         driver = self._setup.driver()
@@ -152,11 +152,11 @@ class TaskRunner:
         return health is not None and health.status == "unhealthy"
 
     def post(self, event: messages.Event) -> None:
-        """Tell the machine; handled in order."""
+        """Queue an event for the state machine."""
         self._inbox.put_nowait(event)
 
     def update(self, alloc: Allocation, task: Task) -> None:
-        """Take over a definition that changed in place; what needs a start comes into force with the next one."""
+        """Apply an in-place update. Changes that require a restart take effect at the next start."""
         self._setup.update(alloc, task)
         self.machine.spec = self._spec()
 
@@ -177,10 +177,10 @@ class TaskRunner:
                 self._idle.set()
 
     async def until_idle(self) -> None:
-        """Wait until `run` has carried out what followed from the last event."""
+        """Wait until `run` has executed the instructions for the last event."""
         await self._idle.wait()
 
-    # -- what users ask for -----------------------------------------------------------------------
+    # -- user operations ---------------------------------------------------------------------------
 
     async def signal(self, signal: str) -> None:
         """Send the running task a signal. Raises TaskNotRunningError, DriverError."""
@@ -190,7 +190,7 @@ class TaskRunner:
         await self._setup.driver().signal(self.task_id, signal)
 
     async def stats(self) -> TaskResourceUsage | None:
-        """Use of the running task, by process where the driver can tell; None when it does not run."""
+        """Return the task's resource usage, per process if the driver supports it; None if it is not running."""
         if not self.is_running:
             return None
         driver = self._setup.driver()
@@ -222,7 +222,7 @@ class TaskRunner:
         raise NotFoundError(f'task "{self.name}" has no action "{name}"')
 
     async def kill_now(self) -> None:
-        """Stop and forget the workload without the machine: only when `run` has ended."""
+        """Stop and remove the workload, bypassing the state machine. Call this only after `run` has returned."""
         record, hooks = self.machine.record, self._setup.hooks
         if record.handle is not None or record.launching:
             await hooks.before_stop()
@@ -238,11 +238,11 @@ class TaskRunner:
 
     @property
     def is_undone(self) -> bool:
-        """Whether nothing of the dead task is left on the host, but for records that a full disk keeps."""
+        """Whether the dead task has left nothing on the host, except records that remain because the disk is full."""
         return not self.machine.record.remains and self._setup.hooks.is_undone
 
     async def clean_up(self) -> None:
-        """Remove what the driver and hooks have left behind of a task that is dead, and see that its end is stored."""
+        """Remove what a dead task's driver and hooks left behind, and make sure that its final state is stored."""
         if self.machine.record.remains:
             await self._destroy()
         if self._unsaved:
@@ -282,7 +282,7 @@ class TaskRunner:
         if self.machine.record is not before:
             await self._save()
             if self._unsaved:
-                self._spawn("save", self._save_later, _unheard)
+                self._spawn("save", self._save_later, _ignore_error)
         await self._perform_all(instructions)
         if self.machine.phase is not Phase.RECOVERING:
             self.restored.set()
@@ -315,7 +315,7 @@ class TaskRunner:
         try:
             await self._context.state.put_task(self._setup.alloc.id, self.name, self.machine.record)
         except OSError as cause:
-            # Going on is better than stopping the workload. An agent that dies now leaves an older record.
+            # Continue rather than stop the workload. If the agent dies now, it leaves a stale record.
             self._log.error("failed to save task record", error=str(cause))
             self._unsaved = True
         else:
@@ -333,33 +333,35 @@ class TaskRunner:
                 case messages.Discard():
                     await self._discard()
                 case messages.Prepare():
-                    self._spawn("prepare", self._prepare, self._prepare_broke)
+                    self._spawn("prepare", self._prepare, self._on_prepare_error)
                 case messages.CancelPrepare():
                     await self._end("prepare")
                     await self._setup.hooks.stop()
                 case messages.Launch():
-                    self._spawn("launch", self._launch, self._launch_broke)
+                    self._spawn("launch", self._launch, self._on_launch_error)
                 case messages.Recover(handle=handle):
-                    self._spawn("recover", partial(self._recover, handle), self._recover_broke)
+                    self._spawn("recover", partial(self._recover, handle), self._on_recover_error)
                 case messages.Watch():
-                    self._spawn("watch", self._watch, self._watch_broke)
-                    self._spawn("notices", self._forward_notices, _unheard)
-                    self._spawn("hooks", self._setup.hooks.run, _unheard)
+                    self._spawn("watch", self._watch, self._on_watch_error)
+                    self._spawn("notices", self._forward_notices, _ignore_error)
+                    self._spawn("hooks", self._setup.hooks.run, _ignore_error)
                 case messages.BeforeStop():
-                    self._spawn("before-stop", self._before_stop, self._before_stop_broke)
+                    self._spawn("before-stop", self._before_stop, self._on_before_stop_error)
                 case messages.SendSignal(signal=signal):
-                    self._spawn("signal", partial(self._send, signal), _unheard)
+                    self._spawn("signal", partial(self._send, signal), _ignore_error)
                 case messages.Stop(signal=signal, timeout_ns=timeout_ns):
                     self._spawn(
-                        "stop", partial(self._stop, signal, timeout_ns / _SECOND), self._stop_broke
+                        "stop",
+                        partial(self._stop, signal, timeout_ns / _SECOND),
+                        self._on_stop_error,
                     )
                 case messages.StartTimer(delay_ns=delay_ns):
-                    self._spawn("timer", partial(self._timer, delay_ns / _SECOND), _unheard)
+                    self._spawn("timer", partial(self._timer, delay_ns / _SECOND), _ignore_error)
                 case messages.CancelTimer():
                     self._cancel("timer")
         remover = self._children.get("remove")
         if self._needs_purge and (remover is None or remover.done()):
-            self._spawn("remove", self._remove_later, _unheard)
+            self._spawn("remove", self._remove_later, _ignore_error)
 
     def _spawn(
         self, kind: str, work: Callable[[], Coroutine[Any, Any, None]], broke: Callable[[str], None]
@@ -384,24 +386,23 @@ class TaskRunner:
             child.cancel()
 
     async def _end(self, kind: str) -> None:
-        """Cancel a child and wait until it has ended."""
         child = self._children.pop(kind, None)
         if child is not None:
             child.cancel()
             await asyncio.wait((child,), timeout=_END_WAIT_S)
 
-    # -- steps, each answers with an event --------------------------------------------------------
+    # -- steps, each of which posts an event -------------------------------------------------------
 
     async def _prepare(self) -> None:
         try:
-            if self._ask_first:
+            if self._needs_server_contact:
                 await self._context.contacted.wait()
-                self._ask_first = False
+                self._needs_server_contact = False
             if self._lease is not None:
                 await self._lease.wait()
             await self._remove_previous_attempts()
             config = await self._setup.prepare(self.machine.record.attempt + 1)
-            self._config = await self._made_ready(config)
+            self._config = await self._prepare_driver(config)
             await self._guard_volumes(config)
         except DriverError as cause:
             self.post(
@@ -436,8 +437,8 @@ class TaskRunner:
             await self._purge()
             await guard(config.alloc_id, volumes, self._setup.say)
 
-    async def _made_ready(self, config: TaskConfig) -> TaskConfig:
-        """Let the driver fetch what the start needs. Raises DriverError; then nothing is left."""
+    async def _prepare_driver(self, config: TaskConfig) -> TaskConfig:
+        """Let the driver download what the task needs. Raises DriverError, leaving nothing behind."""
         driver = self._setup.driver()
         if not isinstance(driver, MakesReady):
             return config
@@ -483,12 +484,14 @@ class TaskRunner:
 
     async def _recover(self, handle: TaskHandle | None) -> None:
         # An interrupted start left no handle, but drivers can find a task by its ID and attempt.
-        found = handle or TaskHandle(driver=self._setup.task.driver, task_id=self.task_id)
+        lookup_handle = handle or TaskHandle(driver=self._setup.task.driver, task_id=self.task_id)
         attempt = self.machine.record.attempt
         backoff = Backoff(self._context.entropy, first_s=0.2)
         for last in (False,) * _RECOVER_AGAIN + (True,):
             try:
-                await self._setup.driver().recover(found, await self._setup.present_config(attempt))
+                await self._setup.driver().recover(
+                    lookup_handle, await self._setup.present_config(attempt)
+                )
             except (NomadError, OSError) as cause:
                 if getattr(cause, "recoverable", isinstance(cause, OSError)) and not last:
                     # The driver cannot tell right now, and the task may well be running.
@@ -496,11 +499,11 @@ class TaskRunner:
                     await asyncio.sleep(backoff.next_s())
                     continue
                 self._log.warning("task was lost while the client was down", error=str(cause))
-                self._recover_broke(f"failed to recover task: {cause}")
+                self._on_recover_error(f"failed to recover task: {cause}")
             else:
-                self._ask_first = False
+                self._needs_server_contact = False
                 self._log.info("task recovered")
-                self.post(messages.Recovered(handle=found))
+                self.post(messages.Recovered(handle=lookup_handle))
             return
 
     async def _watch(self) -> None:
@@ -508,7 +511,7 @@ class TaskRunner:
             result = await self._setup.driver().wait(self.task_id)
         except NomadError as cause:
             result = ExitResult(exit_code=-1, error=cause.message)
-        self._ask_first = result.interrupted
+        self._needs_server_contact = result.interrupted
         self._log.info("task exited", exit_code=result.exit_code, signal=result.signal)
         self.post(messages.Exited(result=result))
 
@@ -590,22 +593,22 @@ class TaskRunner:
     def _needs_purge(self) -> bool:
         return self.machine.record.remains and not self.may_have_workload and self._can_purge
 
-    def _prepare_broke(self, message: str) -> None:
+    def _on_prepare_error(self, message: str) -> None:
         self.post(messages.PrepareFailed(message=message, recoverable=False))
 
-    def _launch_broke(self, message: str) -> None:
+    def _on_launch_error(self, message: str) -> None:
         self.post(messages.LaunchFailed(message=message, recoverable=True, remains=self._can_purge))
 
-    def _recover_broke(self, message: str) -> None:
+    def _on_recover_error(self, message: str) -> None:
         self.post(messages.RecoverFailed(message=message, remains=self._can_purge))
 
-    def _watch_broke(self, message: str) -> None:
+    def _on_watch_error(self, message: str) -> None:
         self.post(messages.Exited(result=ExitResult(exit_code=-1, error=message)))
 
-    def _before_stop_broke(self, _message: str) -> None:
+    def _on_before_stop_error(self, _message: str) -> None:
         self.post(messages.ReadyToStop())
 
-    def _stop_broke(self, message: str) -> None:
+    def _on_stop_error(self, message: str) -> None:
         self.post(messages.StopFailed(message=message))
 
     def _spec(self) -> TaskSpec:
@@ -622,5 +625,5 @@ class TaskRunner:
         )
 
 
-def _unheard(_message: str) -> None:
+def _ignore_error(_message: str) -> None:
     """For child tasks whose failures are only logged, not reported to the state machine."""

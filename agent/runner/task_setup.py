@@ -63,9 +63,9 @@ class TaskSetup:
         states: Mapping[str, bytes],
         post: Callable[[messages.Event], None],
     ) -> None:
-        """shared: the hooks of the allocation. states: of the task's hooks, from an earlier agent process.
+        """shared: the allocation's hooks. states: the task's hook states from an earlier agent process.
 
-        post: tells the task machine.
+        post: sends an event to the task's state machine.
         """
         self._context = context
         self.alloc = alloc
@@ -83,7 +83,7 @@ class TaskSetup:
         label = f"{alloc.id}/{task.name}"
         self.hooks = HookWalk(context.hooks.tasks, self, label, states, put)
 
-    # -- what hooks see, see HookedTask -----------------------------------------------------------
+    # -- HookedTask --------------------------------------------------------------------------------
 
     @property
     def paths(self) -> TaskPaths:
@@ -157,7 +157,7 @@ class TaskSetup:
         """See HookedTask."""
         self._post(messages.Signal(signal=signal, reason=reason))
 
-    # -- what drivers see, see Preparing ----------------------------------------------------------
+    # -- Preparing ---------------------------------------------------------------------------------
 
     def tell(self, message: str) -> None:
         """See Preparing."""
@@ -168,11 +168,11 @@ class TaskSetup:
         """See Preparing."""
         options = QueryOptions(namespace=self.alloc.namespace)
         try:
-            answer = await self.read(variables.GET, Read(id=path, options=options))
+            reply = await self.read(variables.GET, Read(id=path, options=options))
         except PermissionDeniedError as cause:
             reason = explain_denial(self.alloc, path, self.alloc.namespace)
             raise PermissionDeniedError(reason) from cause
-        return msgspec.json.decode(answer.body, type=_Variable).items
+        return msgspec.json.decode(reply.body, type=_Variable).items
 
     async def image_archive(self, reference: str, tag: str) -> AsyncIterator[bytes]:
         """See Preparing."""
@@ -181,7 +181,7 @@ class TaskSetup:
     # -- for the runner ---------------------------------------------------------------------------
 
     def update(self, alloc: Allocation, task: Task) -> None:
-        """Take over a definition that changed in place."""
+        """Apply an in-place update."""
         self.alloc, self.task = alloc, self._with_user(task)
         self.updates.beat()
 
@@ -193,7 +193,7 @@ class TaskSetup:
         return driver
 
     async def prepare(self, attempt: int) -> TaskConfig:
-        """Make everything ready for a start. attempt: counts starts, from 1. Raises NomadError; then nothing is left."""
+        """Prepare a start. attempt: the start number, from 1. Raises NomadError, leaving nothing behind."""
         context, task = self._context, self.task
         await self._shared.until_ready()
         driver = self.driver()
@@ -221,7 +221,7 @@ class TaskSetup:
         return config
 
     async def present_config(self, attempt: int) -> TaskConfig:
-        """The config of a start that an earlier agent process made, as far as it can be known."""
+        """Reconstruct, as far as possible, the config of a task that an earlier agent process started."""
         await self.hooks.restore()
         return self._config(await self.environment(), attempt)
 
@@ -291,15 +291,15 @@ def _check_secrets(environment: TaskEnvironment, task: Task) -> None:
 
 def unknown_names(environment: TaskEnvironment, task: Task) -> str:
     """Return a message listing each undefined `${...}` in the task definition; "" if there are none."""
-    places = {"Env": task.env, "Config": task.config, "User": task.user}
-    found = [
+    sections = {"Env": task.env, "Config": task.config, "User": task.user}
+    messages = [
         f"{', '.join(f'${{{name}}}' for name in names)} in {place}"
-        for place, value in places.items()
+        for place, value in sections.items()
         if (names := environment.unknown(value))
     ]
-    if not found:
+    if not messages:
         return ""
     return (
-        f"Cannot interpolate {'; '.join(found)}: left unchanged. Write $${{name}} if the task should "
+        f"Cannot interpolate {'; '.join(messages)}: left unchanged. Write $${{name}} if the task should "
         "expand it itself"
     )

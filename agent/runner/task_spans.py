@@ -41,8 +41,12 @@ class TaskSpans:
         restarts = change.record.state.restarts
         step = self._steps.get(key)
         if change.phase is change.phase_before and restarts == change.before.state.restarts:
-            if step and isinstance(change.event, Note) and (what := fetched(change.event.event)):
-                step.downloads.setdefault(_DOWNLOAD_SPANS[what], change.event.event.time)
+            if (
+                step
+                and isinstance(change.event, Note)
+                and (download := fetched(change.event.event))
+            ):
+                step.downloads.setdefault(_DOWNLOAD_SPANS[download], change.event.event.time)
             return
         if step is not None:
             self._finish(self._steps.pop(key), change, now_ns)

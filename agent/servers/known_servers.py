@@ -23,19 +23,23 @@ def remember_servers(servers: ServerList, state_dir: Path) -> None:
 
 def _read(file: Path) -> list[str]:
     try:
-        found = json.loads(file.read_bytes())
+        stored = json.loads(file.read_bytes())
     except FileNotFoundError:
         return []
     except (OSError, ValueError) as error:
         log.warning("failed to read saved server list", error=str(error))
         return []
-    return [one for one in found if isinstance(one, str)][:MOST] if isinstance(found, list) else []
+    return (
+        [entry for entry in stored if isinstance(entry, str)][:MOST]
+        if isinstance(stored, list)
+        else []
+    )
 
 
 def _write(file: Path, addresses: list[str]) -> None:
-    aside = file.with_suffix(".new")
+    temp_path = file.with_suffix(".new")
     try:
-        aside.write_text(json.dumps(addresses[:MOST]))
-        aside.replace(file)
+        temp_path.write_text(json.dumps(addresses[:MOST]))
+        temp_path.replace(file)
     except OSError as error:
         log.warning("failed to save server list", error=str(error))

@@ -62,7 +62,7 @@ class PooledCaller:
 
 
 def caller_of_servers(pool: Pool, servers: ServerList) -> FailoverCaller:
-    """A Caller that asks the servers in turn, over connections kept in `pool`."""
+    """Return a Caller that fails over between servers, using connections from `pool`."""
     return FailoverCaller(servers, lambda address: PooledCaller(pool, address))
 
 
@@ -76,7 +76,7 @@ class Attachments:
         credentials: Callable[[], tuple[str, str]],
         heartbeat_ttl_s: Callable[[], float] = float,
     ) -> None:
-        """credentials: the node's id and secret; ("", "") while they are not known yet."""
+        """credentials: returns the node's ID and secret, or ("", "") until they are known."""
         self._pool = pool
         self._servers = servers
         self._credentials = credentials
@@ -84,14 +84,14 @@ class Attachments:
         self._attached: dict[str, Connection] = {}
 
     async def run(self) -> None:
-        """Attach again whatever was lost, until cancelled."""
+        """Reattach lost connections until canceled."""
         async with asyncio.TaskGroup() as group:
             attaching = OneForEach(group, self._attach, name="attach")
             group.create_task(self._probe(), name="server-probes")
             while True:
                 attaching.start(self._servers.ordered())
-                everywhere = len(self._attached) == len(self._servers.ordered())
-                await asyncio.sleep(ATTACH_INTERVAL_S if everywhere else ATTACH_INTERVAL_S / 4)
+                all_attached = len(self._attached) == len(self._servers.ordered())
+                await asyncio.sleep(ATTACH_INTERVAL_S if all_attached else ATTACH_INTERVAL_S / 4)
 
     async def _probe(self) -> None:
         """Move calls away from a server that lost power, where a blocking query would miss changes for minutes."""
@@ -149,15 +149,15 @@ class ClientCaller:
         self._me = CallContext(peer=Identity(role="client", region=region, name="local"))
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
-        """Call as this node. A write is given an id and tried again until a leader took it."""
+        """Call as this node. A write gets a request ID and is retried until a leader accepts it."""
         if method.where == "node" and self._owns(request):
             return await self._dispatcher.dispatch_local(method, request, self._me)
         if method.where != "leader":
             return await self._servers.call(method, request, timeout_s=timeout_s)
         options = getattr(request, "options", None)
         if isinstance(options, WriteOptions) and not options.request_id:
-            named = msgspec.structs.replace(options, request_id=self._entropy.uuid())
-            request = msgspec.structs.replace(request, options=named)
+            with_id = msgspec.structs.replace(options, request_id=self._entropy.uuid())
+            request = msgspec.structs.replace(request, options=with_id)
         return await self._write(method, request, timeout_s)
 
     async def _write(self, method: Method[Q, R], request: Q, timeout_s: float | None) -> R:
@@ -193,7 +193,7 @@ class LocalLink:
         self._me = CallContext(peer=Identity(role="server", region=region, name="local"))
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
-        """Call the agent; a call that takes longer than timeout_s is cancelled."""
+        """Call the agent, canceling the call after timeout_s."""
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._dispatcher.dispatch_local(method, request, self._me)

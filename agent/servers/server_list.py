@@ -33,13 +33,13 @@ class Backoff:
     def __init__(self, entropy: Entropy, *, first_s: float = 0.5, most_s: float = 15.0) -> None:
         self._entropy = entropy
         self._first_s = first_s
-        self._most_s = most_s
+        self._max_s = most_s
         self._next_s = first_s
 
     def next_s(self) -> float:
         """Return the next delay in seconds, between half and all of the current backoff."""
         pause = self._next_s
-        self._next_s = min(pause * 2, self._most_s)
+        self._next_s = min(pause * 2, self._max_s)
         return self._entropy.uniform(pause / 2, pause)
 
     def reset(self) -> None:
@@ -59,11 +59,11 @@ class ServerList:
         self._listeners: list[Callable[[list[str]], None]] = []
 
     def ordered(self) -> list[str]:
-        """host:port of every server, the one to try first in front."""
+        """Return each server's host:port in the order to try them."""
         return list(self._order)
 
     def fall_back_to(self, addresses: Iterable[str]) -> None:
-        """Try these as well, after all that are known."""
+        """Add fallback servers after the known ones."""
         for address in addresses:
             if address not in self._configured:
                 self._configured.append(address)
@@ -71,7 +71,7 @@ class ServerList:
 
     def prefer(self, address: str) -> None:
         """Try this server first, until a server reports the current list."""
-        self._order = [address, *(one for one in self._order if one != address)]
+        self._order = [address, *(other for other in self._order if other != address)]
 
     def subscribe(self, listener: Callable[[list[str]], None]) -> None:
         """Call `listener` with all addresses whenever they change."""
@@ -93,7 +93,7 @@ class ServerList:
                 listener(self.ordered())
 
     def failed(self, address: str) -> None:
-        """Put a server that did not answer last; with one server left, the configured ones come back."""
+        """Move an unresponsive server to the end. If only one is left, add the configured servers back."""
         if address in self._order:
             self._order.remove(address)
             self._order.append(address)
@@ -110,7 +110,7 @@ class FailoverCaller:
         self._connect = connect
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
-        """Ask servers in turn until one takes the request. Raises the last server's error."""
+        """Try each server until one accepts the request. Raises the last server's error."""
         last: UnreachableError | NoLeaderError | NotLeaderError | None = None
         for address in self._servers.ordered():
             try:

@@ -46,16 +46,16 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 def address_of(
     place: Place, *, mode: str = "", address: str = "", port: str = ""
 ) -> tuple[str, int]:
-    """The address and port that a service names; port 0 for one without. Raises AddressError.
+    """Return a service's address and port, which is 0 if it has none. Raises AddressError.
 
-    address: the service's own. port: a label or a number.
+    address: the service's explicit address. port: a label or a number.
     """
     if mode in ("", "auto"):
         if address:
             return address, _port(place, "host", port)
         advertises = place.driver is not None and place.driver.auto_advertise
         mode = "driver" if advertises else "host"
-        if mode == "host" and _only_here(place) and place.network and place.network.address:
+        if mode == "host" and _is_host_only(place) and place.network and place.network.address:
             # Other allocations have a loopback interface of their own.
             mode = "alloc"
     if mode == "driver":
@@ -67,14 +67,16 @@ def address_of(
             raise AddressError('address_mode = "alloc" requires the group to have its own network')
         return place.network.address, _port(place, mode, port)
     mapping = _mapping(place, port)
-    given = next((one.host_ip for one in place.ports if one.host_ip), place.host_ip)
-    return (mapping.host_ip if mapping else "") or given, _port(place, "host", port)
+    assigned_ip = next((entry.host_ip for entry in place.ports if entry.host_ip), place.host_ip)
+    return (mapping.host_ip if mapping else "") or assigned_ip, _port(place, "host", port)
 
 
 def check_address(place: Place, *, mode: str = "", port: str = "") -> tuple[str, int]:
-    """Where a check connects to: without a mode of its own, the allocation's network if it has one, else the host's port."""
-    own = place.network is not None and bool(place.network.address)
-    return address_of(place, mode=mode if mode not in ("", "auto") else _NATURAL[own], port=port)
+    """Return a check's target. The default is the allocation's network if it has one, or else the host port."""
+    has_network = place.network is not None and bool(place.network.address)
+    return address_of(
+        place, mode=mode if mode not in ("", "auto") else _NATURAL[has_network], port=port
+    )
 
 
 def port_inside(place: Place, port: str) -> int:
@@ -86,18 +88,18 @@ _NATURAL = {True: "alloc", False: "host"}
 
 
 def may_connect(place: Place, ip: str, port: int, allowed: Sequence[Network] = ()) -> bool:
-    """Whether a check may connect there: the allocation's own addresses, and what the operator allows besides.
+    """Whether a check may connect to an address: the allocation's own, or one that the operator allows.
 
-    On the host's address that is every port only where the task itself is in the host's network, and so reaches them all.
+    All ports of the host's address are allowed only for tasks on the host network, which can reach them anyway.
     """
-    own = {
+    alloc_ips = {
         place.network.address if place.network else "",
         place.driver.ip if place.driver else "",
     }
-    if ip in own - {""}:
+    if ip in alloc_ips - {""}:
         return True
-    hosts = {place.host_ip, *(one.host_ip for one in place.ports)}
-    if ip in hosts and (own == {""} or port in {one.value for one in place.ports}):
+    hosts = {place.host_ip, *(mapping.host_ip for mapping in place.ports)}
+    if ip in hosts and (alloc_ips == {""} or port in {mapping.value for mapping in place.ports}):
         return True
     try:
         return any(ipaddress.ip_address(ip) in network for network in allowed)
@@ -106,13 +108,13 @@ def may_connect(place: Place, ip: str, port: int, allowed: Sequence[Network] = (
 
 
 def allowed_networks(text: str) -> list[Network]:
-    """The networks of an operator's list, with commas between them. Raises ValueError."""
+    """Parse a comma-separated list of networks. Raises ValueError."""
     parts = [part.strip() for part in text.split(",")]
     return [ipaddress.ip_network(part, strict=False) for part in parts if part]
 
 
-def _only_here(place: Place) -> bool:
-    """Whether the node's address is one that only the node itself reaches, as of a development agent."""
+def _is_host_only(place: Place) -> bool:
+    """Whether only the node itself can reach its address, as with a dev agent."""
     try:
         return ipaddress.ip_address(place.host_ip).is_loopback
     except ValueError:
@@ -120,7 +122,7 @@ def _only_here(place: Place) -> bool:
 
 
 def _mapping(place: Place, port: str) -> PortMapping | None:
-    return next((one for one in place.ports if port and one.label == port), None)
+    return next((mapping for mapping in place.ports if port and mapping.label == port), None)
 
 
 def _port(place: Place, mode: str, port: str) -> int:
@@ -135,5 +137,5 @@ def _port(place: Place, mode: str, port: str) -> int:
         )
     if mode == "host":
         return mapping.value
-    inside = place.driver.ports.get(port, 0) if mode == "driver" and place.driver else 0
-    return inside or (mapping.to if mapping.to > 0 else mapping.value)
+    driver_port = place.driver.ports.get(port, 0) if mode == "driver" and place.driver else 0
+    return driver_port or (mapping.to if mapping.to > 0 else mapping.value)

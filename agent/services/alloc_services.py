@@ -64,7 +64,7 @@ class AllocServices:
         self._host_ip = host_ip
         self._subject: HookedAlloc | None = None
         self._tasks: dict[str, Running] = {}
-        # Of tasks that have stopped as well: a service of the group stays while a task restarts.
+        # Includes stopped tasks, because a group service stays registered while a task restarts.
         self._seen: dict[str, Running] = {}
         self._rows: dict[str, tuple[ReportedService, list[str]]] = {}
         self._blocks: dict[str, tuple[Service, str]] = {}
@@ -82,7 +82,7 @@ class AllocServices:
 
     @property
     def proxied(self) -> bool:
-        """Whether the proxies of the nodes send connections here."""
+        """Whether node proxies route connections to this allocation."""
         return any(
             service.proxy is not None
             or service.ingress is not None
@@ -90,7 +90,7 @@ class AllocServices:
             for _, service in self._services()
         )
 
-    # -- what hooks tell --------------------------------------------------------------------------
+    # -- lifecycle events --------------------------------------------------------------------------
 
     def alloc_runs(self, subject: HookedAlloc) -> None:
         """The allocation was prepared, or its definition changed."""
@@ -105,7 +105,7 @@ class AllocServices:
                 check.start_over(self._clock.monotonic())
 
     def task_runs(self, task: HookedTask, environment: TaskEnvironment) -> bool:
-        """A task runs with this definition. Returns False when it is about to stop."""
+        """Record a running task's definition. Returns False if it is about to stop."""
         name = task.task.name
         if self.leaving or name in self._stopping:
             return False
@@ -119,7 +119,7 @@ class AllocServices:
         return True
 
     def task_leaves(self, name: str) -> None:
-        """A task is about to be stopped, or has ended."""
+        """A task is about to stop or has exited."""
         self._stopping.add(name)
         if self._tasks.pop(name, None) is not None:
             self._has_restarted = True
@@ -134,7 +134,7 @@ class AllocServices:
                 del self._checks[identity]
 
     def leave(self) -> None:
-        """The allocation is about to stop: nothing of it is registered or checked from now on."""
+        """Deregister all services and stop their checks, because the allocation is about to stop."""
         self.leaving = True
         self._refresh()
 
@@ -144,7 +144,7 @@ class AllocServices:
             await self._mirror.until_removed(self._alloc.id)
         await self._reports.until_known(self._alloc.id)
 
-    # -- what others ask --------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     def places(self, namespace: str) -> list[Place]:
         """Return the addresses of the running tasks, if the allocation is in this namespace."""
@@ -153,7 +153,7 @@ class AllocServices:
         return [self._place(running.task) for running in self._tasks.values()]
 
     def statuses(self) -> dict[str, AllocCheckStatus]:
-        """The newest result of each check, by its id."""
+        """Return the latest result of each check, by ID."""
         return {check.spec.id: check.shown() for check in self._checks.values()}
 
     def unhealthy(self) -> str:
@@ -175,7 +175,7 @@ class AllocServices:
         """Describe a check with `fail_deployment` that has used up its retries, or return ""."""
         return next((check.exhausted for check in self._checks.values() if check.exhausted), "")
 
-    # -- what there is ----------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _services(self) -> Iterator[tuple[str, Service]]:
         """Every service with its task, "" for those of the group."""
@@ -233,7 +233,7 @@ class AllocServices:
         self._report()
 
     def _running(self, subject: HookedAlloc, owner: str, service: Service) -> Running | None:
-        """The task in whose environment the service is, None while it is not to be registered."""
+        """Return the task that provides the service's environment, or None while it should not be registered."""
         if owner:
             return self._tasks.get(owner)
         tasks = task_env.group_of(subject.alloc).tasks or ()
@@ -244,7 +244,7 @@ class AllocServices:
         return next((self._seen[name] for name in names if name in self._seen), None)
 
     def _is_early(self, subject: HookedAlloc, service: Service) -> bool:
-        """Whether a group's service is registered although not all main tasks were seen to start."""
+        """Whether a group service is registered before all main tasks have started."""
         if subject.resumed:
             return True
         tasks = task_env.group_of(subject.alloc).tasks or ()
@@ -262,13 +262,14 @@ class AllocServices:
         """The tasks that a check covers: the one it names, unless that is short-lived, or else the main tasks."""
         tasks = task_env.group_of(self._alloc).tasks or ()
         if any(
-            one.name == name and (one.lifecycle is None or one.lifecycle.sidecar) for one in tasks
+            task.name == name and (task.lifecycle is None or task.lifecycle.sidecar)
+            for task in tasks
         ):
             return [name]
-        return [one.name for one in tasks if one.lifecycle is None or one.name == name]
+        return [task.name for task in tasks if task.lifecycle is None or task.name == name]
 
     def _has_target(self, name: str) -> bool:
-        return any(one in self._tasks for one in self._covered(name))
+        return any(task in self._tasks for task in self._covered(name))
 
     def _started_s(self, name: str) -> float:
         seen = (self._seen[task] for task in self._covered(name) if task in self._seen)
@@ -328,13 +329,13 @@ class AllocServices:
         self._report()
 
     def _report(self) -> None:
-        found = []
+        reported = []
         for row, ids in self._rows.values():
-            checks = [self._checks[one] for one in ids if one in self._checks]
+            checks = [self._checks[check_id] for check_id in ids if check_id in self._checks]
             states = [consul_state(check.spec, check.record) for check in checks]
             statuses: list[str] = [check.record.status for check in checks]
-            found.append(with_checks(with_status(row, statuses), states))
-        self._reports.put(self._alloc.id, found)
+            reported.append(with_checks(with_status(row, statuses), states))
+        self._reports.put(self._alloc.id, reported)
         if self._subject is not None:
             if self._mirror is not None:
                 self._mirror.put(self._subject, list(self._mirrored()))
@@ -343,8 +344,8 @@ class AllocServices:
     def _mirrored(self) -> Iterator[MirroredService]:
         for row, ids in self._rows.values():
             if row.provider == "consul":
-                checks = [self._checks[one] for one in ids if one in self._checks]
-                local = [one for one in checks if not self._all.is_reachable_from_host(one)]
+                checks = [self._checks[check_id] for check_id in ids if check_id in self._checks]
+                local = [check for check in checks if not self._all.is_reachable_from_host(check)]
                 yield MirroredService(row, *self._blocks[row.id], checks, local)
 
     def _script(self, name: str) -> RunScript | None:
@@ -352,24 +353,24 @@ class AllocServices:
         return None if running is None else running.task.exec
 
     def _restart(self, name: str, reason: str) -> None:
-        """Restart the task that a check names, or all: then each may be the reason."""
+        """Restart the task that a check names. If it names none, restart all tasks, since any may be the cause."""
         for running in [self._tasks[name]] if name in self._tasks else list(self._tasks.values()):
             running.task.restart(reason, failed=True)
 
-    def _log_once(self, subject: HookedAlloc, message: str, about: str = "") -> None:
-        """about: the deduplication key, which defaults to the message."""
-        if (about or message) not in self._logged:
-            self._logged.add(about or message)
+    def _log_once(self, subject: HookedAlloc, message: str, dedup_key: str = "") -> None:
+        """The deduplication key defaults to the message."""
+        if (dedup_key or message) not in self._logged:
+            self._logged.add(dedup_key or message)
             subject.say(message)
 
 
 def place_of(task: HookedTask, host_ip: str) -> Place:
     """Return a task's networks and ports."""
-    own = task.alloc_network
+    network = task.alloc_network
     return Place(
         host_ip=host_ip,
         ports=task_env.ports_of(task.alloc, task.task.name),
         driver=task.network,
-        network=own.status if own is not None else None,
-        inside=own.namespace if own is not None else "",
+        network=network.status if network is not None else None,
+        inside=network.namespace if network is not None else "",
     )

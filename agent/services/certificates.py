@@ -75,7 +75,7 @@ class NodeProof(msgspec.Struct, frozen=True, kw_only=True):
     secret_id: str
 
     def __repr__(self) -> str:
-        """Without the secret."""
+        """Omit the secret."""
         return f"NodeProof(node_id={self.node_id!r})"
 
 
@@ -89,21 +89,21 @@ class Credentials(Protocol):
         waiting: Callable[[str], None],
         lives: Lives | None = None,
     ) -> dict[str, str]:
-        """Put everything in place; returns variables for the task's environment.
+        """Write the credentials and return the task's environment variables. Raises CredentialsError.
 
-        lives: where it is noted when tokens are due. waiting: told once, in words for the user, when servers cannot be reached and it goes on trying.
-        Raises CredentialsError.
+        lives: records when tokens are due. waiting: called once, with a message for the user, while retrying
+        unreachable servers.
         """
         ...
 
     async def keep(
         self, alloc: Allocation, task: Task, changed: Changed, lives: Lives | None = None
     ) -> None:
-        """Renew for as long as it is not cancelled."""
+        """Renew the credentials until canceled."""
         ...
 
     async def identity(self, alloc: Allocation, task: Task) -> str:
-        """A newly signed token of the task's default identity. Raises NomadError, also where there is none."""
+        """Return a new token for the task's default identity. Raises NomadError, including if it has none."""
         ...
 
     async def named_identity(self, alloc: Allocation, task: Task, name: str) -> str | None:
@@ -241,14 +241,18 @@ class ServerCredentials:
     async def named_identity(self, alloc: Allocation, task: Task, name: str) -> str | None:
         """See Credentials."""
         signed = await self._request(alloc, task.name, name=name)
-        return next((one.jwt for one in signed if (one.name or DEFAULT_IDENTITY) == name), None)
+        return next(
+            (token.jwt for token in signed if (token.name or DEFAULT_IDENTITY) == name), None
+        )
 
     async def service_identity(
         self, alloc: Allocation, task_name: str, service: ServiceRef
     ) -> str | None:
         """See Credentials."""
         signed = await self._request(alloc, task_name, service=service)
-        return next((one.jwt for one in signed if one.name.startswith("consul-service_")), None)
+        return next(
+            (token.jwt for token in signed if token.name.startswith("consul-service_")), None
+        )
 
     # -- the certificate --------------------------------------------------------------------------
 
@@ -268,12 +272,12 @@ class ServerCredentials:
         return True
 
     async def _due_in_s(self, alloc: Allocation, task: Task) -> float:
-        """Seconds until two thirds of the present certificate's life are over; 0 or less without a usable one."""
+        """Return the seconds until two thirds of the certificate's lifetime have passed; 0 or less if it is unusable."""
         try:
             pem = await self._directories.read(alloc.id, task.name, CERTIFICATE)
             key_pem = pem and await self._directories.read(alloc.id, task.name, KEY)
         except OSError as cause:
-            # A sector that cannot be read: a new certificate is written elsewhere.
+            # The sector is unreadable, but a new certificate is written to different blocks.
             log.warning("failed to read task certificate", alloc_id=alloc.id, error=str(cause))
             return 0.0
         if not pem or not key_pem:
@@ -374,7 +378,7 @@ class ServerCredentials:
 
 
 def spiffe_id(certificate_pem: bytes) -> str:
-    """The SPIFFE id in a certificate's alternative names, "" when there is none."""
+    """Return the SPIFFE ID from a certificate's SANs, or ""."""
     try:
         certificate = x509.load_pem_x509_certificates(certificate_pem)[0]
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -385,7 +389,6 @@ def spiffe_id(certificate_pem: bytes) -> str:
 
 
 def _may_pass(error: NomadError) -> bool:
-    """Whether the error is temporary."""
     if isinstance(error, NoLeaderError | NotLeaderError | UnreachableError):
         return True
     # A server that has not applied our allocation yet does not know it.
@@ -395,7 +398,7 @@ def _may_pass(error: NomadError) -> bool:
 
 
 def key_and_request(name: str) -> tuple[bytes, bytes]:
-    """A new key and a signing request for it. name: for whoever reads the request; servers use the key alone."""
+    """Generate a key and a CSR. name: informational, since servers use only the key."""
     key = ec.generate_private_key(ec.SECP256R1())
     # A common name has at most 64 bytes, and may not end within a character.
     short = name.encode()[-64:].decode(errors="ignore")

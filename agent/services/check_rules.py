@@ -110,9 +110,9 @@ def spec_of(
     environment: TaskEnvironment,
     place: Place,
 ) -> CheckSpec:
-    """One check of a service. owner: the task's name, "" for a service of the group."""
-    found = environment.resolve_all(msgspec.to_builtins(check))
-    definition = msgspec.convert(found, ServiceCheck)
+    """Build the spec of one check. owner: the task name, or "" for a group service."""
+    resolved = environment.resolve_all(msgspec.to_builtins(check))
+    definition = msgspec.convert(resolved, ServiceCheck)
     name = environment.resolve(service.name)
     address, port, problem = "", 0, ""
     if check.type != "script":
@@ -121,8 +121,8 @@ def spec_of(
             address, port = check_address(place, mode=definition.address_mode, port=label)
         except AddressError as error:
             problem = error.message
-    inside = place.inside if check.expose and check.type != "script" and not problem else ""
-    if inside:
+    netns = place.inside if check.expose and check.type != "script" and not problem else ""
+    if netns:
         label = definition.port_label or environment.resolve(service.port_label)
         address, port = "127.0.0.1", port_inside(place, label)
     task = definition.task_name or service.task_name or owner
@@ -136,13 +136,13 @@ def spec_of(
         port=port,
         problem=problem,
         provider=service.provider,
-        inside=inside,
+        inside=netns,
         definition=definition,
     )
 
 
 def first_record(spec: CheckSpec, now_s: int) -> Record:
-    """Before the first run."""
+    """Return a check's record before its first run."""
     status = _INITIAL.get(spec.definition.initial_status, "pending")
     waiting = Outcome(status="pending", output="nomad: waiting to run")
     return Record(status=status, outcome=waiting, time_s=now_s)
@@ -156,8 +156,8 @@ def after(spec: CheckSpec, before: Record, outcome: Outcome, *, now_s: int, age_
     """
     if spec.definition.strict and outcome.status == "warning":
         outcome = msgspec.structs.replace(outcome, status="failure")
-    same = outcome.status == before.outcome.status
-    in_a_row = before.in_a_row + 1 if same else 1
+    unchanged = outcome.status == before.outcome.status
+    in_a_row = before.in_a_row + 1 if unchanged else 1
     definition = spec.definition
     needed = {
         "success": definition.success_before_passing,

@@ -103,18 +103,20 @@ class Check:
     def described(self) -> str:
         """Describe the check and its latest result for display."""
         spec, outcome = self.spec, self.record.outcome
-        found = f"status {outcome.code}" if outcome.code else outcome.output.strip()[:MAX_REPORTED]
-        asked = (
+        detail = f"status {outcome.code}" if outcome.code else outcome.output.strip()[:MAX_REPORTED]
+        target = (
             f"{url_of(spec).partition('?')[0]}: "
             if spec.definition.type == "http" and not spec.problem
             else ""
         )
         return (
-            f'"{spec.definition.name}" ({asked}{found})' if found else f'"{spec.definition.name}"'
+            f'"{spec.definition.name}" ({target}{detail})'
+            if detail
+            else f'"{spec.definition.name}"'
         )
 
     def shown(self) -> AllocCheckStatus:
-        """As the API has it."""
+        """Return the status in the API's format."""
         spec, record = self.spec, self.record
         return AllocCheckStatus(
             id=spec.id,
@@ -155,16 +157,16 @@ class Checks:
         self._due: list[tuple[float, int, Check]] = []
         self._number = itertools.count()
         self._wake = asyncio.Event()
-        self._room = asyncio.Semaphore(MAX_AT_ONCE)
+        self._slots = asyncio.Semaphore(MAX_AT_ONCE)
 
     def first(self, spec: CheckSpec) -> Record:
         """The record of a check that has not run yet."""
         return first_record(spec, self._now_s())
 
     def may_probe(self, places: Iterable[Place], address: str, port: int) -> bool:
-        """Whether a check of one of these places, or of none, may connect to an address."""
-        nowhere = Place(host_ip="", ports=[], driver=None, network=None)
-        return any(self._may_connect(place, address, port) for place in (nowhere, *places))
+        """Whether a check from one of these networks, or without a network, may connect to an address."""
+        no_network = Place(host_ip="", ports=[], driver=None, network=None)
+        return any(self._may_connect(place, address, port) for place in (no_network, *places))
 
     def _may_connect(self, place: Place, address: str, port: int) -> bool:
         if self._confine and place.inside and not (place.network and place.network.address):
@@ -182,11 +184,11 @@ class Checks:
         return self._may_connect(check.place, spec.address, spec.port)
 
     def start(self, checks: Iterable[Check], *, spread: bool) -> None:
-        """Run these from now on, until they are not wanted. spread: over their whole interval, as after an agent's restart."""
+        """Schedule these checks until they are removed. spread: stagger them over their interval, as after an agent restart."""
         now = self._clock.monotonic()
         for check in checks:
             within = check.spec.interval_s if spread else min(SOON_S, check.spec.interval_s)
-            self._plan(check, now + self._entropy.uniform(0.0, within))
+            self._schedule(check, now + self._entropy.uniform(0.0, within))
         self._wake.set()
 
     async def run(self) -> None:
@@ -198,10 +200,10 @@ class Checks:
                     _, _, check = heapq.heappop(self._due)
                     if not check.wanted:
                         continue
-                    await self._room.acquire()
+                    await self._slots.acquire()
                     name = f"check {check.spec.definition.name}"
                     group.create_task(self._perform(check), name=name).add_done_callback(
-                        lambda _: self._room.release()
+                        lambda _: self._slots.release()
                     )
         finally:
             await self._probes.close()
@@ -218,14 +220,14 @@ class Checks:
             except TimeoutError:
                 continue
 
-    def _plan(self, check: Check, at: float) -> None:
+    def _schedule(self, check: Check, at: float) -> None:
         heapq.heappush(self._due, (at, next(self._number), check))
 
     async def _perform(self, check: Check) -> None:
-        began = self._clock.monotonic()
+        started_s = self._clock.monotonic()
         delay_s, period_s = check.spec.initial_delay_s, check.spec.start_period_s
-        if delay_s and began < (first_run_s := check.started_s() + delay_s):
-            self._plan(check, first_run_s)
+        if delay_s and started_s < (first_run_s := check.started_s() + delay_s):
+            self._schedule(check, first_run_s)
             self._wake.set()
             return
         try:
@@ -236,17 +238,17 @@ class Checks:
         if not check.wanted:
             return
         # An extra run counts only if it passes, because failure thresholds assume the regular interval.
-        if began >= check.regular_run_s or outcome.status == "success":
-            starting = period_s and began < check.started_s() + period_s
+        if started_s >= check.regular_run_s or outcome.status == "success":
+            starting = period_s and started_s < check.started_s() + period_s
             if starting and not check.has_passed and outcome.status != "success":
                 check.record = msgspec.structs.replace(
                     check.record, outcome=outcome, time_s=self._now_s(), in_a_row=0
                 )
             else:
-                self._take(check, outcome)
+                self._record_outcome(check, outcome)
             pause = check.spec.interval_s * self._entropy.uniform(1 - JITTER, 1 + JITTER)
-            check.regular_run_s = began + pause
-        self._plan(check, self._next_run_s(check))
+            check.regular_run_s = started_s + pause
+        self._schedule(check, self._next_run_s(check))
         self._wake.set()
 
     def _next_run_s(self, check: Check) -> float:
@@ -263,8 +265,8 @@ class Checks:
             return check.read()
         if spec.problem:
             return Outcome(status="failure", output=f"nomad: {spec.problem}")
-        own = spec.definition.type == "script" or spec.inside
-        if not own and not self._may_connect(check.place, spec.address, spec.port):
+        runs_in_alloc = spec.definition.type == "script" or spec.inside
+        if not runs_in_alloc and not self._may_connect(check.place, spec.address, spec.port):
             return Outcome(
                 status="failure",
                 output=(
@@ -274,10 +276,11 @@ class Checks:
             )
         return await self._probes.run(spec, check.script())
 
-    def _take(self, check: Check, outcome: Outcome) -> None:
+    def _record_outcome(self, check: Check, outcome: Outcome) -> None:
         before = check.record
         age_s = self._clock.monotonic() - check.began_s
-        # The start period is over, maybe early because the check passed. That also ends a grace period that is no longer.
+        # The start period is over, possibly early because the check passed. That also ends an equal or shorter grace
+        # period.
         counted_s = max(age_s, check.spec.start_period_s)
         check.record = after(check.spec, before, outcome, now_s=self._now_s(), age_s=counted_s)
         check.has_passed |= outcome.status == "success"

@@ -33,7 +33,7 @@ class NodeIdentityToken:
         proof: Callable[[], tuple[str, str]],
         registered: asyncio.Event,
     ) -> None:
-        """proof: the node's id and secret. registered: set when servers know the node."""
+        """proof: the node's ID and secret. registered: set once the node is registered."""
         self._caller = caller
         self._clock = clock
         self._proof = proof
@@ -43,18 +43,18 @@ class NodeIdentityToken:
         self._retry_s = FIRST_RETRY_S
 
     def claims(self) -> dict[str, Any]:
-        """What the identity says. Raises DefiniteError before there is one."""
+        """Return the identity's claims. Raises DefiniteError until one has been issued."""
         if not self._token:
             raise DefiniteError("this node has no identity yet: it has not registered")
-        found: dict[str, Any] = jwt.decode(self._token, options={"verify_signature": False})
-        return found
+        claims: dict[str, Any] = jwt.decode(self._token, options={"verify_signature": False})
+        return claims
 
     def renew(self) -> None:
         """Request a new identity immediately."""
         self._renew.set()
 
     async def run(self) -> None:
-        """Serve until cancelled."""
+        """Renew the identity until canceled."""
         await self._registered.wait()
         while True:
             self._renew.clear()

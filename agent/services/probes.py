@@ -32,7 +32,7 @@ MAX_OUTPUT = 1024
 RunScript = Callable[[list[str], AsyncIterator[ExecInput]], AsyncIterator[ExecOutput]]
 """Runs a command in the task. Raises NomadError when that cannot be done."""
 
-_INSIDE = contextvars.ContextVar("inside", default="")
+_NETNS = contextvars.ContextVar("inside", default="")
 """The running check's network namespace. The HTTP client gives its socket factory nothing but the address."""
 _SERVING = 1
 _PROTOCOL_ERRORS = (OSError, EOFError, ValueError, aiohttp.ClientError, NomadError)
@@ -42,14 +42,14 @@ class Probes:
     """Runs checks, and owns the HTTP client's connections."""
 
     def __init__(self, inside: Callable[[str], str] = lambda _: "") -> None:
-        """inside: the network namespace from which alone an address is reached, "" for others."""
+        """inside: returns the only network namespace that can reach an address, or ""."""
         self._inside = inside
         self._session: aiohttp.ClientSession | None = None
 
     async def run(self, spec: CheckSpec, script: RunScript | None) -> Outcome:
         """Run the check once. An error is returned as a result."""
         kind = spec.definition.type
-        _INSIDE.set(spec.inside)
+        _NETNS.set(spec.inside)
         try:
             async with asyncio.timeout(spec.timeout_s):
                 if kind == "script":
@@ -57,7 +57,7 @@ class Probes:
                 if kind == "tcp":
                     return await self._connect(spec)
                 if kind == "grpc":
-                    return await self._ask_grpc(spec)
+                    return await self._check_grpc(spec)
                 return await self._request(spec)
         except TimeoutError:
             return _failure(f"timed out after {spec.timeout_s:g}s")
@@ -109,7 +109,7 @@ class Probes:
         writer.close()
         return Outcome(status="success", output="nomad: tcp ok")
 
-    async def _ask_grpc(self, spec: CheckSpec) -> Outcome:
+    async def _check_grpc(self, spec: CheckSpec) -> Outcome:
         """Call grpc.health.v1.Health/Check."""
         check = spec.definition
         secure = check.grpc_use_tls
@@ -126,11 +126,11 @@ class Probes:
     async def _open(
         self, spec: CheckSpec, **tls: Any
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        inside = spec.inside or self._inside(spec.address)
-        if not inside:
+        netns = spec.inside or self._inside(spec.address)
+        if not netns:
             return await asyncio.open_connection(spec.address, spec.port, **tls)
         family = socket.AF_INET6 if ":" in spec.address else socket.AF_INET
-        sock = socket_in(inside, family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        sock = socket_in(netns, family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         try:
             await asyncio.get_running_loop().sock_connect(sock, (spec.address, spec.port))
             return await asyncio.open_connection(sock=sock, **tls)
@@ -140,7 +140,7 @@ class Probes:
 
     def _socket(self, info: aiohttp.AddrInfoType) -> socket.socket:
         family, kind, _, _, address = info
-        return socket_in(_INSIDE.get() or self._inside(str(address[0])), family, kind)
+        return socket_in(_NETNS.get() or self._inside(str(address[0])), family, kind)
 
 
 def url_of(spec: CheckSpec) -> str:
@@ -240,7 +240,7 @@ async def _call_health(
 
 
 def health_request(service: str) -> bytes:
-    """The HealthCheckRequest with its length before it."""
+    """Encode a length-prefixed HealthCheckRequest."""
     name = service.encode()
     field = b"\x0a" + _varint(len(name)) + name if name else b""
     return struct.pack(">BI", 0, len(field)) + field
@@ -255,7 +255,7 @@ def _varint(number: int) -> bytes:
 
 
 def _health(body: bytes, headers: dict[bytes, bytes]) -> Outcome:
-    """headers: of the answer, with its trailers."""
+    """headers: the response headers and trailers."""
     http_status, status, message = (
         headers.get(name, b"").decode(errors="replace")
         for name in (b":status", b"grpc-status", b"grpc-message")

@@ -81,11 +81,11 @@ class RegisteredChecks:
         request = calls.ProxyTableRequest(
             node_id=node_id, secret_id=secret_id, mark=mark, options=options
         )
-        found = await self._caller.call(
+        reply = await self._caller.call(
             catalog.NODE_PROBES, request, timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S
         )
-        self._recorded = {(one.namespace, one.check_id, one.probe): one for one in found.probes}
-        return found.mark
+        self._recorded = {(row.namespace, row.check_id, row.probe): row for row in reply.probes}
+        return reply.mark
 
     async def _repeat(self, key: _Key) -> None:
         namespace, _, probe = key

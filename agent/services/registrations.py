@@ -34,7 +34,7 @@ GATHER_S = 0.1
 """How long changes are batched before they are reported."""
 _CALL_TIMEOUT_S = 10.0
 _NO_DETAILS = ServiceDetails()
-_NOTHING = "0.0"
+_EMPTY_MARK = "0.0"
 """The mark of a node without registrations."""
 
 
@@ -115,8 +115,11 @@ class ServiceReports:
         registered: asyncio.Event,
         settled: Callable[[], bool],
     ) -> None:
-        """registered: set once servers know the node. settled: whether every allocation of an earlier agent process was
-        looked at; before that, one that has not reported may well have services."""
+        """registered: set once the node is registered.
+
+        settled: whether all earlier allocations have been restored. Until then, one that has not reported may still
+        have services.
+        """
         self._caller = caller
         self._proof = proof
         self._entropy = entropy
@@ -127,17 +130,17 @@ class ServiceReports:
         self._in_flight: set[str] = set()
         self._report_all = False
         self._compared = False
-        self._mark = _NOTHING
+        self._mark = _EMPTY_MARK
         self._changes = ChangeNotifier()
         self._runs = False
         self._restoring = True
         self._held: dict[str, list[str]] = {}
 
     def put(self, alloc_id: str, rows: list[ReportedService]) -> None:
-        """Say what an allocation has from now on.
+        """Replace an allocation's registrations.
 
-        Checks start over as pending when the agent restarts. Reporting that would take healthy instances out of every proxy, so
-        the servers keep what they know until the checks of a restored allocation have a result.
+        Checks start over as pending when the agent restarts. Reporting that would take healthy instances out of every
+        proxy, so the servers keep the previous status until the checks of a restored allocation have a result.
         """
         ids = [row.id for row in rows]
         statuses = {row.status for row in rows}
@@ -160,7 +163,7 @@ class ServiceReports:
         if not mark or self._unreported or self._in_flight or self._held or not self._settled():
             return
         # Only the servers know what an earlier agent process reported, so the first report compares everything.
-        if mark != self._mark or (mark != _NOTHING and not self._compared):
+        if mark != self._mark or (mark != _EMPTY_MARK and not self._compared):
             self._report_all = True
             self._changes.beat()
 
@@ -192,7 +195,7 @@ class ServiceReports:
             self._runs = False
 
     async def _report(self) -> bool:
-        """Report what is to be reported; whether servers took it."""
+        """Send pending changes and return whether the servers accepted them."""
         report_all, self._report_all = self._report_all, False
         self._in_flight = set(self._wanted) if report_all else self._unreported
         self._unreported = set()
@@ -213,7 +216,7 @@ class ServiceReports:
             self._report_all = self._report_all or report_all
             return False
         else:
-            self._mark = reply.mark or _NOTHING
+            self._mark = reply.mark or _EMPTY_MARK
             self._compared = self._compared or report_all
             for alloc_id, rows in request.services.items():
                 if not rows and self._wanted[alloc_id] is rows:
@@ -225,8 +228,8 @@ class ServiceReports:
 
 
 def with_status(row: ReportedService, statuses: list[str]) -> ReportedService:
-    """The registration with what its checks say together."""
-    worst = next((one for one in ("failure", "pending") if one in statuses), "")
+    """Return the registration with the combined status of its checks."""
+    worst = next((status for status in ("failure", "pending") if status in statuses), "")
     return msgspec.structs.replace(row, status=worst)
 
 

@@ -41,13 +41,13 @@ class Lives:
     """When a task's tokens are due, in Unix nanoseconds, by identity name."""
 
     def __init__(self, state: HookState | None = None) -> None:
-        """state: where they outlast the agent process; None keeps them in memory."""
+        """state: persists the times across agent restarts; None keeps them in memory."""
         self._state = state
         saved = state.saved if state is not None else b""
         self.due = msgspec.msgpack.decode(saved, type=dict[str, int]) if saved else {}
 
     async def note(self, due: Mapping[str, int]) -> None:
-        """Some were signed. Raises SetupError when that cannot be stored."""
+        """Record the due times of newly signed tokens. Raises SetupError if they cannot be stored."""
         if due:
             self.due = {**self.due, **due}
             if self._state is not None:
@@ -71,7 +71,7 @@ class TaskTokens:
         return await self._put(alloc, task, wanted, lives) if wanted else {}
 
     async def keep(self, alloc: Allocation, task: Task, lives: Lives, changed: Changed) -> None:
-        """Renew for as long as it is not cancelled; returns when no token ends."""
+        """Renew tokens until canceled. Returns if none of them expires."""
         ending = [
             identity
             for identity in exposed(task)
@@ -107,9 +107,9 @@ class TaskTokens:
                 changed(due)
 
     async def _put(
-        self, alloc: Allocation, task: Task, wanted: Sequence[WorkloadIdentity], lives: Lives
+        self, alloc: Allocation, task: Task, wanted: Sequence[WorkloadIdentity], due_times: Lives
     ) -> dict[str, str]:
-        signed = {one.name: one for one in await self._sign(alloc, task)}
+        signed = {issued.name: issued for issued in await self._sign(alloc, task)}
         now_ns = self._clock.now_ns()
         variables: dict[str, str] = {}
         due: dict[str, int] = {}
@@ -132,7 +132,7 @@ class TaskTokens:
             if identity.ttl > 0:
                 due[identity.name] = self._due_ns(now_ns, life_ns)
         try:
-            await lives.note(due)
+            await due_times.note(due)
         except SetupError as cause:
             # A later agent process may renew at the wrong time, but this one is still on schedule.
             log.warning(
@@ -151,7 +151,7 @@ def exposed(task: Task) -> list[WorkloadIdentity]:
 
 
 def file_of(identity: WorkloadIdentity) -> str:
-    """Where its token is, relative to the task's directory."""
+    """Return the token's path, relative to the task directory."""
     if identity.filepath:
         return identity.filepath
     if identity.name in ("", DEFAULT_IDENTITY):

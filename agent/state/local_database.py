@@ -20,7 +20,7 @@ log = logs.get(__name__)
 
 SCHEMA_VERSION = 2
 
-# What SQLite answers when the content is wrong; "error" is a missing table or an impossible format.
+# SQLite's result codes for corruption. "error" means a missing table or an unsupported format.
 _DAMAGE = frozenset(
     (
         sqlite3.SQLITE_CORRUPT,
@@ -31,7 +31,7 @@ _DAMAGE = frozenset(
         sqlite3.SQLITE_MISMATCH,
     )
 )
-# Bytes: the index of the database's log, and a few pages.
+# In bytes: the WAL index plus a few pages.
 _MIN_ROOM = 64 * 1024
 _ADVICE = (
     "The client's state is unchanged and its tasks are still running: repair the disk or free up space, "
@@ -73,38 +73,38 @@ def _checksum(value: bytes, key: tuple[str, ...]) -> bytes:
 
 
 def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
-    """Open or create the file; one that is damaged is moved aside and replaced.
+    """Open or create the file, moving a corrupt one aside. Raises OSError if it cannot be opened right now.
 
-    check: looks at what the file holds, and raises DamagedError. Raises OSError when the file cannot be opened now.
+    check: validates the contents and raises DamagedError.
     """
-    room = os.statvfs(path.parent)
-    if room.f_blocks and room.f_bfree * room.f_frsize < _MIN_ROOM:
+    fs_stats = os.statvfs(path.parent)
+    if fs_stats.f_blocks and fs_stats.f_bfree * fs_stats.f_frsize < _MIN_ROOM:
         # Running tasks could be restored, but new ones could not be recorded.
         raise OSError(f"{path}: no space left on its disk. {_ADVICE}")
     before = {file for file in _files(path) if file.exists()}
     try:
         return _open(path, check)
     except sqlite3.Error as cause:
-        if not _is_damage(cause):
+        if not _is_corruption(cause):
             for file in set(_files(path)) - before:
                 # This attempt created it and left it empty; the WAL index is rebuilt anyway.
                 if file.exists() and (file.suffix.endswith("-shm") or file.stat().st_size == 0):
                     file.unlink()
-            raise OSError(_refusal(path, cause)) from cause
-        _put_aside(path, cause)
+            raise OSError(_open_error(path, cause)) from cause
+        _quarantine(path, cause)
     except DamagedError as cause:
-        _put_aside(path, cause)
+        _quarantine(path, cause)
     return _open(path, check)
 
 
-def _is_damage(cause: sqlite3.Error) -> bool:
+def _is_corruption(cause: sqlite3.Error) -> bool:
     """Whether the error indicates corruption. An error without a code comes from decoding data, such as invalid text."""
     code = getattr(cause, "sqlite_errorcode", None)
     # The low byte is the primary result code; the rest is the extended code.
     return code is None or code & 0xFF in _DAMAGE
 
 
-def _refusal(path: Path, cause: sqlite3.Error) -> str:
+def _open_error(path: Path, cause: sqlite3.Error) -> str:
     if (getattr(cause, "sqlite_errorcode", 0) & 0xFF) in (
         sqlite3.SQLITE_BUSY,
         sqlite3.SQLITE_LOCKED,
@@ -113,12 +113,15 @@ def _refusal(path: Path, cause: sqlite3.Error) -> str:
     return f"{path} cannot be opened: {cause}. {_ADVICE}"
 
 
-def _put_aside(path: Path, cause: Exception) -> None:
-    aside = path.with_name(path.name + ".damaged")
+def _quarantine(path: Path, cause: Exception) -> None:
+    quarantine_path = path.with_name(path.name + ".damaged")
     log.error(
-        "local state is corrupt; starting without it", path=path, kept_as=aside, error=str(cause)
+        "local state is corrupt; starting without it",
+        path=path,
+        kept_as=quarantine_path,
+        error=str(cause),
     )
-    os.replace(path, aside)
+    os.replace(path, quarantine_path)
     for file in _files(path):
         file.unlink(missing_ok=True)
 
@@ -136,9 +139,9 @@ def _open(path: Path, check: Check) -> sqlite3.Connection:
         path.chmod(0o600)
         database.execute("PRAGMA journal_mode = WAL")
         database.execute("PRAGMA synchronous = FULL")
-        found = database.execute("PRAGMA quick_check").fetchone()[0]
-        if found != "ok":
-            raise DamagedError(f"quick_check: {found}")
+        integrity = database.execute("PRAGMA quick_check").fetchone()[0]
+        if integrity != "ok":
+            raise DamagedError(f"quick_check: {integrity}")
         version = database.execute("PRAGMA user_version").fetchone()[0]
         if version == 0 and existed:
             log.error("local state is empty, but this node has run before", path=path)
@@ -163,7 +166,7 @@ def _open(path: Path, check: Check) -> sqlite3.Connection:
 
 
 def _seal_all(database: sqlite3.Connection) -> None:
-    """Bring a file of version 1, which had no checksums, to this version."""
+    """Migrate a version 1 file, which has no checksums."""
     database.execute("BEGIN IMMEDIATE")
     try:
         for name, value in database.execute("SELECT name, value FROM facts").fetchall():
@@ -180,8 +183,8 @@ def _seal_all(database: sqlite3.Connection) -> None:
                     alloc_id,
                 ),
             )
-        found = database.execute("SELECT alloc_id, task, record FROM tasks").fetchall()
-        for alloc_id, task, record in found:
+        task_rows = database.execute("SELECT alloc_id, task, record FROM tasks").fetchall()
+        for alloc_id, task, record in task_rows:
             database.execute(
                 "UPDATE tasks SET record = ? WHERE alloc_id = ? AND task = ?",
                 (sealed(record, "task", alloc_id, task), alloc_id, task),

@@ -44,7 +44,7 @@ class NodeIdentity(msgspec.Struct, frozen=True, kw_only=True):
     secret: str
 
     def __repr__(self) -> str:
-        """Without the secret: a repr ends up in logs."""
+        """Omit the secret, because a repr can end up in logs."""
         return f"NodeIdentity(id={self.id!r})"
 
 
@@ -90,7 +90,7 @@ class LocalState(Protocol):
         ...
 
     async def put_node(self, identity: NodeIdentity) -> None:
-        """Keep the identity."""
+        """Store the node's identity."""
         ...
 
     async def meta(self) -> dict[str, str | None]:
@@ -114,29 +114,30 @@ class LocalState(Protocol):
         ...
 
     async def put_cluster_id(self, cluster_id: str) -> None:
-        """Keep the cluster's id."""
+        """Store the cluster ID."""
         ...
 
     async def allocs(self) -> list[AllocRecord]:
-        """Everything known, in the order of ids."""
+        """Return all stored allocations, sorted by ID."""
         ...
 
     async def put_alloc(self, alloc: Allocation, *, since_ns: int) -> None:
-        """Keep a new or changed allocation; its tasks and health stay. since_ns counts for a new one only."""
+        """Store a new or updated allocation, preserving its tasks and health. since_ns applies only to a new one."""
         ...
 
     async def put_task(self, alloc_id: str, task: str, record: TaskRecord) -> None:
-        """Keep what is known of one task."""
+        """Store a task's record."""
         ...
 
     async def put_health(self, alloc_id: str, health: AllocDeploymentStatus | None) -> None:
-        """Keep the judged health of a kept allocation."""
+        """Store the health of a stored allocation."""
         ...
 
     async def put_hook(self, alloc_id: str, task: str, hook: str, state: bytes) -> None:
-        """Keep the state of a hook; b"" removes it. task: "" for a hook of the allocation.
+        """Store a hook's state; b"" removes it. task: "" for an allocation hook.
 
-        Raises OSError as well when the allocation is not kept: nobody would ever read the state."""
+        Also raises OSError if the allocation is not stored, because the state would never be read.
+        """
         ...
 
     async def delete_alloc(self, alloc_id: str) -> None:
@@ -144,19 +145,19 @@ class LocalState(Protocol):
         ...
 
     async def volumes(self) -> list[VolumeRecord]:
-        """The dynamic volumes of this node, in the order of ids."""
+        """Return this node's dynamic volumes, sorted by ID."""
         ...
 
     async def put_volume(self, volume: VolumeRecord) -> None:
-        """Keep a new or changed volume."""
+        """Store a new or updated volume."""
         ...
 
     async def delete_volume(self, volume_id: str) -> None:
-        """Forget a volume."""
+        """Remove a volume's record."""
         ...
 
     async def close(self) -> None:
-        """No more calls."""
+        """Close the store."""
         ...
 
 
@@ -235,8 +236,10 @@ class MemoryState:
             raise OSError(f"allocation {alloc_id} is not stored")
         if old is not None:
             states = {**old.hooks.get(task, {}), hook: state}
-            kept = {name: one for name, one in states.items() if one}
-            hooks = {name: one for name, one in {**old.hooks, task: kept}.items() if one}
+            kept = {name: data for name, data in states.items() if data}
+            hooks = {
+                name: by_hook for name, by_hook in {**old.hooks, task: kept}.items() if by_hook
+            }
             self._allocs[alloc_id] = msgspec.structs.replace(old, hooks=hooks)
 
     async def delete_alloc(self, alloc_id: str) -> None:
@@ -271,9 +274,10 @@ class SQLiteState:
     """LocalState in a SQLite file, accessed from one dedicated thread."""
 
     def __init__(self, path: Path, *, fsync: bool = True) -> None:
-        """Open or create the file; blocks for milliseconds. Raises OSError when that cannot be done now.
+        """Open or create the file, which blocks for a few milliseconds. Raises OSError.
 
-        fsync: False keeps what was written over the end of the process, but not over a power cut."""
+        fsync: if False, writes survive a process exit but not a power loss.
+        """
         path.parent.mkdir(parents=True, exist_ok=True)
         self._path = path
         self._database = open_or_replace(path, _check_identity)
@@ -292,7 +296,7 @@ class SQLiteState:
         await self._put_fact("node", msgspec.msgpack.encode(identity))
 
     async def meta(self) -> dict[str, str | None]:
-        """See LocalState. Metadata that is damaged is lost, with an error in the log."""
+        """See LocalState. Corrupt metadata is logged and dropped."""
         try:
             raw = await self._fact("meta")
         except DamagedError as cause:
@@ -305,7 +309,7 @@ class SQLiteState:
         await self._put_fact("meta", msgspec.msgpack.encode(meta))
 
     async def access_control(self) -> bool:
-        """See LocalState. Where the record is damaged, tokens are needed until a server says otherwise."""
+        """See LocalState. If the record is corrupt, ACLs are enforced until a server reports otherwise."""
         try:
             raw = await self._fact("access_control")
         except DamagedError as cause:
@@ -331,7 +335,7 @@ class SQLiteState:
         await self._put_fact("cluster_id", msgspec.msgpack.encode(cluster_id))
 
     async def allocs(self) -> list[AllocRecord]:
-        """See LocalState. A row that cannot be decoded is left out with an error in the log."""
+        """See LocalState. A row that cannot be decoded is logged and skipped."""
         return await self._run(_read_allocs)
 
     async def put_alloc(self, alloc: Allocation, *, since_ns: int) -> None:
@@ -339,8 +343,8 @@ class SQLiteState:
         raw = msgspec.msgpack.encode(alloc)
 
         def work(database: sqlite3.Connection) -> None:
-            found = database.execute("SELECT since_ns FROM allocs WHERE id = ?", (alloc.id,))
-            row = found.fetchone()
+            existing = database.execute("SELECT since_ns FROM allocs WHERE id = ?", (alloc.id,))
+            row = existing.fetchone()
             since = since_ns if row is None else row[0]
             database.execute(
                 "INSERT INTO allocs (id, alloc, since_ns) VALUES (?, ?, ?)"
@@ -351,7 +355,7 @@ class SQLiteState:
         await self._run(work)
 
     async def put_task(self, alloc_id: str, task: str, record: TaskRecord) -> None:
-        """See LocalState. A task of an allocation that is not kept (any more) is not kept either."""
+        """See LocalState. The record is dropped if its allocation is not stored."""
         raw = sealed(msgspec.msgpack.encode(record), "task", alloc_id, task)
         await self._execute(
             "INSERT INTO tasks (alloc_id, task, record)"
@@ -397,7 +401,7 @@ class SQLiteState:
         await self._run(work)
 
     async def volumes(self) -> list[VolumeRecord]:
-        """See LocalState. A record that is damaged is left out with an error in the log; its directory stays."""
+        """See LocalState. A corrupt record is logged and skipped; its directory is kept."""
         return await self._run(_read_volumes)
 
     async def put_volume(self, volume: VolumeRecord) -> None:
@@ -466,20 +470,20 @@ def _read_allocs(database: sqlite3.Connection) -> list[AllocRecord]:
     tasks: dict[str, dict[str, TaskRecord]] = {}
     for alloc_id, task, raw in database.execute("SELECT alloc_id, task, record FROM tasks"):
         try:
-            sound = opened(raw, "task", alloc_id, task)
-            record = msgspec.msgpack.decode(sound, type=TaskRecord)
+            verified = opened(raw, "task", alloc_id, task)
+            record = msgspec.msgpack.decode(verified, type=TaskRecord)
         except ValueError as cause:
             log.error("failed to read task record", alloc_id=alloc_id, task=task, error=str(cause))
             continue
         tasks.setdefault(alloc_id, {})[task] = record
     hooks = _read_hooks(database)
-    found: list[AllocRecord] = []
+    records: list[AllocRecord] = []
     rows = database.execute("SELECT id, alloc, health, since_ns FROM allocs ORDER BY id")
     for alloc_id, raw, health, since_ns in rows:
         try:
-            sound = opened(raw, "alloc", alloc_id, str(since_ns))
+            verified = opened(raw, "alloc", alloc_id, str(since_ns))
             record_ = AllocRecord(
-                alloc=msgspec.msgpack.decode(sound, type=Allocation),
+                alloc=msgspec.msgpack.decode(verified, type=Allocation),
                 tasks=tasks.get(alloc_id, {}),
                 hooks=hooks.get(alloc_id, {}),
                 health=None if health is None else _health(alloc_id, health),
@@ -488,13 +492,13 @@ def _read_allocs(database: sqlite3.Connection) -> list[AllocRecord]:
         except ValueError as cause:
             log.error("failed to read allocation record", alloc_id=alloc_id, error=str(cause))
             continue
-        found.append(record_)
-    return found
+        records.append(record_)
+    return records
 
 
 def _read_hooks(database: sqlite3.Connection) -> dict[str, dict[str, dict[str, bytes]]]:
     """The states of hooks by allocation, task and hook."""
-    found: dict[str, dict[str, dict[str, bytes]]] = {}
+    states: dict[str, dict[str, dict[str, bytes]]] = {}
     rows = database.execute(
         "SELECT name, value FROM facts WHERE name > ? AND name < 'hook0'", (_HOOK,)
     )
@@ -506,22 +510,22 @@ def _read_hooks(database: sqlite3.Connection) -> dict[str, dict[str, dict[str, b
             continue
         alloc_id, _, rest = str(name).removeprefix(_HOOK).partition("/")
         task, _, hook = rest.rpartition("/")
-        found.setdefault(alloc_id, {}).setdefault(task, {})[hook] = state
-    return found
+        states.setdefault(alloc_id, {}).setdefault(task, {})[hook] = state
+    return states
 
 
 def _read_volumes(database: sqlite3.Connection) -> list[VolumeRecord]:
-    found: list[VolumeRecord] = []
+    records: list[VolumeRecord] = []
     rows = database.execute("SELECT name, value FROM facts ORDER BY name").fetchall()
     for name, raw in rows:
         if not str(name).startswith(_VOLUME):
             continue
         try:
-            sound = opened(raw, "fact", name)
-            found.append(msgspec.msgpack.decode(sound, type=VolumeRecord))
+            verified = opened(raw, "fact", name)
+            records.append(msgspec.msgpack.decode(verified, type=VolumeRecord))
         except ValueError as cause:
             log.error("failed to read volume record", record=name, error=str(cause))
-    return found
+    return records
 
 
 def _health(alloc_id: str, raw: bytes) -> AllocDeploymentStatus:

@@ -42,7 +42,7 @@ async def stop_orphan(
 
     on_orphan: gets the allocation ID and a description of what was stopped.
     """
-    sure = True
+    all_stopped = True
     for name, driver in drivers.items():
         if not isinstance(driver, EndsStrays):
             continue
@@ -55,7 +55,7 @@ async def stop_orphan(
                 driver=name,
                 error=str(cause),
             )
-            sure = False
+            all_stopped = False
             continue
         if ended:
             on_orphan(alloc_id, "tasks")
@@ -65,4 +65,4 @@ async def stop_orphan(
                 driver=name,
                 tasks=ended,
             )
-    return sure
+    return all_stopped

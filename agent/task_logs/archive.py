@@ -61,24 +61,24 @@ class Found(NamedTuple):
 
 def readable_files(source: Source, files: LogFiles) -> list[Found]:
     """Open the newest files of every stream, without links and special files. Raises OSError."""
-    found = []
+    readable = []
     for stream in streams_of(source):
         for number in files.numbers(stream.name)[-MAX_FILES_PER_STREAM:]:
             try:
-                found.append(Found(stream.name, number, files.open(stream.name, number)))
+                readable.append(Found(stream.name, number, files.open(stream.name, number)))
             except OSError as error:
                 if error.errno not in (errno.EINVAL, errno.ENOENT, errno.ELOOP, errno.EACCES):
                     raise
-    return found
+    return readable
 
 
 def shares(sizes: dict[str, int], limit: int) -> dict[str, int]:
     """Divide a limit evenly among streams. What a small stream does not need goes to the larger ones."""
-    given = {}
+    allotted = {}
     for place, (name, size) in enumerate(sorted(sizes.items(), key=lambda item: item[::-1])):
-        given[name] = min(size, limit // (len(sizes) - place))
-        limit -= given[name]
-    return given
+        allotted[name] = min(size, limit // (len(sizes) - place))
+        limit -= allotted[name]
+    return allotted
 
 
 def private_file(path: str, flags: int) -> int:
@@ -90,9 +90,9 @@ def write(
     path: str, source: Source, found: list[Found], *, max_bytes: int, retained_ns: int
 ) -> Manifest:
     """Atomically write the newest `max_bytes` of the logs, counted before compression. Raises OSError."""
-    sizes = dict.fromkeys((one.name for one in found), 0)
-    for one in found:
-        sizes[one.name] += one.segment.size
+    sizes = dict.fromkeys((log_file.name for log_file in found), 0)
+    for log_file in found:
+        sizes[log_file.name] += log_file.segment.size
     left = shares(sizes, max_bytes)
     files: dict[str, list[ArchivedFile]] = {}
     times: list[int] = []
@@ -100,11 +100,13 @@ def write(
     try:
         with open(temporary, "wb", opener=private_file) as file:
             with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=_FASTEST) as out:
-                for one in reversed(found):
-                    keep = min(one.segment.size, left[one.name])
-                    left[one.name] -= keep
-                    if keep or not one.segment.size:
-                        files.setdefault(one.name, []).insert(0, _copy(out, one, keep, times))
+                for log_file in reversed(found):
+                    keep = min(log_file.segment.size, left[log_file.name])
+                    left[log_file.name] -= keep
+                    if keep or not log_file.segment.size:
+                        files.setdefault(log_file.name, []).insert(
+                            0, _copy(out, log_file, keep, times)
+                        )
                 manifest = Manifest(
                     source=source,
                     retained_ns=retained_ns,
@@ -123,21 +125,21 @@ def write(
     return manifest
 
 
-def _copy(out: zipfile.ZipFile, found: Found, keep: int, times: list[int]) -> ArchivedFile:
+def _copy(out: zipfile.ZipFile, log_file: Found, keep: int, times: list[int]) -> ArchivedFile:
     """Copy the last `keep` bytes of a file and its time index. Adds the extremes of its timestamps to `times`."""
-    segment = found.segment
+    segment = log_file.segment
     size, modified_ns = segment.size, segment.modified_ns
     start = size - keep
     if start:
         # Begin with a whole line, if there is one.
         start += max(segment.read(start - 1, min(keep, _BLOCK)).find(b"\n"), 0)
     offset = start
-    with out.open(f"logs/{found.name}.{found.number}", "w", force_zip64=True) as member:
+    with out.open(f"logs/{log_file.name}.{log_file.number}", "w", force_zip64=True) as member:
         while offset < size and (data := segment.read(offset, min(_BLOCK, size - offset))):
             member.write(data)
             offset += len(data)
     marked = False
-    with out.open(f"times/{found.name}.{found.number}", "w", force_zip64=True) as member:
+    with out.open(f"times/{log_file.name}.{log_file.number}", "w", force_zip64=True) as member:
         while marks := segment.read_marks(_BLOCK):
             member.write(marks)
             marked = True
@@ -148,7 +150,7 @@ def _copy(out: zipfile.ZipFile, found: Found, keep: int, times: list[int]) -> Ar
             times += min(stamps), max(stamps)
     if keep and not marked:
         times.append(modified_ns)
-    return ArchivedFile(number=found.number, start=start, size=offset, modified_ns=modified_ns)
+    return ArchivedFile(number=log_file.number, start=start, size=offset, modified_ns=modified_ns)
 
 
 class ArchiveFiles:

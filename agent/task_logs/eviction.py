@@ -37,14 +37,14 @@ def choose(retained: Iterable[Retained], *, expired_ns: int, max_bytes: int) -> 
     chosen = []
     queues: dict[str, dict[str, deque[Retained]]] = {}
     used: dict[str, dict[str, int]] = {}
-    for one in retained:
-        if one.retained_ns < expired_ns:
-            chosen.append(one)
+    for archive in retained:
+        if archive.retained_ns < expired_ns:
+            chosen.append(archive)
             continue
-        namespace, job = one.source.namespace, one.source.parent_id or one.source.job_id
-        queues.setdefault(namespace, {}).setdefault(job, deque()).append(one)
+        namespace, job = archive.source.namespace, archive.source.parent_id or archive.source.job_id
+        queues.setdefault(namespace, {}).setdefault(job, deque()).append(archive)
         jobs = used.setdefault(namespace, {})
-        jobs[job] = jobs.get(job, 0) + one.charge
+        jobs[job] = jobs.get(job, 0) + archive.charge
     totals = {namespace: sum(jobs.values()) for namespace, jobs in used.items()}
     excess = sum(totals.values()) - max(max_bytes, 0)
     while excess > 0:

@@ -139,10 +139,10 @@ def _partial_success(response: bytes, lines: int) -> Rejected:
     """Read ExportLogsServiceResponse.partial_success. A malformed response counts as success, as its status says."""
     try:
         partial = dict(_fields(response)).get(1)
-        found = dict(_fields(partial)) if isinstance(partial, bytes) else {}
+        fields = dict(_fields(partial)) if isinstance(partial, bytes) else {}
     except IndexError:
         return Rejected()
-    count, reason = found.get(1, 0), found.get(2, b"")
+    count, reason = fields.get(1, 0), fields.get(2, b"")
     if not isinstance(count, int) or not isinstance(reason, bytes):
         return Rejected()
     return Rejected(min(count, lines), reason[:200].decode(errors="replace"))

@@ -40,8 +40,8 @@ class RotatedLogs:
         check(kind, origin, offset)
         reader = _Reader(logs_dir, f"{task}.{kind}")
         try:
-            found = await asyncio.to_thread(reader.seek, origin, offset)
-            if not found and not follow:
+            has_file = await asyncio.to_thread(reader.seek, origin, offset)
+            if not has_file and not follow:
                 raise NotFoundError(f'log entry for task "{task}" and log type "{kind}" not found')
             idle_s = 0.0
             while True:
@@ -63,7 +63,7 @@ class RotatedLogs:
     async def plain(
         self, logs_dir: str, task: str, kind: str, *, offset: int, origin: str, follow: bool
     ) -> AsyncIterator[bytes]:
-        """The bytes of `frames` alone."""
+        """Like `frames`, but yield only the data."""
         async for frame in self.frames(
             logs_dir, task, kind, offset=offset, origin=origin, follow=follow
         ):
@@ -92,7 +92,7 @@ class _Reader:
         self._position = 0
 
     def seek(self, origin: str, offset: int) -> bool:
-        """Stand at the wanted byte; False when there is no file yet."""
+        """Seek to the requested byte. Returns False if there is no file yet."""
         sizes = self._sizes()
         if not sizes:
             return False
@@ -106,7 +106,7 @@ class _Reader:
         return True
 
     def step(self) -> StreamFrame | None:
-        """The next piece or event; None when there is nothing at the moment."""
+        """Return the next data frame or event, or None if nothing is available."""
         while True:
             if self._fd < 0:
                 following = self._next_index()
@@ -131,7 +131,6 @@ class _Reader:
                 return event
 
     def close(self) -> None:
-        """No more is read."""
         self._close_file()
 
     def _event(self, kind: str) -> StreamFrame:
@@ -141,15 +140,15 @@ class _Reader:
         return f"alloc/logs/{self._name}.{self._index}"
 
     def _sizes(self) -> list[tuple[int, int]]:
-        found = []
+        sizes = []
         for index in indexes(os.path.join(self._folder, self._name)):
             try:
                 fd = self._open_fd(index)
             except OSError:
                 continue
-            found.append((index, os.fstat(fd).st_size))
+            sizes.append((index, os.fstat(fd).st_size))
             os.close(fd)
-        return found
+        return sizes
 
     def _next_index(self) -> int | None:
         """The oldest file after the one that was read last."""
@@ -169,11 +168,11 @@ class _Reader:
         return True
 
     def _open_fd(self, index: int) -> int:
-        folder = os.open(self._folder, _FLAGS | os.O_DIRECTORY)
+        dir_fd = os.open(self._folder, _FLAGS | os.O_DIRECTORY)
         try:
-            fd = os.open(f"{self._name}.{index}", _FLAGS, dir_fd=folder)
+            fd = os.open(f"{self._name}.{index}", _FLAGS, dir_fd=dir_fd)
         finally:
-            os.close(folder)
+            os.close(dir_fd)
         if not stat.S_ISREG(os.fstat(fd).st_mode):
             os.close(fd)
             raise OSError(f"{self._name}.{index} is not a regular file")

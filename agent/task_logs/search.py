@@ -62,7 +62,7 @@ class Search:
         self._in_block: regexp.Pattern | None = None
         if request.grep and not _PER_TEXT.search(request.grep):
             self._in_block = regexp.compile_pattern(f"(?m){request.grep}")
-        self._began_ns = clock.now_ns()
+        self._started_ns = clock.now_ns()
         self._caught_up = False
         self._known: set[str] = set()
         self._unfinished: dict[str, list[_Reader]] = {}
@@ -80,17 +80,17 @@ class Search:
     def update(self, live: Iterable[Live], retained: Iterable[Retained]) -> None:
         """Add new allocations, and look for new output. live: all of them. retained: the new ones."""
         request = self._request
-        gone = dict.fromkeys(self._unfinished)
-        for one in live:
-            if not self._is_of_job(one.source):
+        removed = dict.fromkeys(self._unfinished)
+        for entry in live:
+            if not self._is_of_job(entry.source):
                 continue
-            gone.pop(one.source.key, None)
-            if readers := self._add(one.source, 0):
-                self._unfinished[one.source.key] = readers
-            for reader in self._unfinished.get(one.source.key, []):
-                reader.final = not request.follow or reader.stream.task in one.dead_tasks
-                reader.complete = not request.follow or one.is_terminal
-        for key in gone:
+            removed.pop(entry.source.key, None)
+            if readers := self._add(entry.source, 0):
+                self._unfinished[entry.source.key] = readers
+            for reader in self._unfinished.get(entry.source.key, []):
+                reader.final = not request.follow or reader.stream.task in entry.dead_tasks
+                reader.complete = not request.follow or entry.is_terminal
+        for key in removed:
             for reader in self._unfinished.pop(key):
                 reader.final = reader.complete = True
         for kept in retained:
@@ -117,7 +117,7 @@ class Search:
             elif (next_ns := reader.pieces[0].time_ns) <= until_ns:
                 heapq.heappush(heap, (next_ns, order, reader))
         batch.through_ns = heap[0][0] if heap else 0
-        if not heap or (request.follow and batch.through_ns >= self._began_ns):
+        if not heap or (request.follow and batch.through_ns >= self._started_ns):
             self._caught_up = True
         batch.caught_up = self._caught_up
         self._batch = LogBatch()

@@ -163,7 +163,9 @@ class TaskLogService:
         """Report metrics."""
         retained = self.store.retained()
         registry.gauge(f"{_METRICS}.retained_allocations", len(retained))
-        registry.gauge(f"{_METRICS}.retained_bytes", sum(one.disk_bytes for one in retained))
+        registry.gauge(
+            f"{_METRICS}.retained_bytes", sum(archive.disk_bytes for archive in retained)
+        )
         registry.total(f"{_METRICS}.evicted_allocations", self.store.evicted)
         registry.total(f"{_METRICS}.retention_failures", self.store.failures)
         for shipper in self._shippers:
@@ -179,13 +181,13 @@ async def _send(stream: Stream, batch: LogBatch) -> None:
 
 
 def _receivers(settings: TaskLogs) -> list[Receiver]:
-    found: list[Receiver] = []
+    receivers: list[Receiver] = []
     if settings.otlp is not None:
         from nomadpy.agent.task_logs.otlp import OtlpReceiver
 
-        found.append(OtlpReceiver(settings.otlp))
+        receivers.append(OtlpReceiver(settings.otlp))
     if settings.syslog is not None:
         from nomadpy.agent.task_logs.syslog import SyslogReceiver
 
-        found.append(SyslogReceiver(settings.syslog))
-    return found
+        receivers.append(SyslogReceiver(settings.syslog))
+    return receivers

@@ -110,9 +110,9 @@ class Shipper:
         saved = await asyncio.to_thread(self._read_checkpoint)
         self._state = saved or self._state
         self._archives = {
-            one.source.key: one.source
-            for one in retained
-            if one.source.key in self._state.positions
+            archive.source.key: archive.source
+            for archive in retained
+            if archive.source.key in self._state.positions
         }
         self._store.on_discard.append(self._discarded)
         await self._checkpoint()
@@ -147,7 +147,7 @@ class Shipper:
 
     def _refresh(self) -> None:
         """Track new allocations and archives, forget finished ones, and give every idle stream a turn."""
-        state, live = self._state, {one.source.key: one for one in self._store.live()}
+        state, live = self._state, {entry.source.key: entry for entry in self._store.live()}
         for kept in self._store.retained(state.retained_ns):
             state.retained_ns = kept.retained_ns
             state.positions.setdefault(kept.source.key, {})
@@ -158,11 +158,11 @@ class Shipper:
                 del state.positions[key]
                 self._archives.pop(key, None)
                 self._tails.pop(key, None)
-        for key, one in live.items():
-            self._track(one.source)
+        for key, entry in live.items():
+            self._track(entry.source)
             for tail in self._tails[key]:
-                tail.final = one.is_terminal or tail.stream.task in one.dead_tasks
-                tail.complete = one.is_terminal
+                tail.final = entry.is_terminal or tail.stream.task in entry.dead_tasks
+                tail.complete = entry.is_terminal
         for key, source in self._archives.items():
             if len(self._tails) < len(live) + MAX_OPEN_ARCHIVES:
                 self._track(source)

@@ -172,8 +172,8 @@ class DirectoryFiles:
         return fd
 
 
-def _require_plain(facts: os.stat_result) -> None:
-    if not stat.S_ISREG(facts.st_mode) or facts.st_nlink > 1:
+def _require_plain(status: os.stat_result) -> None:
+    if not stat.S_ISREG(status.st_mode) or status.st_nlink > 1:
         raise OSError(errno.EINVAL, "it is a link or a special file")
 
 

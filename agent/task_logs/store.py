@@ -71,14 +71,14 @@ class LogStore:
 
     async def load(self) -> None:
         """Load the list of archives. Call this first."""
-        found = await asyncio.to_thread(self._scan)
-        self._retained = {one.source.key: one for one in found}
-        self._newest_ns = found[-1].retained_ns if found else 0
+        entries = await asyncio.to_thread(self._scan)
+        self._retained = {entry.source.key: entry for entry in entries}
+        self._newest_ns = entries[-1].retained_ns if entries else 0
 
     def retained(self, after_ns: int = 0) -> list[Retained]:
         """Return the archives with a later `retained_ns`, oldest first."""
         newest = reversed(self._retained.values())
-        return list(itertools.takewhile(lambda one: one.retained_ns > after_ns, newest))[::-1]
+        return list(itertools.takewhile(lambda entry: entry.retained_ns > after_ns, newest))[::-1]
 
     def files(self, source: Source) -> LogFiles:
         """Return an allocation's files, wherever they are at the time of each read."""
@@ -94,12 +94,12 @@ class LogStore:
             if source.key in self._retained:
                 return
             self._newest_ns = max(self._clock.now_ns(), self._newest_ns + 1)
-            one, ends = await asyncio.to_thread(self._archive, source, self._newest_ns)
-            if one is not None:
-                self._retained[source.key] = one
+            entry, ends = await asyncio.to_thread(self._archive, source, self._newest_ns)
+            if entry is not None:
+                self._retained[source.key] = entry
             else:
                 self._discarded(source, ends, 0)
-        if one is not None:
+        if entry is not None:
             await self.prune()
 
     async def prune(self) -> None:
@@ -109,10 +109,10 @@ class LogStore:
                 return
             expired_ns = self._clock.now_ns() - self._retention.max_age
             deleted = await asyncio.to_thread(self._evict, self.retained(), expired_ns)
-            for one, ends in deleted:
-                del self._retained[one.source.key]
-                self._discarded(one.source, ends, one.retained_ns)
-            if early := sum(one.retained_ns >= expired_ns for one, _ in deleted):
+            for entry, ends in deleted:
+                del self._retained[entry.source.key]
+                self._discarded(entry.source, ends, entry.retained_ns)
+            if early := sum(entry.retained_ns >= expired_ns for entry, _ in deleted):
                 self.evicted += early
                 log.info("retained task logs deleted early to free space", allocations=early)
 
@@ -133,36 +133,38 @@ class LogStore:
         except OSError as error:
             log.error("failed to list retained task logs", path=self.directory, error=str(error))
             return []
-        found = []
+        entries = []
         for name in names:
             path = os.path.join(self.directory, name)
             try:
                 if name.endswith(f"{_SUFFIX}.new"):
                     os.unlink(path)
                 elif name.endswith(_SUFFIX):
-                    found.append(_retained(ArchiveFiles(path).manifest, path))
+                    entries.append(_retained(ArchiveFiles(path).manifest, path))
             except OSError as error:
                 log.warning("retained task logs are unreadable", path=path, error=str(error))
                 with contextlib.suppress(OSError):
                     if os.stat(path).st_mtime_ns < self._clock.now_ns() - self._retention.max_age:
                         os.unlink(path)
-        return sorted(found, key=lambda one: one.retained_ns)
+        return sorted(entries, key=lambda item: item.retained_ns)
 
     def _archive(self, source: Source, retained_ns: int) -> tuple[Retained | None, FileEnds]:
         ends: FileEnds = {}
         try:
             files = DirectoryFiles(self._alloc_root(source.alloc_id))
-            found = archive.readable_files(source, files)
-            for one in found:
-                if one.segment.size:
-                    ends.setdefault(one.name, []).append(LogPosition(one.number, one.segment.size))
+            log_files = archive.readable_files(source, files)
+            for log_file in log_files:
+                if log_file.segment.size:
+                    ends.setdefault(log_file.name, []).append(
+                        LogPosition(log_file.number, log_file.segment.size)
+                    )
             if not ends or not self._retention.enabled:
                 return None, ends
             os.makedirs(self.directory, mode=0o700, exist_ok=True)
             # Removing the originals frees more than this, if they are on the same disk.
-            room = shutil.disk_usage(self.directory).free // 2
-            max_bytes = min(self._retention.max_bytes // ALLOCATION_SHARE, room)
-            if sum(one.segment.size for one in found) > max_bytes:
+            available_bytes = shutil.disk_usage(self.directory).free // 2
+            max_bytes = min(self._retention.max_bytes // ALLOCATION_SHARE, available_bytes)
+            if sum(log_file.segment.size for log_file in log_files) > max_bytes:
                 log.warning(
                     "task logs are too large; retaining only their end",
                     alloc_id=source.alloc_id,
@@ -170,7 +172,7 @@ class LogStore:
                 )
             path = self._path(source)
             manifest = archive.write(
-                path, source, found, max_bytes=max_bytes, retained_ns=retained_ns
+                path, source, log_files, max_bytes=max_bytes, retained_ns=retained_ns
             )
             return _retained(manifest, path), ends
         except OSError as error:
@@ -183,10 +185,12 @@ class LogStore:
         with contextlib.suppress(OSError):
             disk = shutil.disk_usage(self.directory)
             reserve = int((disk.used + disk.free) * self._retention.min_free_percent / 100)
-            max_bytes = min(max_bytes, sum(one.charge for one in retained) + disk.free - reserve)
+            max_bytes = min(
+                max_bytes, sum(entry.charge for entry in retained) + disk.free - reserve
+            )
         deleted = []
-        for one in eviction.choose(retained, expired_ns=expired_ns, max_bytes=max_bytes):
-            path = self._path(one.source)
+        for entry in eviction.choose(retained, expired_ns=expired_ns, max_bytes=max_bytes):
+            path = self._path(entry.source)
             ends = dict(_ends_in(path)) if self.on_discard else {}
             try:
                 with contextlib.suppress(FileNotFoundError):
@@ -194,7 +198,7 @@ class LogStore:
             except OSError as error:
                 log.warning("failed to delete retained task logs", path=path, error=str(error))
             else:
-                deleted.append((one, ends))
+                deleted.append((entry, ends))
         return deleted
 
 

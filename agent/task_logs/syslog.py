@@ -54,9 +54,11 @@ class SyslogReceiver:
             labels = _labels(stream, node)
             for piece in pieces:
                 head = f"<{priority}>1 {timestamp(piece.time_ns)} {labels} ".encode()
-                room = max(self._settings.max_message_bytes - len(head), _MIN_TEXT_BYTES)
+                max_text_bytes = max(self._settings.max_message_bytes - len(head), _MIN_TEXT_BYTES)
                 messages += [
-                    head + part for line in piece.lines() for part in _parts(line.encode(), room)
+                    head + part
+                    for line in piece.lines()
+                    for part in _parts(line.encode(), max_text_bytes)
                 ]
         if self._scheme == "udp":
             return messages
@@ -112,8 +114,8 @@ class SyslogReceiver:
     async def _send_datagrams(self, messages: list[bytes]) -> None:
         loop = asyncio.get_running_loop()
         if self._datagrams is None:
-            found = await loop.getaddrinfo(*self._address, type=socket.SOCK_DGRAM)
-            family, kind, _, _, address = found[0]
+            resolved = await loop.getaddrinfo(*self._address, type=socket.SOCK_DGRAM)
+            family, kind, _, _, address = resolved[0]
             self._datagrams = socket.socket(family, kind)
             self._datagrams.setblocking(False)
             self._datagrams.connect(address)
@@ -151,9 +153,9 @@ def _parameter(text: str) -> str:
     return re.sub(r'["\\\]]', r"\\\g<0>", re.sub(r"[\x00-\x1f]", " ", short))
 
 
-def _parts(text: bytes, room: int) -> Iterator[bytes]:
-    while len(text) > room:
-        cut = character_start(text, room)
+def _parts(text: bytes, max_bytes: int) -> Iterator[bytes]:
+    while len(text) > max_bytes:
+        cut = character_start(text, max_bytes)
         yield text[:cut]
         text = text[cut:]
     yield text

@@ -21,12 +21,16 @@ class Reaction(msgspec.Struct, frozen=True, kw_only=True):
 
 def reaction(changed: Sequence[Definition]) -> Reaction:
     """Return the combined reaction to simultaneous changes."""
-    loud = [one for one in changed if one.change_mode != "noop"]
-    splay_s = max((one.splay_s for one in loud), default=0.0)
-    if any(one.change_mode == "restart" for one in loud):
+    active = [template for template in changed if template.change_mode != "noop"]
+    splay_s = max((template.splay_s for template in active), default=0.0)
+    if any(template.change_mode == "restart" for template in active):
         return Reaction(restart=True, splay_s=splay_s)
-    signals = [one.change_signal for one in loud if one.change_mode == "signal"]
-    scripts = [one.script for one in loud if one.change_mode == "script" and one.script]
+    signals = [template.change_signal for template in active if template.change_mode == "signal"]
+    scripts = [
+        template.script
+        for template in active
+        if template.change_mode == "script" and template.script
+    ]
     return Reaction(
         signals=list(dict.fromkeys(signals)),
         scripts=list({(s.command, tuple(s.args or ())): s for s in scripts}.values()),

@@ -51,12 +51,12 @@ class BuiltinConsulReads:
         name = wanted.name or (alloc.node_name if wanted.kind == "node" else "")
         request = calls.Read(id=name, options=options, flags=flags)
         try:
-            answer = await self._subject.read(_METHODS[wanted.kind], request)
+            reply = await self._subject.read(_METHODS[wanted.kind], request)
         except UnsupportedError:
             if wanted.kind not in ("health", "catalog"):
                 raise
             return await self._from_older_server(wanted, namespace, flags.get("dc", ""), index)
-        return Reading(value=msgspec.json.decode(answer.body), index=answer.index)
+        return Reading(value=msgspec.json.decode(reply.body), index=reply.index)
 
     async def _from_older_server(
         self, wanted: Input, namespace: str, datacenter: str, index: int
@@ -64,15 +64,15 @@ class BuiltinConsulReads:
         """`service` and `services` keep working during an upgrade, while some servers have only Nomad's view."""
         value: Any
         if wanted.kind == "catalog":
-            found = await self._nomad_view(Input(kind="services", namespace=namespace), index)
-            rows = [row for one in found.value or () for row in one.get("Services") or ()]
+            reading = await self._nomad_view(Input(kind="services", namespace=namespace), index)
+            rows = [row for entry in reading.value or () for row in entry.get("Services") or ()]
             value = {row["ServiceName"]: row["Tags"] for row in rows}
         else:
             service = Input(kind="service", name=wanted.name, namespace=namespace)
-            found = await self._nomad_view(service, index)
-            rows = [row for row in found.value or () if datacenter in ("", row["Datacenter"])]
+            reading = await self._nomad_view(service, index)
+            rows = [row for row in reading.value or () if datacenter in ("", row["Datacenter"])]
             value = list(map(_health_entry, rows))
-        return Reading(value=value, index=found.index)
+        return Reading(value=value, index=reading.index)
 
 
 def _health_entry(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -44,7 +44,7 @@ async def definitions(
 ) -> list[Definition]:
     """Return all of a task's templates. Raises SetupError for an invalid source or destination."""
     blocks: Sequence[Template] = subject.task.templates or ()
-    return [await _definition(one, subject, environment, reads, settings) for one in blocks]
+    return [await _definition(block, subject, environment, reads, settings) for block in blocks]
 
 
 async def _definition(
@@ -104,7 +104,7 @@ def _mode(name: str, text: str) -> int:
 
 
 def owner(task_user: str, uid: int | None, gid: int | None) -> str:
-    """Whose file it is: the task's, unless the template says otherwise."""
+    """Return the file's owner: the task's user, unless the template overrides it."""
     person = str(uid) if uid is not None and uid >= 0 else task_user.partition(":")[0]
     if gid is not None and gid >= 0:
         return f"{person or 0}:{gid}"
@@ -115,9 +115,9 @@ def wait_of(block: Template, settings: TemplateSettings) -> Wait:
     """Return the template's quiet period, clamped to the operator's bounds."""
     if block.wait is None:
         return settings.wait
-    least = (block.wait.min or 0) / _SECOND
-    most = (block.wait.max or 0) / _SECOND or least * 4
+    min_s = (block.wait.min or 0) / _SECOND
+    max_s = (block.wait.max or 0) / _SECOND or min_s * 4
     if (bounds := settings.bounds) is not None:
-        least = min(max(least, bounds.least_s), bounds.most_s)
-        most = min(max(most, bounds.least_s), bounds.most_s)
-    return Wait(least_s=least, most_s=max(least, most))
+        min_s = min(max(min_s, bounds.least_s), bounds.most_s)
+        max_s = min(max(max_s, bounds.least_s), bounds.most_s)
+    return Wait(least_s=min_s, most_s=max(min_s, max_s))

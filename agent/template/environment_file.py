@@ -23,33 +23,33 @@ class EnvironmentFileError(ValueError):
 
 
 def parse(text: str) -> dict[str, str]:
-    """The variables; of two with one name the last. Raises EnvironmentFileError."""
-    found: dict[str, str] = {}
+    """Return the variables. For duplicate names, the last wins. Raises EnvironmentFileError."""
+    variables: dict[str, str] = {}
     # A lone carriage return does not end a line, because it may be part of a rendered value.
     line_end = "\r" if text.endswith("\r") and "\n" not in text else "\n"
-    for number, whole in enumerate(text.removeprefix("\ufeff").split(line_end), 1):
-        line = whole.strip()
+    for number, raw_line in enumerate(text.removeprefix("\ufeff").split(line_end), 1):
+        line = raw_line.strip()
         if not line or line.startswith("#"):
             continue
         key = _KEY.match(line)
         value = _value(line[key.end() :]) if key else None
         if key is None or value is None:
             raise EnvironmentFileError(f"line {number} is not KEY=value")
-        found[key[1]] = value
-    return found
+        variables[key[1]] = value
+    return variables
 
 
 def _value(text: str) -> str | None:
-    """None when a quote is not closed, or for characters that no variable can have."""
+    """Return None for an unclosed quote or for characters that are invalid in a variable."""
     parts, position, quoted = [], 0, False
     while position < len(text) and text[position] != "#":
-        found = _PART.match(text, position)
-        if found is None:
+        match = _PART.match(text, position)
+        if match is None:
             return None
-        position = found.end()
-        quoted = found[3] is None
+        position = match.end()
+        quoted = match[3] is None
         try:
-            parts.append(json.loads(found[1]) if found[1] else found[2] if quoted else found[3])
+            parts.append(json.loads(match[1]) if match[1] else match[2] if quoted else match[3])
         except ValueError:
             return None
     if parts and not quoted:

@@ -68,28 +68,28 @@ def execution_error(error: Exception, call: FailedCall, source: str, *, has_secr
     where = f"line {line}, column {getattr(error, 'column', 1)}: " if line else ""
     if isinstance(error, RecursionError):
         return f"{where}the template is nested too deeply"
-    reason, ours = getattr(error, "message", str(error)), False
+    reason, is_own_message = getattr(error, "message", str(error)), False
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, MemoryError):
             raise cause
-        if isinstance(cause, TemplateError) and not ours:
-            reason, ours = str(cause), True
+        if isinstance(cause, TemplateError) and not is_own_message:
+            reason, is_own_message = str(cause), True
         cause = cause.__cause__
     name = call.name
     if failed := _CALL_FAILED.match(reason):
         name, reason = name or failed[1], reason[failed.end() :]
     reason = reason.removeprefix(f"{name}: ")[: 4 * MAX_REASON]
     if has_secrets:
-        reason = _redacted(reason, call.arguments, source, ours=ours)
+        reason = _redacted(reason, call.arguments, source, ours=is_own_message)
     return f"{where}{f'{name}: ' if name else ''}{reason[:MAX_REASON]}"
 
 
 def _redacted(reason: str, arguments: tuple[Any, ...], source: str, *, ours: bool) -> str:
     """ours: the message is from our own functions, which put text from their arguments in quotes."""
     private = [text for text in map(str, arguments) if text not in source]
-    everything = "\n".join(private).lower()
-    words, public = (set(re.findall(r"\w+", text)) for text in (everything, source))
+    private_text = "\n".join(private).lower()
+    words, public = (set(re.findall(r"\w+", text)) for text in (private_text, source))
 
     def part(found: re.Match[str]) -> str:
         if found["quote"]:
@@ -102,8 +102,10 @@ def _redacted(reason: str, arguments: tuple[Any, ...], source: str, *, ours: boo
         else:
             pieces = re.findall(r"\w+", word.lower())
             secret = not ours and (
-                any(one in words or (len(one) > 3 and one in everything) for one in pieces)
-                or (not pieces and word in everything)
+                any(
+                    piece in words or (len(piece) > 3 and piece in private_text) for piece in pieces
+                )
+                or (not pieces and word in private_text)
             )
         return found[0].replace(word, REDACTED) if secret else found[0]
 

@@ -25,12 +25,12 @@ async def read_host_addresses(_wanted: Input, index: int) -> Reading:
 def host_addresses() -> list[tuple[str, str, list[str]]]:
     """Return the interface name, CIDR address and flags of each address, in the order of interface indexes."""
     addresses, stats, default = psutil.net_if_addrs(), psutil.net_if_stats(), default_interface()
-    found = []
+    rows = []
     for _, name in sorted(socket.if_nameindex()):
         flags = stats[name].flags.split(",") if name in stats else []
-        for one in addresses.get(name, ()):
-            if one.family in (socket.AF_INET, socket.AF_INET6) and one.netmask:
-                bits = int(ipaddress.ip_address(one.netmask)).bit_count()
-                cidr = f"{one.address.partition('%')[0]}/{bits}"
-                found.append((name, cidr, [*flags, "default"] if name == default else flags))
-    return found
+        for entry in addresses.get(name, ()):
+            if entry.family in (socket.AF_INET, socket.AF_INET6) and entry.netmask:
+                bits = int(ipaddress.ip_address(entry.netmask)).bit_count()
+                cidr = f"{entry.address.partition('%')[0]}/{bits}"
+                rows.append((name, cidr, [*flags, "default"] if name == default else flags))
+    return rows

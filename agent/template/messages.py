@@ -18,7 +18,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     strict: bool = False
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Omit values that may be secret."""
         return f"Source({len(self.text)} characters)"
 
 
@@ -38,7 +38,7 @@ class RenderRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     seed: bytes = b""
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Omit values that may be secret."""
         return f"RenderRequest({self.source!r}, {len(self.known)} inputs)"
 
 
@@ -56,5 +56,5 @@ class Rendered(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     names: list[str] = []
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Omit values that may be secret."""
         return f"Rendered({len(self.output)} bytes, error={self.error!r})"

@@ -23,19 +23,19 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def place(path: str, task: str, paths: TaskPaths) -> Place | None:
-    """Where `path` leads for a task; None when that is outside its directories, or one of them itself."""
-    for folder, top in ((SHARED, paths.alloc), (task, paths.task)):
+    """Resolve a task's path. Returns None unless it is strictly inside one of the task's directories."""
+    for directory, top in ((SHARED, paths.alloc), (task, paths.task)):
         if path.startswith(f"{top}/"):
-            return _within(folder, path.removeprefix(f"{top}/"), task)
-    plain = path.lstrip("/")
-    if path.startswith("/") and plain.split("/")[0] == SHARED:
-        return _within(SHARED, plain.removeprefix(SHARED), task)
-    return _within(task, plain, task)
+            return _within(directory, path.removeprefix(f"{top}/"), task)
+    relative = path.lstrip("/")
+    if path.startswith("/") and relative.split("/")[0] == SHARED:
+        return _within(SHARED, relative.removeprefix(SHARED), task)
+    return _within(task, relative, task)
 
 
 def _within(folder: str, name: str, task: str) -> Place | None:
     if "\0" in name:
         return None
-    # As one path below the allocation's directory, so that `../alloc/data/x` is the shared file that it names.
+    # Normalize relative to the allocation directory, so that `../alloc/data/x` resolves to the shared file.
     top, _, rest = posixpath.normpath(f"{folder}/{name.lstrip('/')}").partition("/")
     return Place(folder=top, name=rest) if rest and top in (task, SHARED) else None

@@ -39,7 +39,7 @@ FILES_S = 2.0
 """How often files are polled."""
 
 VaultReader = Callable[[HookedTask, Read], Read]
-"""Returns what reads a task's Vault secrets, given what reads its variables. Raises SetupError if it cannot use Vault."""
+"""Returns a task's Vault reader, given its variable reader. Raises SetupError if the task cannot use Vault."""
 ConsulReader = Callable[[HookedTask], tuple[object, Read]]
 """Returns the permission key and the reader of a task's inputs from an external Consul."""
 
@@ -94,18 +94,18 @@ class TaskReads:
             flags={"choose": wanted.choose} if wanted.choose else {},
         )
         try:
-            answer = await self._subject.read(_METHODS[wanted.kind], request)
+            reply = await self._subject.read(_METHODS[wanted.kind], request)
         except PermissionDeniedError as cause:
             if wanted.kind != "variable":
                 raise
             reason = explain_denial(self._subject.alloc, wanted.name, wanted.namespace)
             raise PermissionDeniedError(reason) from cause
         except NotFoundError as cause:
-            # Without an index it is not the variable that was not found, but the task's identity.
+            # Without an index, the error means that the task's identity is missing, not the variable.
             if wanted.kind != "variable" or "index" not in cause.details:
                 raise
             return Reading(value=None, index=int(cause.details["index"]))
-        return Reading(value=msgspec.json.decode(answer.body), index=answer.index)
+        return Reading(value=msgspec.json.decode(reply.body), index=reply.index)
 
     async def _file(self, wanted: Input, index: int) -> Reading:
         if index:
@@ -115,20 +115,22 @@ class TaskReads:
         return Reading(value=text, index=1)
 
     async def file(self, path: str) -> bytes | None:
-        """A file's content, None when there is none. Raises InvalidRequestError for one that is elsewhere or too large."""
+        """Return a file's contents, or None if it is missing. Raises InvalidRequestError if it is off limits or too large."""
         subject = self._subject
-        found = place(path, subject.task.name, subject.paths)
+        location = place(path, subject.task.name, subject.paths)
         outside = Path(path)
-        is_own = found and is_within(path, os.path.dirname(subject.paths.task))
+        is_own = location and is_within(path, os.path.dirname(subject.paths.task))
         on_host = self._settings.host_files and outside.is_absolute() and not is_own
         data: bytes | None
         try:
             if on_host and await _is_file(outside):
                 data = await asyncio.to_thread(_start_of, outside, self._settings.private)
-            elif found is None:
+            elif location is None:
                 raise InvalidRequestError(f"file {path!r} is outside the task's directories")
             else:
-                data = await self._directories.read(subject.alloc.id, found.folder, found.name)
+                data = await self._directories.read(
+                    subject.alloc.id, location.folder, location.name
+                )
         except OSError as cause:
             raise InvalidRequestError(f"file {path!r} cannot be read: {cause.strerror}") from cause
         # Directory reads are capped at this size, so the file may have been truncated.

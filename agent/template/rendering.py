@@ -27,7 +27,7 @@ _PUBLIC_NAMES = ("node.", "attr.", "meta.")
 
 
 def render(request: RenderRequest) -> Rendered:
-    """Never raises for what a template does, except MemoryError."""
+    """Template errors are returned in the result. Only MemoryError is raised."""
     lookups = Lookups(
         dict(request.known),
         request.environment,
@@ -40,7 +40,7 @@ def render(request: RenderRequest) -> Rendered:
     except TemplateSyntaxError as cause:
         error = failures.syntax_error(cause)
     except (TemplateExecutionError, TemplateError, RecursionError) as cause:
-        has_secrets = any(one.kind in _SECRET_KINDS for one in lookups.used) or any(
+        has_secrets = any(used.kind in _SECRET_KINDS for used in lookups.used) or any(
             not name.startswith(_PUBLIC_NAMES) for name in lookups.names
         )
         error = failures.execution_error(cause, call, request.source.text, has_secrets=has_secrets)

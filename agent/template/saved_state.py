@@ -33,7 +33,7 @@ class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     greeted: bool = False
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Omit values that may be secret."""
         return f"Memory({len(self.inputs)} inputs, {len(self.outputs)} outputs)"
 
     def digest(self, data: bytes) -> bytes:
@@ -41,22 +41,22 @@ class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return hashlib.blake2b(data, key=self.seed, digest_size=16).digest()
 
     def digest_of(self, values: Mapping[Input, Any]) -> bytes:
-        """Stands for inputs with their values."""
-        return self.digest(msgspec.msgpack.encode(sorted(values.items(), key=lambda one: one[0])))
+        """Return a digest of inputs and their values."""
+        return self.digest(msgspec.msgpack.encode(sorted(values.items(), key=lambda item: item[0])))
 
 
 def encode(memory: Memory) -> bytes:
-    """For the state of the hook."""
+    """Encode the state for storage by the hook."""
     stored = msgspec.structs.replace(
         memory,
-        inputs=[one for one in memory.inputs if one.kind in _RELEASED_KINDS],
-        newer_inputs=[one for one in memory.inputs if one.kind not in _RELEASED_KINDS],
+        inputs=[item for item in memory.inputs if item.kind in _RELEASED_KINDS],
+        newer_inputs=[item for item in memory.inputs if item.kind not in _RELEASED_KINDS],
     )
     return msgspec.msgpack.encode(stored)
 
 
 def decode(data: bytes) -> Memory | None:
-    """The opposite; None when there is nothing."""
+    """Decode stored state. Returns None if there is none."""
     if not data:
         return None
     stored = msgspec.msgpack.decode(data, type=Memory)

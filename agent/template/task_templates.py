@@ -59,17 +59,17 @@ class TemplateParts:
     consul: ConsulReader | None = None
     has_builtin_vault: Callable[[HookedTask], bool] = lambda _: False
     seen: dict[tuple[str, str], dict[Input, Any]] = field(default_factory=dict)
-    """Inputs by allocation and task, so that a task can start again while servers are away."""
+    """Cached inputs by allocation and task, so that a task can restart while servers are unreachable."""
 
     written: dict[tuple[str, str], Memory] = field(default_factory=dict)
     """By allocation and task, with digests of the files as last written, so that a restart can leave them alone."""
 
     def reads(self, subject: HookedTask) -> TaskReads:
-        """Return what reads a task's inputs."""
+        """Return the reader for a task's inputs."""
         return TaskReads(subject, self.directories, self.settings, self.vault, self.consul)
 
     def forget(self, alloc_id: str) -> None:
-        """The allocation has ended."""
+        """Drop the cached state of a terminal allocation."""
         for kept in (self.seen, self.written):
             for key in [key for key in kept if key[0] == alloc_id]:
                 del kept[key]
@@ -116,9 +116,9 @@ class TaskTemplates:
         kept = Memory(seed=before.seed, started_ns=before.started_ns)
         rendered = await self._complete(defined, kept)
         variables: dict[str, str] = {}
-        for one, result in zip(defined, rendered, strict=True):
-            if one.env:
-                variables.update(_variables(one, result.output))
+        for template, result in zip(defined, rendered, strict=True):
+            if template.env:
+                variables.update(_variables(template, result.output))
         names = {name for result in rendered for name in result.names}
         known = self._rendered_from
         await self._save(
@@ -128,66 +128,74 @@ class TaskTemplates:
                 inputs=sorted(known),
                 read=kept.digest_of(known),
                 outputs={
-                    one.name: kept.digest(result.output)
-                    for one, result in zip(defined, rendered, strict=True)
+                    template.name: kept.digest(result.output)
+                    for template, result in zip(defined, rendered, strict=True)
                 },
             )
         )
         return variables
 
-    async def _complete(self, defined: Sequence[Definition], kept: Memory) -> list[Rendered]:
+    async def _complete(self, defined: Sequence[Definition], saved: Memory) -> list[Rendered]:
         """Render until nothing is missing. Each file is written when it can be: another template may read it."""
         written: dict[str, bytes] = {}
         earlier = self._parts.written[self._key].outputs
         clock = self._parts.clock
-        began = clock.monotonic()
+        started_s = clock.monotonic()
         while True:
             upcoming = self._followed.changes.upcoming
-            rendered = await self._render(defined, kept)
-            for number, (one, result) in enumerate(zip(defined, rendered, strict=True)):
+            rendered = await self._render(defined, saved)
+            for number, (template, result) in enumerate(zip(defined, rendered, strict=True)):
                 if result.error:
-                    raise SetupError(f"template {one.name!r} cannot be rendered: {result.error}")
-                _check_deployed(one, result, lambda: self._parts.has_builtin_vault(self._subject))
-                if result.missing and self._all_read([result]) and one.name in earlier:
-                    rendered[number] = await self._from_file(one, result)
-                elif not result.missing and written.get(one.name) != result.output:
-                    if not await self._is_current(one, result.output):
-                        await self._write(one, result.output)
-                    written[one.name] = result.output
+                    raise SetupError(
+                        f"template {template.name!r} cannot be rendered: {result.error}"
+                    )
+                _check_deployed(
+                    template, result, lambda: self._parts.has_builtin_vault(self._subject)
+                )
+                if result.missing and self._all_read([result]) and template.name in earlier:
+                    rendered[number] = await self._from_file(template, result)
+                elif not result.missing and written.get(template.name) != result.output:
+                    if not await self._is_current(template, result.output):
+                        await self._write(template, result.output)
+                    written[template.name] = result.output
             missing = sorted({needed for result in rendered for needed in result.missing})
             if not missing:
                 return rendered
             known = self._followed.known()
-            answered = [one for one in missing if one in known or self._followed.problem(one)]
-            left = began + (REPORT_AFTER_S if answered else UNANSWERED_S) - clock.monotonic()
+            answered = [item for item in missing if item in known or self._followed.problem(item)]
+            left = started_s + (REPORT_AFTER_S if answered else UNANSWERED_S) - clock.monotonic()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(left, 0)):
                     await upcoming.wait()
             # An input that arrived during the render is no longer missing.
             if not upcoming.is_set():
-                self._emit_event(f"Templates are waiting for {self._named(answered or missing)}")
+                self._emit_event(
+                    f"Templates are waiting for {self._describe_missing(answered or missing)}"
+                )
                 await upcoming.wait()
 
-    async def _is_current(self, one: Definition, output: bytes) -> bool:
+    async def _is_current(self, template: Definition, output: bytes) -> bool:
         """Whether an earlier start has written this output. The task may have edited the file since, as it may on Nomad."""
         before = self._parts.written[self._key]
         # An artifact may have been unpacked over the file.
-        if self._subject.task.artifacts or before.outputs.get(one.name) != before.digest(output):
+        if self._subject.task.artifacts or before.outputs.get(template.name) != before.digest(
+            output
+        ):
             return False
-        return await self._content(one) is not None
+        return await self._content(template) is not None
 
-    async def _from_file(self, one: Definition, result: Rendered) -> Rendered:
+    async def _from_file(self, template: Definition, result: Rendered) -> Rendered:
         """A task whose input was deleted restarts with the file that it has; `result` if there is none."""
-        content = await self._content(one)
-        if content is None or (one.env and len(content) >= limits.MAX_FILE):
+        content = await self._content(template)
+        if content is None or (template.env and len(content) >= limits.MAX_FILE):
             return result
-        self._complain([(one, result)])
+        self._report_stale_files([(template, result)])
         return msgspec.structs.replace(result, output=content, missing=[])
 
-    async def _content(self, one: Definition) -> bytes | None:
+    async def _content(self, template: Definition) -> bytes | None:
         try:
             return await self._parts.directories.read(
-                self._subject.alloc.id, one.target.folder, one.target.name
+                self._subject.alloc.id, template.target.folder, template.target.name
             )
         except (OSError, DirectoryError):
             return None
@@ -195,7 +203,7 @@ class TaskTemplates:
     # -- while the task runs ----------------------------------------------------------------------
 
     async def keep(self) -> None:
-        """Write what changes, and tell the task. Returns when nothing can change any more, or when it restarts."""
+        """Write changed files and notify the task. Returns when nothing can change anymore or the task restarts."""
         kept = saved_state.decode(self._state.saved)
         if kept is None:
             return
@@ -203,8 +211,8 @@ class TaskTemplates:
         environment = await self._subject.environment()
         self._environment = self._names(environment)
         defined = await definitions(self._subject, environment, self._reads, self._parts.settings)
-        defined = [one for one in defined if not one.once]
-        kept = await self._greet(defined, kept)
+        defined = [template for template in defined if not template.once]
+        kept = await self._run_first_render_scripts(defined, kept)
         if not defined or not kept.inputs:
             return
         self._followed.follow(kept.inputs)
@@ -224,50 +232,60 @@ class TaskTemplates:
                 return
             kept = changed
 
-    async def _update(self, defined: Sequence[Definition], kept: Memory) -> Memory | None:
+    async def _update(self, defined: Sequence[Definition], saved: Memory) -> Memory | None:
         """Render with changed inputs, and react. None when the task is restarted."""
         rested = 0.0
         while True:
             upcoming = self._followed.changes.upcoming
-            rendered = await self._render(defined, kept)
+            rendered = await self._render(defined, saved)
             if not self._all_read(rendered):
                 await upcoming.wait()
                 continue
             results = list(zip(defined, rendered, strict=True))
             changed = [
-                (one, result.output)
-                for one, result in results
+                (template, result.output)
+                for template, result in results
                 if not (result.error or result.missing)
-                and kept.digest(result.output) != kept.outputs.get(one.name)
+                and saved.digest(result.output) != saved.outputs.get(template.name)
             ]
-            wait = _longest(one.wait for one, _ in changed)
+            wait = _longest(template.wait for template, _ in changed)
             if wait.least_s <= rested:
                 break
-            await self._rest(wait)
+            await self._wait_for_quiescence(wait)
             rested = wait.least_s
-        self._complain(results)
+        self._report_stale_files(results)
         known = self._rendered_from
-        kept = msgspec.structs.replace(kept, inputs=sorted(known), read=kept.digest_of(known))
-        waiting = {one.name: kept.digest(out) for one, out in changed if one.change_mode == MODE}
-        changed = [(one, output) for one, output in changed if one.change_mode != MODE]
-        self._report(waiting, kept)
-        kept = msgspec.structs.replace(kept, reported=waiting)
-        written = [(one, output) for one, output in changed if await self._written(one, output)]
-        reacts = reaction([one for one, _ in written])
-        if reacts.restart or reacts.signals or reacts.scripts:
-            await asyncio.sleep(self._parts.entropy.uniform(0.0, reacts.splay_s))
-        if reacts.restart:
+        saved = msgspec.structs.replace(saved, inputs=sorted(known), read=saved.digest_of(known))
+        waiting = {
+            template.name: saved.digest(out)
+            for template, out in changed
+            if template.change_mode == MODE
+        }
+        changed = [
+            (template, output) for template, output in changed if template.change_mode != MODE
+        ]
+        self._report(waiting, saved)
+        saved = msgspec.structs.replace(saved, reported=waiting)
+        written = [
+            (template, output)
+            for template, output in changed
+            if await self._try_write(template, output)
+        ]
+        actions = reaction([template for template, _ in written])
+        if actions.restart or actions.signals or actions.scripts:
+            await asyncio.sleep(self._parts.entropy.uniform(0.0, actions.splay_s))
+        if actions.restart:
             # The next start records what the task has seen; until then, a new agent process would also restart it.
             self._subject.restart("Template with change_mode restart re-rendered")
             return None
-        await self._react(reacts)
-        outputs = {one.name: kept.digest(output) for one, output in written}
-        kept = msgspec.structs.replace(kept, outputs={**kept.outputs, **outputs})
-        await self._save(kept)
-        return kept
+        await self._react(actions)
+        outputs = {template.name: saved.digest(output) for template, output in written}
+        saved = msgspec.structs.replace(saved, outputs={**saved.outputs, **outputs})
+        await self._save(saved)
+        return saved
 
     def _report(self, waiting: dict[str, bytes], kept: Memory) -> None:
-        """Tell the servers of files that a deployment is to change; until then the task keeps the old ones."""
+        """Report changed files that require a deployment. The task keeps the old ones until then."""
         news = [name for name, digest in waiting.items() if kept.reported.get(name) != digest]
         if news:
             job = self._subject.alloc.job
@@ -277,7 +295,7 @@ class TaskTemplates:
                 details={VERSION: str(job.version if job is not None else 0)},
             )
 
-    async def _rest(self, wait: Wait) -> None:
+    async def _wait_for_quiescence(self, wait: Wait) -> None:
         """Wait until the inputs have been stable for the quiet period, or the maximum wait has passed."""
         clock = self._parts.clock
         end = clock.monotonic() + wait.most_s
@@ -288,21 +306,23 @@ class TaskTemplates:
             except TimeoutError:
                 return
 
-    async def _greet(self, defined: Sequence[Definition], kept: Memory) -> Memory:
+    async def _run_first_render_scripts(
+        self, defined: Sequence[Definition], saved: Memory
+    ) -> Memory:
         """Run the change scripts that are configured for the first render."""
-        scripts = [one.script for one in defined if one.change_mode == "script"]
-        first = [one for one in scripts if one is not None and one.run_on_first_render]
-        if kept.greeted or not first:
-            return kept
+        scripts = [template.script for template in defined if template.change_mode == "script"]
+        first = [script for script in scripts if script is not None and script.run_on_first_render]
+        if saved.greeted or not first:
+            return saved
         await self._react(Reaction(scripts=first))
-        kept = msgspec.structs.replace(kept, greeted=True)
-        await self._save(kept)
-        return kept
+        saved = msgspec.structs.replace(saved, greeted=True)
+        await self._save(saved)
+        return saved
 
-    async def _react(self, reacts: Reaction) -> None:
-        for signal in reacts.signals:
+    async def _react(self, actions: Reaction) -> None:
+        for signal in actions.signals:
             self._subject.signal(signal, "Template re-rendered")
-        for script in reacts.scripts:
+        for script in actions.scripts:
             problem = await self._run_script(script)
             if problem:
                 self._subject.say(f"Template change script {script.command} {problem}")
@@ -329,7 +349,7 @@ class TaskTemplates:
             return f"could not run: {cause.message}"
         return "finished without an exit code"
 
-    # -- both -------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _names(self, environment: TaskEnvironment) -> dict[str, str]:
         """Return what the `env` function sees."""
@@ -338,22 +358,22 @@ class TaskTemplates:
             return names | {"VAULT_TOKEN": CURRENT_TOKEN}
         return names
 
-    async def _render(self, defined: Sequence[Definition], kept: Memory) -> list[Rendered]:
-        """Render all with what is known, and follow what they read."""
+    async def _render(self, defined: Sequence[Definition], saved: Memory) -> list[Rendered]:
+        """Render all templates with the known inputs, and watch the inputs that they use."""
         known = list(self._followed.known().items())
         rendered = [
             await self._parts.renderer.render(
                 RenderRequest(
-                    source=one.source,
+                    source=template.source,
                     known=known,
-                    environment=self._environment | kept.environment,
+                    environment=self._environment | saved.environment,
                     namespace=self._subject.alloc.namespace,
                     denied=list(self._parts.settings.denied),
-                    now_ns=kept.started_ns,
-                    seed=kept.digest(one.name.encode()),
+                    now_ns=saved.started_ns,
+                    seed=saved.digest(template.name.encode()),
                 )
             )
-            for one in defined
+            for template in defined
         ]
         used = {needed for result in rendered for needed in result.used}
         if len(used) > limits.MAX_INPUTS:
@@ -361,33 +381,35 @@ class TaskTemplates:
                 f"templates read {len(used)} variables, secrets, services and files; the limit is {limits.MAX_INPUTS}"
             )
         self._followed.follow(sorted(used))
-        self._rendered_from = {one: value for one, value in known if one in used}
+        self._rendered_from = {item: value for item, value in known if item in used}
         return rendered
 
     def _all_read(self, rendered: Iterable[Rendered]) -> bool:
         """Whether all inputs have been read, including those that turned out not to exist."""
         return all(needed in self._rendered_from for result in rendered for needed in result.used)
 
-    async def _write(self, one: Definition, output: bytes) -> None:
+    async def _write(self, template: Definition, output: bytes) -> None:
         try:
             await self._parts.directories.write(
                 self._subject.alloc.id,
-                one.target.folder,
-                one.target.name,
+                template.target.folder,
+                template.target.name,
                 output,
-                mode=one.mode,
-                user=one.user,
+                mode=template.mode,
+                user=template.user,
             )
         except DirectoryError as cause:
-            raise SetupError(f"template {one.name!r}: {cause.message}", recoverable=True) from cause
+            raise SetupError(
+                f"template {template.name!r}: {cause.message}", recoverable=True
+            ) from cause
         before = self._parts.written[self._key]
-        outputs = {**before.outputs, one.name: before.digest(output)}
+        outputs = {**before.outputs, template.name: before.digest(output)}
         self._parts.written[self._key] = msgspec.structs.replace(before, outputs=outputs)
 
-    async def _written(self, one: Definition, output: bytes) -> bool:
-        """Write a changed file; the task is told when that fails, and keeps the old one."""
+    async def _try_write(self, template: Definition, output: bytes) -> bool:
+        """Write a changed file. On failure, emit an event and keep the old file."""
         try:
-            await self._write(one, output)
+            await self._write(template, output)
         except NomadError as cause:
             self._emit_event(cause.message)
             return False
@@ -396,24 +418,24 @@ class TaskTemplates:
     async def _save(self, kept: Memory) -> None:
         await self._state.save(saved_state.encode(kept))
 
-    def _complain(self, results: Sequence[tuple[Definition, Rendered]]) -> None:
+    def _report_stale_files(self, results: Sequence[tuple[Definition, Rendered]]) -> None:
         """Report files that were not updated even though their inputs changed."""
-        for one, result in results:
+        for template, result in results:
             if result.error:
-                self._emit_event(f"Template {one.name!r} was not updated: {result.error}")
+                self._emit_event(f"Template {template.name!r} was not updated: {result.error}")
             elif result.missing:
                 self._emit_event(
-                    f"Template {one.name!r} was not updated: missing {self._named(result.missing)}"
+                    f"Template {template.name!r} was not updated: missing {self._describe_missing(result.missing)}"
                 )
 
-    def _named(self, missing: Sequence[Input]) -> str:
+    def _describe_missing(self, missing: Sequence[Input]) -> str:
         """List the first few missing inputs, with the reasons they cannot be read."""
         known = [
-            f"{one} ({problem})" if (problem := self._followed.problem(one)) else str(one)
-            for one in missing[:_NAMED]
+            f"{item} ({problem})" if (problem := self._followed.problem(item)) else str(item)
+            for item in missing[:_NAMED]
         ]
-        more = len(missing) - len(known)
-        return ", ".join(known) + (f" and {more} more" if more else "")
+        omitted = len(missing) - len(known)
+        return ", ".join(known) + (f" and {omitted} more" if omitted else "")
 
     def _emit_event(self, message: str) -> None:
         if message != self._last_message:
@@ -422,35 +444,35 @@ class TaskTemplates:
 
 
 def _check_deployed(
-    one: Definition, result: Rendered, has_builtin_vault: Callable[[], bool]
+    template: Definition, result: Rendered, has_builtin_vault: Callable[[], bool]
 ) -> None:
     """Each deployment changes services, files and leased secrets, so their changes would never end. Raises SetupError."""
-    if one.change_mode != MODE:
+    if template.change_mode != MODE:
         return
     for needed in result.used:
         if needed.kind in VAULT_KINDS and has_builtin_vault():
             continue
         if needed.kind not in ("variable", "variables", "key", "tree"):
             raise SetupError(
-                f'template {one.name!r} with change_mode "deploy" reads {needed}, but can only read '
+                f'template {template.name!r} with change_mode "deploy" reads {needed}, but can only read '
                 "variables, keys and the built-in Vault, because other inputs can change with every deployment. "
                 "Read them in a template with a different change_mode"
             )
 
 
 def _longest(waits: Iterable[Wait]) -> Wait:
-    return max(waits, key=lambda one: one.least_s, default=Wait(least_s=0.0, most_s=0.0))
+    return max(waits, key=lambda wait: wait.least_s, default=Wait(least_s=0.0, most_s=0.0))
 
 
-def _variables(one: Definition, output: bytes) -> dict[str, str]:
+def _variables(template: Definition, output: bytes) -> dict[str, str]:
     try:
         return parse(output.decode())
     except UnicodeDecodeError as cause:
         raise SetupError(
-            f"template {one.name!r}: the environment variables are not valid UTF-8"
+            f"template {template.name!r}: the environment variables are not valid UTF-8"
         ) from cause
     except EnvironmentFileError as cause:
-        raise SetupError(f"template {one.name!r}: {cause}") from cause
+        raise SetupError(f"template {template.name!r}: {cause}") from cause
 
 
 async def _no_input() -> AsyncIterator[ExecInput]:

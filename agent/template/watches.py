@@ -70,7 +70,7 @@ class Watches:
         self._group: asyncio.TaskGroup | None = None
 
     def __len__(self) -> int:
-        """How many there are."""
+        """Return the number of watches."""
         return len(self._watches)
 
     async def run(self) -> None:
@@ -82,7 +82,7 @@ class Watches:
             await asyncio.get_running_loop().create_future()
 
     def add(self, rights: object, wanted: Input, user: Followed, read: Read) -> _Watch:
-        """Have an input watched for a user."""
+        """Subscribe a user to an input."""
         watch = self._watches.get((rights, wanted))
         if watch is None:
             watch = self._watches[rights, wanted] = _Watch(wanted)
@@ -115,7 +115,7 @@ class Watches:
             user, read = next(iter(watch.users.items()))
             begin = loop.time()
             try:
-                found = await read(watch.wanted, index)
+                reading = await read(watch.wanted, index)
             except Exception as cause:
                 if not isinstance(cause, NomadError):
                     log.exception(
@@ -128,10 +128,10 @@ class Watches:
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()
-            changed = not watch.known or bool(watch.problem) or found.value != watch.value
-            watch.known, watch.value, watch.problem, watch.away = True, found.value, "", False
+            changed = not watch.known or bool(watch.problem) or reading.value != watch.value
+            watch.known, watch.value, watch.problem, watch.away = True, reading.value, "", False
             # Restored servers begin with a lower index.
-            index = found.index if found.index >= index else 0
+            index = reading.index if reading.index >= index else 0
             if changed:
                 self._notify(watch)
             in_vain = not changed and loop.time() - begin < LONGEST_PAUSE_S
@@ -167,15 +167,15 @@ class Followed:
         self._used: dict[Input, _Watch] = {}
 
     def follow(self, wanted: Iterable[Input]) -> None:
-        """Follow these, and no others."""
+        """Watch exactly these inputs."""
         now = dict.fromkeys(wanted)
-        for one in [one for one in self._used if one not in now]:
-            del self._used[one]
-            self._watches.remove(self._reads(one)[0], one, self)
-        for one in now:
-            if one not in self._used:
-                rights, read = self._reads(one)
-                watch = self._used[one] = self._watches.add(rights, one, self, read)
+        for item in [item for item in self._used if item not in now]:
+            del self._used[item]
+            self._watches.remove(self._reads(item)[0], item, self)
+        for item in now:
+            if item not in self._used:
+                permissions, read = self._reads(item)
+                watch = self._used[item] = self._watches.add(permissions, item, self, read)
                 # A watch shared with another task may already have its result, and will not report it again.
                 if watch.known or watch.problem:
                     self.changes.beat()
@@ -185,12 +185,12 @@ class Followed:
         self.follow(())
 
     def known(self) -> dict[Input, Any]:
-        """The values of those that have been read."""
-        found = {one: watch.value for one, watch in self._used.items() if watch.known}
-        for one, watch in self._used.items():
-            if watch.away and not watch.known and one in self._before:
-                found[one] = self._before[one]
-        return found
+        """Return the values of the inputs that have been read."""
+        values = {item: watch.value for item, watch in self._used.items() if watch.known}
+        for item, watch in self._used.items():
+            if watch.away and not watch.known and item in self._before:
+                values[item] = self._before[item]
+        return values
 
     def problem(self, wanted: Input) -> str:
         """Why an input cannot be read now, "" when it can."""

@@ -21,7 +21,7 @@ class Renderer(Protocol):
         ...
 
     async def close(self) -> None:
-        """End what was started."""
+        """Stop any worker processes."""
         ...
 
 
@@ -43,7 +43,7 @@ class ProcessRenderer:
     """Renders in separate processes; see worker.py."""
 
     def __init__(self, *, max_s: float = limits.MAX_SECONDS, idle_s: float = IDLE_S) -> None:
-        """max_s: how long one template may take. idle_s: for how long a process waits for the next one."""
+        """max_s: the render timeout. idle_s: a worker's idle timeout."""
         self._max_s = max_s
         self._workers = WorkerPool(
             "nomadpy.agent.template.worker",

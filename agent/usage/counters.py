@@ -42,12 +42,12 @@ class CgroupCounters:
         """Return the counters in these cgroups, or None unless they account for CPU and memory."""
 
         def having(name: str) -> list[str]:
-            return [one for one in directories if os.path.exists(f"{one}/{name}")]
+            return [path for path in directories if os.path.exists(f"{path}/{name}")]
 
         # v1 comes first because some runtimes leave the v2 cgroup of a hybrid host empty. The v1
         # cpu controller also has a cpu.stat, but without usage.
-        cpu_files = [f"{one}/cpuacct.usage" for one in having("cpuacct.usage")]
-        cpu_files += [f"{one}/cpu.stat" for one in having("cgroup.controllers")]
+        cpu_files = [f"{path}/cpuacct.usage" for path in having("cpuacct.usage")]
+        cpu_files += [f"{path}/cpu.stat" for path in having("cgroup.controllers")]
         memory_dirs = having("memory.stat")
         return cls(cpu_files[0], memory_dirs[0]) if cpu_files and memory_dirs else None
 

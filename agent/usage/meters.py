@@ -140,16 +140,16 @@ class TrafficMeter:
         self._ingress: list[tuple[Source, Totals]] = []
 
     def update(self, services: Iterable[ServiceFigures]) -> None:
-        """Take the proxy's counters. The first call is a baseline, because the proxy outlives agents."""
+        """Record the proxy's counters. The first call is a baseline, because the proxy outlives agents."""
         current: dict[tuple[str, str], tuple[int, ...]] = {
-            (one.namespace, one.name): (
-                one.connections,
-                one.requests,
-                one.failures + one.refused,
-                one.bytes_in,
-                one.bytes_out,
+            (stats.namespace, stats.name): (
+                stats.connections,
+                stats.requests,
+                stats.failures + stats.refused,
+                stats.bytes_in,
+                stats.bytes_out,
             )
-            for one in services
+            for stats in services
         }
         last, self._last = self._last, current
         if last is None:
@@ -166,20 +166,20 @@ class TrafficMeter:
                 increases[index] += new - old
 
     def add_ingress(self, services: Iterable[RouteCounts]) -> None:
-        """Take what HAProxy has counted since the last call."""
+        """Record HAProxy's counts since the last call."""
         self._ingress += (
             (
-                Source("service", one.namespace, name=one.service),
+                Source("service", counts.namespace, name=counts.service),
                 Totals(
-                    bytes_in=one.bytes_in,
-                    bytes_out=one.bytes_out,
-                    ingress_requests=one.requests,
-                    ingress_errors=one.errors,
-                    ingress_latency_ms=one.latency_ms,
+                    bytes_in=counts.bytes_in,
+                    bytes_out=counts.bytes_out,
+                    ingress_requests=counts.requests,
+                    ingress_errors=counts.errors,
+                    ingress_latency_ms=counts.latency_ms,
                 ),
             )
-            for one in services
-            if one.requests
+            for counts in services
+            if counts.requests
         )
 
     def take(self) -> Iterator[tuple[Source, Totals]]:

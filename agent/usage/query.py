@@ -77,15 +77,15 @@ def run_query(database: sqlite3.Connection, request: NodeUsageRequest) -> list[N
         bounds,
     )
     averages = [METRICS[name] == "average" for name in request.metrics]
-    found: list[NodeSeries] = []
+    results: list[NodeSeries] = []
     try:
         for number, points in itertools.groupby(rows, key=lambda row: row[0]):
-            if (len(found) + 1) * window.steps * len(averages) > MAX_VALUES:
+            if (len(results) + 1) * window.steps * len(averages) > MAX_VALUES:
                 raise too_many_values()
-            found.append(_series(keys[number], list(points), averages, observed_ms))
+            results.append(_series(keys[number], list(points), averages, observed_ms))
     finally:
         rows.close()
-    return found
+    return results
 
 
 def _select_sources(database: sqlite3.Connection, request: NodeUsageRequest) -> list[SeriesKey]:
@@ -118,8 +118,8 @@ def _key(source: Source, by: str, requested_jobs: frozenset[str]) -> SeriesKey:
         )
     if by == "job":
         # Periodic and dispatched runs count toward their parent, unless requested by name.
-        own = source.job_id in requested_jobs or not source.parent_id
-        return SeriesKey(source.namespace, source.job_id if own else source.parent_id)
+        is_separate = source.job_id in requested_jobs or not source.parent_id
+        return SeriesKey(source.namespace, source.job_id if is_separate else source.parent_id)
     return SeriesKey(source.namespace, service=source.name if by == "service" else "")
 
 

@@ -137,8 +137,8 @@ class UsageRecorder:
         source = Source(
             "task", alloc.namespace, alloc.job_id, parent_id, alloc.task_group, name, alloc.id
         )
-        given = task_env.task_resources(alloc, name)
-        reserved = (given.cpu.cpu_shares, given.memory.memory_mb) if given else (0, 0)
+        resources = task_env.task_resources(alloc, name)
+        reserved = (resources.cpu.cpu_shares, resources.memory.memory_mb) if resources else (0, 0)
         return _Task(source, Meter(self._clock.monotonic(), self._core_mhz, *reserved))
 
     def _started(self, task: _Task, change: TaskChange) -> None:
@@ -206,7 +206,7 @@ class UsageRecorder:
             await self._poll_drivers(polled)
         counters = [task.counters for task in tasks]
         host, readings = await self._run_blocking(
-            lambda: (self._read_host(), [one and one.read() for one in counters])
+            lambda: (self._read_host(), [counter and counter.read() for counter in counters])
         )
         now_s = self._clock.monotonic()
         for task, read_from, reading in zip(tasks, counters, readings, strict=True):
@@ -230,14 +230,14 @@ class UsageRecorder:
 
     async def _poll(self, task: _Task) -> None:
         try:
-            found = await task.stats() if task.stats else None
+            sample = await task.stats() if task.stats else None
         except NomadError as error:
             log.debug("failed to measure task", alloc_id=task.source.alloc_id, error=error.message)
             return
         except Exception:
             log.exception("failed to measure task", alloc_id=task.source.alloc_id)
             return
-        if found is not None and (used := found.resource_usage) and task.stats is not None:
+        if sample is not None and (used := sample.resource_usage) and task.stats is not None:
             task.meter.cpu_mhz = used.cpu_stats.total_ticks if used.cpu_stats else 0.0
             task.meter.memory_kib = used.memory_stats.held // KIB if used.memory_stats else 0
 
@@ -249,7 +249,7 @@ class UsageRecorder:
         totals = [task.meter.take() for task in tasks]
         points: list[tuple[Source, Totals]] = [
             (NODE, node_totals(self._host.take(), totals)),
-            *((task.source, taken) for task, taken in zip(tasks, totals, strict=True)),
+            *((task.source, task_totals) for task, task_totals in zip(tasks, totals, strict=True)),
             *self.traffic.take(),
         ]
         middle_s = self._clock.now_ns() / 1e9 - (now_s - self._sampled_s) / 2

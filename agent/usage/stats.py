@@ -44,7 +44,7 @@ class HostSampler:
         self._before = psutil.cpu_times(percpu=True)
 
     def sample(self) -> HostStats:
-        """Measure now. A part that cannot be read is left out, never an error."""
+        """Take a sample, omitting anything that cannot be read."""
         now_ns = self._clock.now_ns()
         cpus = self._cpus()
         return HostStats(
@@ -60,9 +60,9 @@ class HostSampler:
 
     def _cpus(self) -> list[HostCPUStats]:
         after = psutil.cpu_times(percpu=True)
-        found = []
+        stats = []
         for number, (old, new) in enumerate(zip(self._before, after, strict=False)):
-            # Guest time is in user time already; a counter that fell (hot-plug) counts as no time.
+            # User time already includes guest time. A counter that decreased (CPU hotplug) counts as zero.
             deltas = {
                 name: max(0.0, getattr(new, name) - getattr(old, name))
                 for name in new._fields
@@ -72,7 +72,7 @@ class HostSampler:
             share = {name: 100 * d / total if total else 0.0 for name, d in deltas.items()}
             idle = share.get("idle", 0.0)
             busy = max(0.0, 100 - idle) if total else 0.0
-            found.append(
+            stats.append(
                 HostCPUStats(
                     cpu=f"cpu{number}",
                     user=share.get("user", 0.0),
@@ -83,7 +83,7 @@ class HostSampler:
                 )
             )
         self._before = after
-        return found
+        return stats
 
 
 class _Times(NamedTuple):
@@ -105,11 +105,11 @@ class ProcessSampler:
         self._at = clock.monotonic()
 
     def sample(self, pids: Iterable[int]) -> TaskResourceUsage:
-        """Measure `pids` now; one that is gone is left out. 100 percent is one core."""
+        """Sample `pids`, skipping those that have exited. 100 percent is one core."""
         now = self._clock.monotonic()
         elapsed = now - self._at
         seen: dict[tuple[int, float], _Times] = {}
-        each: dict[str, ResourceUsage] = {}
+        by_pid: dict[str, ResourceUsage] = {}
         ended_user = ended_system = 0.0
         for pid in pids:
             try:
@@ -121,16 +121,18 @@ class ProcessSampler:
                 continue
             seen[identity] = times
             used = self._since_last(identity, times, elapsed)
-            each[str(pid)] = self._usage(used.user, used.system, elapsed, memory.rss, _swap(pid))
+            by_pid[str(pid)] = self._usage(used.user, used.system, elapsed, memory.rss, _swap(pid))
             ended_user += used.children_user
             ended_system += used.children_system
-        # A parent gets all the time of a child that ends, also what earlier samples have counted.
-        for gone in (times for identity, times in self._seen.items() if identity not in seen):
-            ended_user -= gone.user + gone.children_user
-            ended_system -= gone.system + gone.children_system
+        # A parent inherits all of an exited child's CPU time, including what earlier samples counted.
+        for exited in (times for identity, times in self._seen.items() if identity not in seen):
+            ended_user -= exited.user + exited.children_user
+            ended_system -= exited.system + exited.children_system
         self._seen, self._at = seen, now
-        whole = total([*each.values(), self._usage(ended_user, ended_system, elapsed)])
-        return TaskResourceUsage(resource_usage=whole, timestamp=self._clock.now_ns(), pids=each)
+        combined = total([*by_pid.values(), self._usage(ended_user, ended_system, elapsed)])
+        return TaskResourceUsage(
+            resource_usage=combined, timestamp=self._clock.now_ns(), pids=by_pid
+        )
 
     def _since_last(self, identity: tuple[int, float], times: _Times, elapsed: float) -> _Times:
         age_s = self._clock.now_ns() / 1e9 - identity[1]
@@ -159,7 +161,7 @@ class ProcessSampler:
 
 
 def total(usages: Iterable[ResourceUsage]) -> ResourceUsage:
-    """The sum of several; what any of them measured counts as measured."""
+    """Sum usages. A field counts as measured if any of them measured it."""
     items = list(usages)
     memory = [u.memory_stats for u in items if u.memory_stats]
     cpu = [u.cpu_stats for u in items if u.cpu_stats]
@@ -199,13 +201,13 @@ def _memory() -> HostMemoryStats:
 
 
 def _disks() -> list[HostDiskStats]:
-    found = []
+    disks = []
     for part in psutil.disk_partitions(all=False):
         if part.fstype not in _VIRTUAL_FILE_SYSTEMS:
             disk = _disk(part.device, part.mountpoint, part.mountpoint)
             if disk is not None:
-                found.append(disk)
-    return found
+                disks.append(disk)
+    return disks
 
 
 def _disk(device: str, mountpoint: str, path: str) -> HostDiskStats | None:

@@ -183,8 +183,8 @@ class UsageStore:
     def _source_id(self, database: sqlite3.Connection, source: Source) -> int:
         source_id = self._source_ids.get(source)
         if source_id is None:
-            found = database.execute(_FIND_SOURCE, source).fetchone()
-            source_id = found[0] if found else database.execute(_ADD_SOURCE, source).lastrowid
+            row = database.execute(_FIND_SOURCE, source).fetchone()
+            source_id = row[0] if row else database.execute(_ADD_SOURCE, source).lastrowid
             assert source_id is not None
             self._source_ids[source] = source_id
         return source_id

@@ -35,8 +35,8 @@ class BuiltinSecrets:
         """See watches.Read. The value is the response that Vault would return."""
         path, _, query = wanted.name.partition("?")
         if wanted.body:
-            what = "issuing certificates" if wanted.kind == "pkiCert" else "a write"
-            raise InvalidRequestError(f"{what} {_NEEDS_VAULT}")
+            operation = "issuing certificates" if wanted.kind == "pkiCert" else "a write"
+            raise InvalidRequestError(f"{operation} {_NEEDS_VAULT}")
         if query not in ("", "version=0"):
             raise InvalidRequestError(f"reading a specific version {_NEEDS_VAULT}")
         is_list = wanted.kind == "secrets"
@@ -48,16 +48,16 @@ class BuiltinSecrets:
         namespace = self._subject.alloc.namespace
         if is_list:
             prefix = f"{place.variable}/"
-            found = await self._read(
+            listing = await self._read(
                 Input(kind="variables", name=prefix, namespace=namespace), index
             )
-            return _reading({"keys": _keys(found.value or (), prefix)}, found.index)
+            return _reading({"keys": _keys(listing.value or (), prefix)}, listing.index)
         variable = Input(kind="variable", name=place.variable, namespace=namespace)
-        found = await self._read(variable, index)
-        if found.value is None:
+        listing = await self._read(variable, index)
+        if listing.value is None:
             self._report_missing(wanted, place)
-            return found
-        return _reading(_data(place, found.value), found.index)
+            return listing
+        return _reading(_data(place, listing.value), listing.index)
 
     def _report_missing(self, wanted: Input, place: KvPath) -> None:
         if place.variable in self._reported:
@@ -78,7 +78,7 @@ def _reading(data: Mapping[str, Any], index: int) -> Reading:
 
 
 def _keys(variables: Any, prefix: str) -> list[str]:
-    below = (one["Path"].removeprefix(prefix).partition("/") for one in variables)
+    below = (variable["Path"].removeprefix(prefix).partition("/") for variable in variables)
     return sorted({vault_paths.unescape(name) + slash for name, slash, _ in below})
 
 

@@ -243,7 +243,7 @@ def _tls_context(cluster: VaultCluster) -> ssl.SSLContext:
     current = cluster.ca_path
     try:
         if cluster.ca_path and not files:
-            files = sorted(one.path for one in os.scandir(cluster.ca_path) if one.is_file())
+            files = sorted(entry.path for entry in os.scandir(cluster.ca_path) if entry.is_file())
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if not (cluster.ca_file or cluster.ca_path):
             context.load_default_certs()

@@ -32,13 +32,13 @@ class _Health(msgspec.Struct, frozen=True):
 
 def initial_attributes(cluster: VaultCluster) -> dict[str, str]:
     """Return what is known without contacting Vault."""
-    found = {"accessible": "false", "external": "true"}
+    values = {"accessible": "false", "external": "true"}
     if cluster.builtin:
-        found = {"accessible": "true", "builtin": "true", "version": BUILTIN_VERSION}
-        found |= {
+        values = {"accessible": "true", "builtin": "true", "version": BUILTIN_VERSION}
+        values |= {
             f"kv_v{version}.{mount}": "true" for mount, version in cluster.kv_versions.items()
         }
-    return {attribute(cluster.name, name): value for name, value in found.items()}
+    return {attribute(cluster.name, name): value for name, value in values.items()}
 
 
 async def keep_attributes(
@@ -49,15 +49,15 @@ async def keep_attributes(
     last_problem = ""
     while True:
         health, problem = await _health(transport)
-        found = {"accessible": "false" if problem else "true"}
+        values = {"accessible": "false" if problem else "true"}
         if health is not None:
-            found |= {
+            values |= {
                 "version": health.version.removeprefix("Vault "),
                 "cluster_id": health.cluster_id,
                 "cluster_name": health.cluster_name,
             }
         attributes = attributes | {
-            attribute(cluster.name, k): v[:128] for k, v in found.items() if v
+            attribute(cluster.name, k): v[:128] for k, v in values.items() if v
         }
         publish(attributes)
         if problem and problem != last_problem:
