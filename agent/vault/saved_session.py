@@ -71,8 +71,8 @@ class SessionFile:
         try:
             data = await self._directories.read(*self._place) or b""
             nonce, sealed = data[:_NONCE_BYTES], data[_NONCE_BYTES:]
-            plain = ChaCha20Poly1305(self.key).decrypt(nonce, sealed, None)
-            return msgspec.msgpack.decode(plain, type=SavedSession)
+            plaintext = ChaCha20Poly1305(self.key).decrypt(nonce, sealed, None)
+            return msgspec.msgpack.decode(plaintext, type=SavedSession)
         except (InvalidTag, ValueError, OSError, DirectoryError):
             return None
 

@@ -106,7 +106,9 @@ class VaultSession:
     async def start(self) -> None:
         """Get a token unless there is a valid one, and wait for as long as Vault is unavailable. Raises SetupError."""
         # Each start sees current values, but keeps the credentials that were issued for the task.
-        self._secrets = {wanted: one for wanted, one in self._secrets.items() if one.is_issued}
+        self._secrets = {
+            wanted: secret for wanted, secret in self._secrets.items() if secret.is_issued
+        }
         while self._now_ns() >= self._term.replace_ns:
             try:
                 await self._log_in()
@@ -174,7 +176,7 @@ class VaultSession:
             # A lease would end with the old token.
             return await self._fetch(wanted)
         secret = self._scheduled(wanted, response, began_ns)
-        others = (one.text or "" for key, one in self._secrets.items() if key != wanted)
+        others = (cached.text or "" for key, cached in self._secrets.items() if key != wanted)
         if sum(map(len, others)) + len(secret.text or "") > MAX_HELD:
             raise VaultRejectedError(
                 f"the task's secrets are larger than {MAX_HELD >> 20} MiB in total"
@@ -219,7 +221,7 @@ class VaultSession:
             if self._may_expire:
                 renew_ns = replace_ns = NEVER
             lease_ns, wanted = min(
-                ((one.term.renew_ns, wanted) for wanted, one in self._secrets.items()),
+                ((secret.term.renew_ns, wanted) for wanted, secret in self._secrets.items()),
                 default=(NEVER, None),
             )
             now_ns = self._now_ns()
@@ -253,8 +255,10 @@ class VaultSession:
             self._events.failed_while_running("Cannot renew a lease", cause)
             return leases.postponed(term, self._now_ns(), self._backoff.next_s())
         except VaultRejectedError as cause:
-            what = "a secret's lease" if lease_id else "a token"
-            self._subject.say(f"Vault did not renew {what}, so it is replaced: {cause.message}")
+            description = "a secret's lease" if lease_id else "a token"
+            self._subject.say(
+                f"Vault did not renew {description}, so it is replaced: {cause.message}"
+            )
             if lease_id:
                 self._check_token_soon()
             return leases.ended(began_ns)
@@ -304,9 +308,9 @@ class VaultSession:
         try:
             response = await self._client.call(Request("PUT", path, "", body, "", self.namespace))
         except VaultRejectedError as cause:
-            which = f'role "{role}"' if role else "the default role"
+            role_description = f'role "{role}"' if role else "the default role"
             raise SetupError(
-                f"cannot log in to Vault at {path} with {which}: {cause.message}. "
+                f"cannot log in to Vault at {path} with {role_description}: {cause.message}. "
                 "`nomadpy setup vault` creates the auth method and a default role",
                 recoverable=True,
             ) from cause
@@ -322,9 +326,9 @@ class VaultSession:
         self._may_expire = bool(self._block.allow_token_expiration) or not auth.renewable
         self._backoff.reset()
         # Leases and child tokens end with the token that created them.
-        for wanted, one in self._secrets.items():
-            if one.lease_id or one.token:
-                self._secrets[wanted] = msgspec.structs.replace(one, term=leases.ended(began_ns))
+        for wanted, secret in self._secrets.items():
+            if secret.lease_id or secret.token:
+                self._secrets[wanted] = msgspec.structs.replace(secret, term=leases.ended(began_ns))
 
     # -- files ------------------------------------------------------------------------------------
 
@@ -346,7 +350,9 @@ class VaultSession:
             term=self._term,
             may_expire=self._may_expire,
             is_token_news=self.is_token_news,
-            secrets=[(wanted, one) for wanted, one in self._secrets.items() if one.is_issued],
+            secrets=[
+                (wanted, secret) for wanted, secret in self._secrets.items() if secret.is_issued
+            ],
         )
         try:
             await self.file.save(session)

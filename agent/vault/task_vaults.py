@@ -90,7 +90,7 @@ class TaskVaults:
         return session
 
     def reader(self, subject: HookedTask, read_variables: Read) -> Read:
-        """Return what reads the task's secrets. Raises SetupError, as `cluster_of` does."""
+        """Return the reader for the task's secrets. Raises SetupError, as `cluster_of` does."""
         cluster = self.cluster_of(subject)
         if cluster.builtin:
             return BuiltinSecrets(subject, cluster.kv_versions, read_variables).read
@@ -109,7 +109,7 @@ class TaskVaults:
             renewal.cancel()
 
     def forget(self, alloc_id: str) -> None:
-        """Drop the sessions of an allocation that has ended."""
+        """Drop the sessions of a terminal allocation."""
         for task in self._sessions.pop(alloc_id, {}):
             if renewal := self._renewals.pop((alloc_id, task), None):
                 renewal.cancel()

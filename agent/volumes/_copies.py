@@ -31,7 +31,7 @@ class VolumeCopies:
         """By copy ID. A record keeps the volume's ID until its directory is renamed."""
 
     async def load(self, records: Iterable[VolumeRecord]) -> None:
-        """Take the copies among the stored records, and finish any rename that a crash interrupted."""
+        """Load the copies from the stored records, and finish any rename that a crash interrupted."""
         for record in records:
             # Of two records of one copy, keep the one that `vacate` has yet to delete.
             if record.copy and (record.id != record.copy.id or record.copy.id not in self.records):

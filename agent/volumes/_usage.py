@@ -62,7 +62,7 @@ class _Scan(NamedTuple):
 
 
 def declared_size(record: VolumeRecord) -> int:
-    """Return the most that the user said a volume would hold, or 0. `capacity_min` is not a limit."""
+    """Return a volume's declared maximum size, or 0. `capacity_min` is not a limit."""
     if record.plugin_id and not record.capacity_max_bytes:
         return 0
     return max(record.capacity_max_bytes, record.capacity_bytes)
@@ -124,10 +124,10 @@ class VolumeMeter:
             while True:
                 self._wake.clear()
                 volumes = {record.id: record for record in self._volumes()}
-                for gone in sorted(tasks.keys() - volumes.keys()):
-                    tasks.pop(gone).cancel()
+                for removed_id in sorted(tasks.keys() - volumes.keys()):
+                    tasks.pop(removed_id).cancel()
                     for table in (self._scans, self._disks, self._failed_s, self.reported):
-                        table.pop(gone, None)
+                        table.pop(removed_id, None)
                 for key, record in volumes.items():
                     if key not in tasks or tasks[key].done():
                         tasks[key] = group.create_task(self._poll(record), name=f"measure {key}")

@@ -64,7 +64,7 @@ class VolumePlugin(Protocol):
 
     @property
     def version(self) -> str:
-        """What the node says of it."""
+        """The version that the node advertises."""
         ...
 
     async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:
@@ -74,7 +74,7 @@ class VolumePlugin(Protocol):
         ...
 
     async def delete(self, volume: VolumeRecord, node_id: str) -> None:
-        """Remove the volume with all that is in it; one that is not there is no error. Raises VolumePluginError."""
+        """Delete the volume and its data, if it exists. Raises VolumePluginError."""
         ...
 
 
@@ -87,7 +87,7 @@ class MkdirParameters(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, parameters: Mapping[str, str]) -> MkdirParameters:
-        """From a volume's parameters, all text; mode is octal. Raises InvalidRequestError."""
+        """Parse a volume's string parameters; mode is octal. Raises InvalidRequestError."""
         unknown = sorted(set(parameters) - {"mode", "uid", "gid"})
         if unknown:
             raise InvalidRequestError(
@@ -112,7 +112,7 @@ class MkdirPlugin:
         self._volumes_dir = volumes_dir
 
     async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:  # noqa: ARG002
-        """See VolumePlugin. After a restart a directory that is gone is not made again: its data would be missing."""
+        """See VolumePlugin. A missing directory is not recreated after a restart, because that would hide data loss."""
         wanted = MkdirParameters.parse(volume.parameters)
         path = self._volumes_dir / volume.id
         try:
@@ -139,25 +139,25 @@ class ExternalPlugin:
         self.version = version
 
     async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:  # noqa: ARG002
-        """See VolumePlugin. Called alike after a restart: a mount may have to be made again."""
+        """See VolumePlugin. The plugin also runs after a restart, because it may have to remount the volume."""
         variables = {
             **self._variables(volume, node_id),
             "DHV_CAPACITY_MIN_BYTES": str(volume.capacity_min_bytes),
             "DHV_CAPACITY_MAX_BYTES": str(volume.capacity_max_bytes),
         }
         raw = await execute(self._path, "create", variables, WORK_TIMEOUT_S)
-        answer = _decode(self._path.name, raw, _Created)
-        if not os.path.isabs(answer.path) or not await asyncio.to_thread(
-            os.path.isdir, answer.path
+        response = _decode(self._path.name, raw, _Created)
+        if not os.path.isabs(response.path) or not await asyncio.to_thread(
+            os.path.isdir, response.path
         ):
             raise VolumePluginError(
-                f"plugin {self._path.name} returned a path that is not a directory: {answer.path!r}"
+                f"plugin {self._path.name} returned a path that is not a directory: {response.path!r}"
             )
-        if answer.bytes < 0:
+        if response.bytes < 0:
             raise VolumePluginError(
-                f"plugin {self._path.name} returned an invalid size of {answer.bytes} bytes"
+                f"plugin {self._path.name} returned an invalid size of {response.bytes} bytes"
             )
-        return Made(path=posixpath.normpath(answer.path), capacity_bytes=answer.bytes)
+        return Made(path=posixpath.normpath(response.path), capacity_bytes=response.bytes)
 
     async def delete(self, volume: VolumeRecord, node_id: str) -> None:
         """See VolumePlugin."""
@@ -193,20 +193,20 @@ class _Failed(msgspec.Struct):
 async def find_plugins(
     volumes_dir: Path, plugin_dir: Path, node_pool: str
 ) -> dict[str, VolumePlugin]:
-    """The plugins of this node by their ids: `mkdir`, and every executable that answers to `fingerprint`."""
-    found: dict[str, VolumePlugin] = {MKDIR: MkdirPlugin(volumes_dir)}
+    """Return the plugins by ID: `mkdir`, and every executable that responds to `fingerprint`."""
+    plugins: dict[str, VolumePlugin] = {MKDIR: MkdirPlugin(volumes_dir)}
     paths = await asyncio.to_thread(_executables, plugin_dir)
     versions = await asyncio.gather(*(_fingerprint(path) for path in paths))
     for path, version in zip(paths, versions, strict=True):
         if version:
-            found[path.name] = ExternalPlugin(path, volumes_dir, node_pool, version)
-    return found
+            plugins[path.name] = ExternalPlugin(path, volumes_dir, node_pool, version)
+    return plugins
 
 
 async def execute(
     path: Path, operation: str, variables: Mapping[str, str], timeout_s: float
 ) -> bytes:
-    """Run a plugin; returns its standard output. Raises VolumePluginError with what it said when it failed."""
+    """Run a plugin and return its stdout. Raises VolumePluginError with the plugin's error message."""
     kept = {name: os.environ[name] for name in _KEPT_ENVIRONMENT if name in os.environ}
     try:
         process = await asyncio.create_subprocess_exec(
@@ -239,15 +239,15 @@ async def execute(
         plugin=path.name,
         operation=operation,
         code=code,
-        stdout=_shown(stdout),
-        stderr=_shown(stderr),
+        stdout=_excerpt(stdout),
+        stderr=_excerpt(stderr),
     )
     if len(stdout) > ANSWER_BYTES or len(stderr) > ANSWER_BYTES:
         raise VolumePluginError(
             f"plugin {path.name}: {operation} wrote more than {ANSWER_BYTES} bytes"
         )
     if code != 0:
-        message = _error_in(stdout) or _shown(stderr) or _shown(stdout)
+        message = _error_in(stdout) or _excerpt(stderr) or _excerpt(stdout)
         raise VolumePluginError(
             f"plugin {path.name}: {operation} failed with code {code}: {message}"
         )
@@ -281,7 +281,7 @@ def _signal(process: asyncio.subprocess.Process) -> None:
 
 
 async def _fingerprint(path: Path) -> str:
-    """The version that a plugin tells; "" for one that does not work."""
+    """Return a plugin's version, or "" if it fails."""
     try:
         raw = await execute(path, "fingerprint", {}, FINGERPRINT_TIMEOUT_S)
         version = _decode(path.name, raw, _Versioned).version
@@ -301,15 +301,15 @@ def _executables(plugin_dir: Path) -> list[Path]:
     except OSError as cause:
         log.warning("failed to list host volume plugins", path=plugin_dir, error=str(cause))
         return []
-    found: list[Path] = []
+    executables: list[Path] = []
     for path in entries:
         if not path.is_file() or not os.access(path, os.X_OK):
             continue
         if path.name == MKDIR or not _NAME.fullmatch(path.name):
             log.warning("host volume plugin has an invalid name", path=path)
             continue
-        found.append(path)
-    return found
+        executables.append(path)
+    return executables
 
 
 def _decode(plugin: str, raw: bytes, kind: type[T]) -> T:
@@ -317,7 +317,7 @@ def _decode(plugin: str, raw: bytes, kind: type[T]) -> T:
         return msgspec.json.decode(raw, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as cause:
         raise VolumePluginError(
-            f"plugin {plugin} returned invalid output {_shown(raw)!r}: {cause}"
+            f"plugin {plugin} returned invalid output {_excerpt(raw)!r}: {cause}"
         ) from cause
 
 
@@ -328,7 +328,7 @@ def _error_in(raw: bytes) -> str:
         return ""
 
 
-def _shown(raw: bytes) -> str:
+def _excerpt(raw: bytes) -> str:
     return raw[-_SHOWN_BYTES:].decode("utf-8", "replace").strip()
 
 
@@ -347,21 +347,21 @@ def _make(path: Path, wanted: MkdirParameters) -> None:
         path.mkdir(mode=0o700)
     except FileExistsError:
         new = False
-    folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    dir_fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         # Set the owner first, because chown clears setuid and setgid. Then set the mode, ignoring the umask.
         os.fchown(
-            folder,
+            dir_fd,
             -1 if wanted.uid is None else wanted.uid,
             -1 if wanted.gid is None else wanted.gid,
         )
-        os.fchmod(folder, wanted.mode)
+        os.fchmod(dir_fd, wanted.mode)
     except OSError:
         if new:
             path.rmdir()
         raise
     finally:
-        os.close(folder)
+        os.close(dir_fd)
 
 
 def _find(path: Path, _wanted: MkdirParameters) -> None:
@@ -370,21 +370,21 @@ def _find(path: Path, _wanted: MkdirParameters) -> None:
 
 def _remove(volumes_dir: Path, volume_id: str) -> None:
     """Rename the directory first, so that deletion is atomic. `leftovers` finds any deletion that a crash interrupted."""
-    aside = volumes_dir / _REMOVED / volume_id
-    if aside.exists():
-        remove_tree(aside)
+    trash_path = volumes_dir / _REMOVED / volume_id
+    if trash_path.exists():
+        remove_tree(trash_path)
     try:
         (volumes_dir / volume_id).lstat()
-        aside.parent.mkdir(mode=0o700, exist_ok=True)
-        os.rename(volumes_dir / volume_id, aside)
+        trash_path.parent.mkdir(mode=0o700, exist_ok=True)
+        os.rename(volumes_dir / volume_id, trash_path)
     except FileNotFoundError:
         return
     except OSError as cause:
         if cause.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
         # A full disk may have no space for the new name.
-        aside = volumes_dir / volume_id
-    remove_tree(aside)
+        trash_path = volumes_dir / volume_id
+    remove_tree(trash_path)
 
 
 def leftovers(volumes_dir: Path) -> list[Path]:

@@ -92,9 +92,12 @@ class HostVolumes:
         users: Callable[[str], list[str]],
         enforce_sizes: bool = False,
     ) -> None:
-        """volumes_dir: "" for a node that makes none. static: the operator's, by name. changed: called whenever
-        `offered` or `attributes` may have changed. users: ids of the allocations that use a volume, by its name.
-        enforce_sizes: whether new volumes get project quotas, and disk pressure stops the writers of oversized ones."""
+        """volumes_dir: "" disables volume creation. static: the configured volumes, by name.
+
+        changed: called whenever `offered` or `attributes` may have changed. users: returns the IDs of the allocations
+        that use a named volume. enforce_sizes: whether new volumes get project quotas, and disk pressure stops the
+        writers of oversized ones.
+        """
         self._state = state
         self._volumes_dir = Path(volumes_dir) if volumes_dir else None
         self._plugin_dir = Path(plugin_dir)
@@ -116,10 +119,10 @@ class HostVolumes:
         self.restored = asyncio.Event()
         self.before_delete: Callable[[str], Awaitable[None]] | None = None
 
-    # -- what the node says -----------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------
 
     def offered(self) -> dict[str, HostVolumeInfo]:
-        """The volumes that jobs may have now, by name."""
+        """Return the volumes currently available to jobs, by name."""
         ready = self._ready_records()
         return {r.name: HostVolumeInfo(name=r.name, path=r.path, id=r.id) for r in ready}
 
@@ -163,10 +166,10 @@ class HostVolumes:
             attributes[UNAVAILABLE_ATTRIBUTE] = " ".join(unavailable)
         return attributes | self._copies.attributes()
 
-    # -- life -------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     async def load(self) -> None:
-        """Read what is stored and find the plugins; nothing is offered before `run` has looked for it."""
+        """Load the stored volumes and find the plugins. No volume is offered until `run` has verified it."""
         stored = await self._state.volumes()
         self._records = {record.id: record for record in stored if record.copy is None}
         await self._copies.load(stored)
@@ -176,7 +179,7 @@ class HostVolumes:
                     "dynamic volume shadows a static volume", name=record.name, id=record.id
                 )
         if self._volumes_dir is not None:
-            await asyncio.to_thread(_make_home, self._volumes_dir)
+            await asyncio.to_thread(_create_volumes_dir, self._volumes_dir)
             self._leftovers = await asyncio.to_thread(leftovers, self._volumes_dir)
             await self._find_plugins()
 
@@ -208,11 +211,13 @@ class HostVolumes:
     async def _look(self) -> None:
         async with asyncio.TaskGroup() as group:
             for record in list(self._records.values()):
-                group.create_task(self._look_at(record.id, record.name), name=f"volume {record.id}")
+                group.create_task(
+                    self._check_volume(record.id, record.name), name=f"volume {record.id}"
+                )
 
-    async def _look_at(self, volume_id: str, name: str) -> None:
-        """Offer the volume if it is there, and else try to have it made again."""
-        async with self._alone(name), self._few:
+    async def _check_volume(self, volume_id: str, name: str) -> None:
+        """Offer the volume if it exists, or else try to restore it."""
+        async with self._lock_name(name), self._few:
             record = self._records.get(volume_id)
             if record is None or record.deleting:
                 return
@@ -221,10 +226,10 @@ class HostVolumes:
                 if was_ready or not record.plugin_id:
                     await _must_be_directory(record.path)
                 else:
-                    made = await self._plugin(record.plugin_id).create(
+                    created = await self._plugin(record.plugin_id).create(
                         record, self._node_id(), is_new=False
                     )
-                    await self._keep(_as_made(record, made))
+                    await self._keep(_with_result(record, created))
                     await self._set_limit(self._records[volume_id], declared_size(record))
             except (NomadError, OSError) as cause:
                 self._ready.discard(volume_id)
@@ -236,24 +241,25 @@ class HostVolumes:
                 self._changed()
 
     def serve(self, registry: Registry) -> None:
-        """Serve the methods of volumes."""
+        """Register the volume RPC handlers."""
         registry.register(client.CREATE_VOLUME, self.create)
         registry.register(client.REGISTER_VOLUME, self.register)
         registry.register(client.DELETE_VOLUME, self.delete)
         registry.register(client.VOLUME_COPY, self._change_copy)
 
-    # -- what servers ask for ---------------------------------------------------------------------
+    # -- RPC handlers ------------------------------------------------------------------------------
 
     async def create(
         self, _context: object, request: ClientHostVolumeCreateRequest
     ) -> ClientHostVolumeCreateReply:
-        """ClientHostVolume.Create. Asked again for a volume that is there, it is changed to what is asked now.
+        """ClientHostVolume.Create. An existing volume is updated to match the request.
 
-        Raises InvalidRequestError, NotFoundError for an unknown plugin, VolumeNameTakenError, VolumePluginError."""
+        Raises InvalidRequestError, NotFoundError for an unknown plugin, VolumeNameTakenError, VolumePluginError.
+        """
         _check(request.id, request.name)
         plugin = self._plugin(request.plugin_id)
-        async with self._alone(request.name):
-            await self._make_room(request)
+        async with self._lock_name(request.name):
+            await self._protect_earlier_data(request)
             known = self._known(request.id, request.name)
             wanted = VolumeRecord(
                 id=request.id,
@@ -272,9 +278,9 @@ class HostVolumes:
                     f"volume {request.id} was created by plugin {known.plugin_id!r}"
                 )
             if known != wanted or known.id not in self._ready:
-                made = await plugin.create(wanted, self._node_id(), is_new=True)
-                wanted = _as_made(wanted, made)
-                await self._keep_or_undo(wanted, plugin, was_new=known is None)
+                created = await plugin.create(wanted, self._node_id(), is_new=True)
+                wanted = _with_result(wanted, created)
+                await self._store_or_undo(wanted, plugin, was_new=known is None)
                 log.info("host volume created", name=wanted.name, id=wanted.id, path=wanted.path)
             await self._set_limit(wanted, declared_size(wanted), is_new=known is None)
             self._offer(wanted.id)
@@ -286,11 +292,11 @@ class HostVolumes:
         )
 
     async def register(self, _context: object, request: ClientHostVolumeRegisterRequest) -> Empty:
-        """ClientHostVolume.Register. Raises InvalidRequestError when the path is no directory, VolumeNameTakenError."""
+        """ClientHostVolume.Register. Raises VolumeNameTakenError, or InvalidRequestError if the path is not a directory."""
         _check(request.id, request.name)
         if not os.path.isabs(request.host_path):
             raise InvalidRequestError(f"host_path {request.host_path!r} is not absolute")
-        async with self._alone(request.name):
+        async with self._lock_name(request.name):
             known = self._known(request.id, request.name)
             if known is not None and known.plugin_id:
                 raise InvalidRequestError(
@@ -316,9 +322,10 @@ class HostVolumes:
     ) -> ClientHostVolumeDeleteReply:
         """ClientHostVolume.Delete. Raises VolumeInUseError, NotFoundError for an unknown plugin, VolumePluginError.
 
-        A volume that is not known here is still told to its plugin: this node may have lost its memory of it."""
+        The plugin is called even for an unknown volume, because this node may have lost its local state.
+        """
         _check(request.id, request.name)
-        async with self._alone(request.name):
+        async with self._lock_name(request.name):
             record = self._records.get(request.id)
             if record is None:
                 await self._delete_unknown(request)
@@ -379,7 +386,7 @@ class HostVolumes:
         records = self._records if request.action == "set-aside" else self._copies.records
         if request.id not in records:
             return Empty()
-        async with self._alone(records[request.id].name):
+        async with self._lock_name(records[request.id].name):
             if (record := records.get(request.id)) is None:
                 return Empty()
             try:
@@ -393,7 +400,7 @@ class HostVolumes:
                 raise VolumePluginError(f"failed to update {record.path}: {cause}") from cause
             finally:
                 self._changed()
-        await self._look_at(record.id, record.name)
+        await self._check_volume(record.id, record.name)
         return Empty()
 
     async def _set_aside(self, record: VolumeRecord, reason: str, time_ns: int) -> None:
@@ -409,7 +416,7 @@ class HostVolumes:
         if reason == "replaced":
             await self._copies.vacate(record.id)
 
-    async def _make_room(self, request: ClientHostVolumeCreateRequest) -> None:
+    async def _protect_earlier_data(self, request: ClientHostVolumeCreateRequest) -> None:
         """Make sure that creating a volume neither reuses nor overwrites the data from its earlier stay on this node."""
         earlier = self._records.get(request.id)
         if request.arrival_time:
@@ -470,7 +477,7 @@ class HostVolumes:
         return plugin
 
     def _known(self, volume_id: str, name: str) -> VolumeRecord | None:
-        """The volume of this id, if it is here. Raises VolumeNameTakenError, InvalidRequestError."""
+        """Return the volume with this ID, if any. Raises VolumeNameTakenError, InvalidRequestError."""
         known = self._records.get(volume_id)
         if known is not None and known.name != name:
             raise InvalidRequestError(
@@ -487,7 +494,7 @@ class HostVolumes:
             )
         return known
 
-    async def _keep_or_undo(
+    async def _store_or_undo(
         self, record: VolumeRecord, plugin: VolumePlugin, *, was_new: bool
     ) -> None:
         try:
@@ -513,7 +520,7 @@ class HostVolumes:
         self._changed()
 
     @asynccontextmanager
-    async def _alone(self, name: str) -> AsyncIterator[None]:
+    async def _lock_name(self, name: str) -> AsyncIterator[None]:
         lock = self._locks.setdefault(name, asyncio.Lock())
         async with lock:
             yield
@@ -526,7 +533,7 @@ def _check(volume_id: str, name: str) -> None:
         raise InvalidRequestError(f"{name!r} is not a valid volume name")
 
 
-def _make_home(volumes_dir: Path) -> None:
+def _create_volumes_dir(volumes_dir: Path) -> None:
     try:
         # Tasks can traverse it to reach their volumes, but cannot list the others.
         create_traversable(volumes_dir)
@@ -534,8 +541,8 @@ def _make_home(volumes_dir: Path) -> None:
         log.error("failed to create host volume directory", path=volumes_dir, error=str(cause))
 
 
-def _as_made(record: VolumeRecord, made: Made) -> VolumeRecord:
-    return msgspec.structs.replace(record, path=made.path, capacity_bytes=made.capacity_bytes)
+def _with_result(record: VolumeRecord, created: Made) -> VolumeRecord:
+    return msgspec.structs.replace(record, path=created.path, capacity_bytes=created.capacity_bytes)
 
 
 async def _must_be_directory(path: str) -> None:

@@ -18,7 +18,7 @@ PROPAGATIONS = ("private", "host-to-task", "bidirectional")
 
 
 def source_of(request: VolumeRequest, alloc_name: str) -> str:
-    """The name of the volume on the node: the source, with the allocation's index when each has its own."""
+    """Return the volume's name on the node: the source, plus the allocation index for `per_alloc` volumes."""
     return f"{request.source}[{alloc_index(alloc_name)}]" if request.per_alloc else request.source
 
 
@@ -29,13 +29,15 @@ def task_volumes(
     resolve: Callable[[str], str],
     csi: Mapping[str, tuple[str, str]] | None = None,
 ) -> list[TaskVolume]:
-    """The mounts of a task in the job's order. resolve: replaces `${...}`.
+    """Return a task's mounts in job order. resolve: interpolates `${...}`.
 
-    csi: the mounted CSI volumes by their name in the group, each with its path and the directory that its plugin can write.
+    csi: the mounted CSI volumes by their name in the group, each with its path and the directory that its plugin can
+    write.
 
-    Raises SetupError that names the volume. One that is not on the node may come back, so the restart policy tries again."""
+    Raises SetupError, naming the volume. A missing volume may return, so the restart policy retries.
+    """
     wanted = group_of(alloc).volumes or {}
-    found: list[TaskVolume] = []
+    volumes: list[TaskVolume] = []
     for mount in task.volume_mounts or []:
         name = resolve(mount.volume or "")
         request = wanted.get(name)
@@ -56,7 +58,7 @@ def task_volumes(
         propagation = resolve(mount.propagation_mode or "") or "private"
         if propagation not in PROPAGATIONS:
             raise SetupError(f"volume {source!r}: {propagation!r} is not a propagation mode")
-        found.append(
+        volumes.append(
             TaskVolume(
                 name=source,
                 path=info.path,
@@ -67,24 +69,28 @@ def task_volumes(
                 selinux_label=mount.se_linux_label or "",
             )
         )
-    return found
+    return volumes
 
 
 def _enclosing(path: str, on_node: Mapping[str, HostVolumeInfo]) -> str:
     """Return the innermost other writable volume that contains the path; "" if there is none."""
     path = posixpath.normpath(path)
-    writable = (posixpath.normpath(one.path) for one in on_node.values() if not one.read_only)
-    return max((one for one in writable if one != path and is_within(path, one)), default="")
+    writable = (
+        posixpath.normpath(volume.path) for volume in on_node.values() if not volume.read_only
+    )
+    return max(
+        (other for other in writable if other != path and is_within(path, other)), default=""
+    )
 
 
 def uses(alloc: Allocation, volume: str) -> bool:
-    """Whether the allocation's group asks for this volume of the node."""
+    """Whether the allocation's group requests this host volume."""
     requests = (group_of(alloc).volumes or {}).values()
     return any(r.type == "host" and source_of(r, alloc.name) == volume for r in requests)
 
 
 def writes_to(alloc: Allocation, volume: str) -> bool:
-    """Whether a task of the allocation mounts this volume of the node for writing."""
+    """Whether any of the allocation's tasks mounts this host volume read-write."""
     group = group_of(alloc)
     mounts = [mount for task in group.tasks or () for mount in task.volume_mounts or ()]
     writable = [mount.volume or "" for mount in mounts if not mount.read_only]

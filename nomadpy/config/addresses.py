@@ -21,20 +21,19 @@ _TEMPLATE = re.compile(r'\{\{\s*(\w+)(?:\s+["`]([^"`]*)["`])?\s*\}\}')
 def listen_addresses(
     config: Config, service: Service, interfaces: Interfaces | None = None
 ) -> list[str]:
-    """Return what to listen on: `host:port`, `[v6]:port` or, for http, `unix://path`.
+    """Return the listen addresses: `host:port`, `[v6]:port` or, for http, `unix://path`.
 
-    interfaces: needed only where a setting is a `{{ GetInterfaceIP "eth0" }}` template.
-    Raises ConfigError for what is no address.
+    interfaces: needed only for `{{ GetInterfaceIP "eth0" }}` templates. Raises ConfigError for an invalid address.
     """
     configured = getattr(config.addresses, service) or config.bind_addr
     port = getattr(config.ports, service)
     path = f"addresses.{service}" if getattr(config.addresses, service) else "bind_addr"
     out: list[str] = []
-    for one in _resolve(configured, path, config, interfaces or {}).split():
-        if service == "http" and one.startswith("unix://"):
-            out.append(one)
+    for entry in _resolve(configured, path, config, interfaces or {}).split():
+        if service == "http" and entry.startswith("unix://"):
+            out.append(entry)
         else:
-            out.append(join_host_port(_host(one, path, config), port))
+            out.append(join_host_port(_host(entry, path, config), port))
     if not out:
         raise ConfigError(f"{config.origin(path)}{path} does not contain an address")
     return out

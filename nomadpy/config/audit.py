@@ -22,8 +22,8 @@ def audit_errors(config: Config) -> list[str]:
         problems.append(
             f"{config.origin('audit.sink')}audit has {len(sinks)} sinks, but only one is supported"
         )
-    for name, one in config.audit.filter.items():
-        problems += _filter(config, name, one)
+    for name, audit_filter in config.audit.filter.items():
+        problems += _filter(config, name, audit_filter)
     return problems
 
 
@@ -50,16 +50,16 @@ def _sink(config: Config, name: str, sink: AuditSink) -> list[str]:
     return problems
 
 
-def _filter(config: Config, name: str, one: AuditFilter) -> list[str]:
+def _filter(config: Config, name: str, audit_filter: AuditFilter) -> list[str]:
     path = f"audit.filter.{name}"
     problems: list[str] = []
-    if one.type != "HTTPEvent":
+    if audit_filter.type != "HTTPEvent":
         problems.append(f"{config.origin(f'{path}.type')}{path}.type must be HTTPEvent")
-    unknown = [stage for stage in one.stages if stage not in STAGES]
+    unknown = [stage for stage in audit_filter.stages if stage not in STAGES]
     if unknown:
         place = config.origin(f"{path}.stages")
         problems.append(f"{place}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}")
-    if not (one.endpoints and one.stages and one.operations):
+    if not (audit_filter.endpoints and audit_filter.stages and audit_filter.operations):
         # An event must match all three lists, so an empty list would filter nothing.
         problems.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
     return problems

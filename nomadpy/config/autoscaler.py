@@ -89,7 +89,7 @@ def driver_of(name: str, apm: Apm) -> str:
 
 
 def headers_of(apm: Apm) -> dict[str, str]:
-    """What is sent with each request to a source."""
+    """Return the headers for each request to a source."""
     headers = {
         key.removeprefix(_HEADER): str(value)
         for key, value in apm.config.items()
@@ -132,13 +132,13 @@ def _pool_errors(pool: ScaledPool) -> list[tuple[str, str]]:
         )
     if pool.max < max(1, pool.min):
         problems.append(("max", "is required, and must be at least 1 and no less than min"))
-    for key, least, most in (
+    for key, minimum, maximum in (
         ("min", 0, 100_000),
         ("max_step", 1, 100),
         ("unneeded_percent", 0, 100),
     ):
-        if not least <= getattr(pool, key) <= most:
-            problems.append((key, f"must be between {least} and {most}"))
+        if not minimum <= getattr(pool, key) <= maximum:
+            problems.append((key, f"must be between {minimum} and {maximum}"))
     problems += [
         (key, "must be between 1s and 8760h")
         for key in _POOL_TIMES

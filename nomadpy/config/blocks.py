@@ -75,7 +75,7 @@ class PlanRejectionTracker(ConfigBlock, frozen=True, kw_only=True):
 
 
 class EvictionPaceBlock(ConfigBlock, frozen=True, kw_only=True):
-    """Throttles marking nodes down when many miss heartbeats at once."""
+    """Throttles marking nodes down when many miss heartbeats simultaneously."""
 
     silent_share: float = 0.3
     window: Duration = _M

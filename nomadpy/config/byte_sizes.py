@@ -10,8 +10,8 @@ _STEPS = " kmgtpe"
 
 def parse_size(text: str) -> int:
     """Return a size in bytes. As in Nomad, GB is decimal and GiB is binary. Raises ValueError."""
-    found = _SIZE.fullmatch(text.strip())
-    if found is None or (found[3] and not found[2]):
+    match = _SIZE.fullmatch(text.strip())
+    if match is None or (match[3] and not match[2]):
         raise ValueError(f'{text!r} is not a valid size; use a value such as "100GB" or "512MiB"')
-    step = 1024 if found[3] else 1000
-    return int(float(found[1]) * step ** _STEPS.index(found[2].lower() or " "))
+    step = 1024 if match[3] else 1000
+    return int(float(match[1]) * step ** _STEPS.index(match[2].lower() or " "))

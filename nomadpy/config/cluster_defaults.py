@@ -53,7 +53,7 @@ class ClusterDefault(NamedTuple):
 
 
 def _includes_zero(id_ranges: Any) -> bool:
-    return any(one.partition("-")[0].strip() == "0" for one in str(id_ranges).split(","))
+    return any(part.partition("-")[0].strip() == "0" for part in str(id_ranges).split(","))
 
 
 def _allows_no_host_mode(modes: Any) -> bool:
@@ -61,7 +61,7 @@ def _allows_no_host_mode(modes: Any) -> bool:
 
 
 def _within(*allowed: str) -> Callable[[Any], bool]:
-    return lambda values: isinstance(values, list) and all(one in allowed for one in values)
+    return lambda values: isinstance(values, list) and all(value in allowed for value in values)
 
 
 _EXEC = ("plugin", "exec", "config")

@@ -44,8 +44,8 @@ class Device(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def instances(self) -> dict[str, DeviceInstance]:
-        """All of them, in the order of the file."""
-        return {**{one: DeviceInstance() for one in self.ids}, **self.instance}
+        """All instances, in file order."""
+        return {**{device_id: DeviceInstance() for device_id in self.ids}, **self.instance}
 
 
 class DevicePlugin(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,11 +66,15 @@ def device_errors(name: str, device: Device) -> list[str]:
         problems.append("must be named VENDOR/TYPE/MODEL")
     if not device.instances:
         problems.append("has no devices; list them in ids or in instance blocks")
-    twice = sorted(
-        {one for one in device.ids if device.ids.count(one) > 1 or one in device.instance}
+    duplicates = sorted(
+        {
+            device_id
+            for device_id in device.ids
+            if device.ids.count(device_id) > 1 or device_id in device.instance
+        }
     )
-    problems += [f"lists device {one!r} twice" for one in twice]
-    if any(not one or "," in one for one in device.instances):
+    problems += [f"lists device {device_id!r} twice" for device_id in duplicates]
+    if any(not device_id or "," in device_id for device_id in device.instances):
         problems.append("has a device ID that is empty or contains a comma")
     if not device.permissions or set(device.permissions) - set("rwm"):
         problems.append(
@@ -87,9 +91,9 @@ def device_errors(name: str, device: Device) -> list[str]:
     for path, mount in device.mount.items():
         if not path.startswith("/") or (mount.target and not mount.target.startswith("/")):
             problems.append(f"mount {path!r} must use absolute paths")
-    for one, instance in device.instance.items():
+    for device_id, instance in device.instance.items():
         if instance.numa_node >= 0 and not instance.pci_bus_id:
-            problems.append(f"instance {one!r} sets numa_node, which requires pci_bus_id")
+            problems.append(f"instance {device_id!r} sets numa_node, which requires pci_bus_id")
     return problems
 
 

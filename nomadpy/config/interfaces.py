@@ -63,13 +63,18 @@ class HostNetwork(NamedTuple):
     def interface_of(self, address: str) -> str:
         """Return the interface that has the host of `address`, or ""."""
         host = split_host_port(address)[0]
-        return next((name for name, own in self.interfaces.items() if host in own), "")
+        return next((name for name, ips in self.interfaces.items() if host in ips), "")
 
     def certificate_names(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the DNS names and the IP addresses that this agent's certificate should cover. Raises ConfigError."""
         hosts = [split_host_port(self.advertise(service))[0] for service in SERVICES]
         if not is_loopback(hosts[0]):
-            hosts += [ip for own in self.interfaces.values() for ip in own if not is_loopback(ip)]
+            hosts += [
+                ip
+                for assigned in self.interfaces.values()
+                for ip in assigned
+                if not is_loopback(ip)
+            ]
         hosts = list(dict.fromkeys(host.partition("%")[0] for host in hosts))
         ips = [host for host in hosts if is_ip(host) and host != "127.0.0.1"]
         names = dict.fromkeys([*(host for host in hosts if not is_ip(host)), self.config.name])
@@ -124,7 +129,9 @@ def network_interfaces() -> Interfaces:
     """Return this host's addresses by interface, in the kernel's order, IPv4 first."""
     families = (socket.AF_INET, socket.AF_INET6)
     return {
-        name: [one.address for family in families for one in addresses if one.family == family]
+        name: [
+            entry.address for family in families for entry in addresses if entry.family == family
+        ]
         for name, addresses in psutil.net_if_addrs().items()
         if name != FLOATING_LABEL
     }
@@ -139,7 +146,7 @@ def require_ipv6_for(addresses: Sequence[str]) -> None:
             with socket.socket(socket.AF_INET6) as sock:
                 sock.bind((split_host_port(address)[0], 0))
         except OSError as error:
-            has_ipv6 = any(":" in ip for own in network_interfaces().values() for ip in own)
+            has_ipv6 = any(":" in ip for ips in network_interfaces().values() for ip in ips)
             if error.errno == errno.EAFNOSUPPORT or not has_ipv6:
                 raise ConfigError(
                     f"cannot listen on {address}: IPv6 is disabled on this host. "
@@ -149,8 +156,8 @@ def require_ipv6_for(addresses: Sequence[str]) -> None:
 
 def host_ip_addresses() -> list[str]:
     """Return every IP address of this host that is not link-local."""
-    found = (one for addresses in network_interfaces().values() for one in addresses)
-    return sorted({one for one in found if not ipaddress.ip_address(one).is_link_local})
+    ips = (ip for addresses in network_interfaces().values() for ip in addresses)
+    return sorted({ip for ip in ips if not ipaddress.ip_address(ip).is_link_local})
 
 
 def default_interface(path: str = "/proc/net/route") -> str:

@@ -106,15 +106,15 @@ def _transit(config: Config) -> tuple[Transit, list[str]]:
 
 def _with_environment(block: Transit) -> Transit:
     """Fill in unset connection settings from Vault's environment variables."""
-    found = cluster_from_environment(os.environ)
+    from_env = cluster_from_environment(os.environ)
     defaults = {
-        "address": found.address,
+        "address": from_env.address,
         "token": os.environ.get("VAULT_TOKEN", ""),
-        "namespace": found.namespace,
-        "tls_ca_cert": found.ca_file,
-        "tls_client_cert": found.cert_file,
-        "tls_client_key": found.key_file,
-        "tls_server_name": found.tls_server_name,
+        "namespace": from_env.namespace,
+        "tls_ca_cert": from_env.ca_file,
+        "tls_client_cert": from_env.cert_file,
+        "tls_client_key": from_env.key_file,
+        "tls_server_name": from_env.tls_server_name,
     }
     unset = {name: value for name, value in defaults.items() if not getattr(block, name)}
     return msgspec.structs.replace(block, **unset)
@@ -140,8 +140,8 @@ def keyring_errors(config: Config) -> list[str]:
             )
             continue
         if name == "transit":
-            transit, more = _transit(config)
-            problems += [origin + problem for problem in more]
+            transit, transit_errors = _transit(config)
+            problems += [origin + problem for problem in transit_errors]
             active += [name] if transit.active else []
             continue
         for field, value in block.items():

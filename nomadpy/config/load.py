@@ -79,7 +79,7 @@ def load(
     parsed = _base(dev)
     parsed.merge(read_paths(paths, planned))
     if dev:
-        _keep_on(parsed)
+        _preserve_dev_settings(parsed)
     parsed.merge(read_flags(flags))
     sources = tuple(map(os.path.abspath, paths))
     return msgspec.structs.replace(_finish(parsed, dev=dev), sources=sources)
@@ -94,7 +94,7 @@ def read_paths(paths: Sequence[str], planned: Mapping[Path, str] | None = None) 
     for path in paths:
         unwritten = {file for file in planned if Path(path) in (file, file.parent)}
         written = _files(path) if not unwritten or Path(path).exists() else []
-        for file in sorted({*written, *unwritten}, key=lambda one: one.name):
+        for file in sorted({*written, *unwritten}, key=lambda entry: entry.name):
             parsed.merge(_parse(planned[file], str(file)) if file in planned else _read(file))
     return parsed
 
@@ -106,11 +106,11 @@ def load_text(
     flags: Mapping[str, Any] | None = None,
     dev: bool = False,
 ) -> Config:
-    """Return the checked configuration that one text makes; for tests and `config validate` of standard input."""
+    """Load and validate a configuration from text, for tests and for `config validate` on stdin."""
     parsed = _base(dev)
     parsed.merge(_parse(text, name))
     if dev:
-        _keep_on(parsed)
+        _preserve_dev_settings(parsed)
     parsed.merge(read_flags(flags or {}))
     return _finish(parsed, dev=dev)
 
@@ -126,7 +126,7 @@ def _base(dev: bool) -> ParsedSettings:
     return parsed
 
 
-def _keep_on(parsed: ParsedSettings) -> None:
+def _preserve_dev_settings(parsed: ParsedSettings) -> None:
     """As in Nomad, false or zero in a file does not disable what -dev enables.
 
     Driver settings are the exception, because a plugin's `config` block replaces the default
@@ -151,15 +151,15 @@ def _loopback() -> str:
 
 def _files(path: str) -> list[Path]:
     """Return the path itself, or the files directly inside a directory, sorted by name."""
-    place = Path(path)
-    if not place.exists():
+    location = Path(path)
+    if not location.exists():
         raise ConfigError(f"configuration file or directory {path!r} does not exist")
-    if not place.is_dir():
-        return [place]
+    if not location.is_dir():
+        return [location]
     return [
-        one
-        for one in sorted(place.iterdir(), key=lambda one: one.name)
-        if one.suffix in (".hcl", ".json") and one.is_file() and not _temporary(one.name)
+        entry
+        for entry in sorted(location.iterdir(), key=lambda entry: entry.name)
+        if entry.suffix in (".hcl", ".json") and entry.is_file() and not _temporary(entry.name)
     ]
 
 
@@ -206,13 +206,13 @@ def _finish(parsed: ParsedSettings, *, dev: bool) -> Config:
 
 
 def _complete(config: Config) -> Config:
-    """Fill in what depends on the machine and on other settings."""
+    """Fill in the defaults that depend on the host or on other settings."""
     data_dir = config.data_dir
     if config.dev_mode and not data_dir:
         data_dir = tempfile.mkdtemp(prefix="nomadpy-dev-")
     data_dir = posixpath.normpath(data_dir) if data_dir else ""
     client = config.client
-    below = {
+    subdirs = {
         "state_dir": "client",
         "alloc_dir": "alloc",
         "alloc_mounts_dir": "alloc_mounts",
@@ -220,8 +220,8 @@ def _complete(config: Config) -> Config:
         "host_volume_plugin_dir": "host_volume_plugins",
     }
     directories = {
-        name: getattr(client, name) or posixpath.join(data_dir, folder)
-        for name, folder in below.items()
+        name: getattr(client, name) or posixpath.join(data_dir, subdir)
+        for name, subdir in subdirs.items()
     }
     if _DEFAULT_INTERFACE.fullmatch(client.network_interface):
         client = msgspec.structs.replace(client, network_interface="")
@@ -248,6 +248,12 @@ def _join(join: Any, start: list[str], retry: list[str]) -> Any:
     """Merge the older join settings into server_join."""
     return msgspec.structs.replace(
         join,
-        start_join=[*join.start_join, *(one for one in start if one not in join.start_join)],
-        retry_join=[*join.retry_join, *(one for one in retry if one not in join.retry_join)],
+        start_join=[
+            *join.start_join,
+            *(address for address in start if address not in join.start_join),
+        ],
+        retry_join=[
+            *join.retry_join,
+            *(address for address in retry if address not in join.retry_join),
+        ],
     )

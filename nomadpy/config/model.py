@@ -102,8 +102,8 @@ class Config(Settings, frozen=True, kw_only=True):
     @property
     def other_regions(self) -> tuple[str, ...]:
         """The regions that this node's server may federate with."""
-        named = self.server.federated_regions if self.server.enabled else []
-        return tuple(sorted(set(named) - {self.region}))
+        regions = self.server.federated_regions if self.server.enabled else []
+        return tuple(sorted(set(regions) - {self.region}))
 
     def origin(self, path: str) -> str:
         """Return where a setting was set, as an error prefix such as "server.hcl:3: ", or ""."""

@@ -61,10 +61,10 @@ class ParsedSettings:
     def put(self, path: str, value: Any, origin: str) -> None:
         """Set the value at a dotted path of the model (never inside a free map)."""
         *outer, last = path.split(".")
-        here = self.settings
+        parent = self.settings
         for name in outer:
-            here = here.setdefault(name, {})
-        here[last] = value
+            parent = parent.setdefault(name, {})
+        parent[last] = value
         self.origins[path] = origin
 
     def merge(self, later: ParsedSettings) -> None:
@@ -80,16 +80,16 @@ def read_settings(document: Document) -> ParsedSettings:
     return parsed
 
 
-def _merge(under: Layer, over: Layer, path: str) -> None:
-    for name, value in over.items():
+def _merge(base: Layer, override: Layer, path: str) -> None:
+    for name, value in override.items():
         inner = f"{path}.{name}" if path else name
-        known = under.get(name)
+        known = base.get(name)
         if isinstance(value, dict) and isinstance(known, dict):
             _merge(known, value, inner)
         elif inner in APPENDED and isinstance(known, list):
-            under[name] = [*known, *(one for one in value if one not in known)]
+            base[name] = [*known, *(item for item in value if item not in known)]
         else:
-            under[name] = value
+            base[name] = value
 
 
 class _Reader:
@@ -140,13 +140,13 @@ class _Reader:
                 entry, f"{path} is a setting, not a block", f"Use {name} = value."
             )
         elif _is_unset(entry.value, kind):
-            # Generated files write null or "" for what is not set; the default or an earlier value stays.
+            # Generated files use null or "" for unset values; keep the default or an earlier value.
             return
         elif (value := self._value(kind, entry.value, path)) != 0 or path not in ZERO_IS_UNSET:
             out[name] = value
 
     def _map(self, value_kind: Any, name: str, entry: Entry, path: str, out: Layer) -> None:
-        """A map: of text, of anything, or of blocks by their label."""
+        """Read a map of strings, arbitrary values or labeled blocks."""
         parts = self._document.blocks(entry)
         if value_kind is str:
             for inner in (inner for part in parts for inner in part.entries):
@@ -155,10 +155,10 @@ class _Reader:
                 out[inner.name] = self._value(str, inner.value, f"{path}.{inner.name}")
         elif value_kind is Any:
             for part in parts:
-                _deep(out, self._free(part))
+                _deep_merge(out, self._free(part))
         elif name in ("consul", "vault"):
             for label, part in self._clusters(name, entry, value_kind):
-                _deep(out.setdefault(label, {}), self._free(part))
+                _deep_merge(out.setdefault(label, {}), self._free(part))
                 origins = self._parsed.origins
                 origins[f"{path}.{label}"] = self._origin(entry)
                 for inner in part.entries:
@@ -168,7 +168,7 @@ class _Reader:
                 if isinstance(value_kind, type) and issubclass(value_kind, msgspec.Struct):
                     self.block(value_kind, part, f"{path}.{label}", out.setdefault(label, {}))
                 else:
-                    _deep(out.setdefault(label, {}), self._free(part))
+                    _deep_merge(out.setdefault(label, {}), self._free(part))
 
     def _clusters(self, name: str, entry: Entry, kind: Any) -> list[tuple[str, Part]]:
         """Return `consul` or `vault` blocks by cluster: their label, Vault's `name` setting, or "default"."""
@@ -181,26 +181,26 @@ class _Reader:
 
     def _labeled(self, entry: Entry, kind: Any) -> list[tuple[str, Part]]:
         """Blocks by label. HCL 1 also takes the label as a key inside: `host_volume { "a" = { ... } }`."""
-        inner = [one for part in self._document.blocks(entry) for one in part.entries]
+        inner = [child for part in self._document.blocks(entry) for child in part.entries]
         settings = getattr(kind, "__struct_fields__", ())
         nested = [
-            (one.name, one.value)
-            for one in inner
-            if isinstance(one.value, Part) and not one.labels and one.name not in settings
+            (child.name, child.value)
+            for child in inner
+            if isinstance(child.value, Part) and not child.labels and child.name not in settings
         ]
         if nested and len(nested) == len(inner) and not entry.labels:
             return nested
         return self._document.labelled_blocks(entry)
 
     def _free(self, part: Part) -> Layer:
-        """A free map as plain values; blocks of the same name are merged, labels nest."""
+        """Read a free-form map. Blocks with the same name are merged, and labels become nested keys."""
         out: Layer = {}
         for entry in part.entries:
             value = self._plain(entry.value)
             for label in reversed(entry.labels):
                 value = {label: value}
             if isinstance(value, dict) and isinstance(out.get(entry.name), dict):
-                _deep(out[entry.name], value)
+                _deep_merge(out[entry.name], value)
             else:
                 out[entry.name] = value
         return out
@@ -209,28 +209,28 @@ class _Reader:
         if isinstance(value, ast.Literal):
             return value.value
         if isinstance(value, ast.Items):
-            return [self._plain(one) for one in value.items]
+            return [self._plain(item) for item in value.items]
         if isinstance(value, Part):
             return self._free(value)
         raise self._unquoted(value)
 
     def _value(self, kind: Any, value: ast.Node, path: str) -> Any:
         if get_origin(kind) is list:
-            # One value stands for a list of one.
+            # A scalar is accepted as a single-item list.
             items = value.items if isinstance(value, ast.Items) else [value]
-            return [self._value(get_args(kind)[0], one, path) for one in items]
+            return [self._value(get_args(kind)[0], item, path) for item in items]
         if isinstance(value, ast.Traversal):
             if kind is str:
                 raise self._unquoted(value)
             raise self._document.error(value, f"{path} must be {_READERS[kind][1]}")
         if isinstance(value, ast.Items) and len(value.items) == 1:
             return self._value(kind, value.items[0], path)
-        plain = self._plain(value)
-        if kind is str and isinstance(plain, int | float):
+        raw = self._plain(value)
+        if kind is str and isinstance(raw, int | float):
             return self._document.typed(value)
         reader, wanted = _READERS[kind]
         try:
-            return reader(plain)
+            return reader(raw)
         except ValueError as problem:
             detail = f": {problem}" if str(problem) else ""
             raise self._document.error(value, f"{path} must be {wanted}{detail}") from None
@@ -265,13 +265,13 @@ def _is_block(value: ast.Node) -> bool:
     return all(isinstance(item, Part) for item in items)
 
 
-def _deep(under: Layer, over: Layer) -> None:
-    for key, value in over.items():
-        known = under.get(key)
+def _deep_merge(base: Layer, override: Layer) -> None:
+    for key, value in override.items():
+        known = base.get(key)
         if isinstance(known, dict) and isinstance(value, dict):
-            _deep(known, value)
+            _deep_merge(known, value)
         else:
-            under[key] = value
+            base[key] = value
 
 
 @cache
@@ -324,7 +324,7 @@ def _decimal(value: Any) -> float:
     raise ValueError
 
 
-def _span_ns(value: Any) -> int:
+def _duration_ns(value: Any) -> int:
     if isinstance(value, str):
         return parse_duration(value)
     if value == 0 and not isinstance(value, bool):
@@ -337,7 +337,7 @@ _READERS: dict[Any, tuple[Callable[[Any], Any], str]] = {
     bool: (_flag, "true or false"),
     int: (_whole, "an integer"),
     float: (_decimal, "a number"),
-    "duration": (_span_ns, 'a duration such as "30s"'),
+    "duration": (_duration_ns, 'a duration such as "30s"'),
 }
 
 
@@ -360,13 +360,13 @@ def read_plain(hint: Any, value: Any) -> Any:
 
 
 def read_flag(path: str, value: Any, flag: str) -> Any:
-    """Return a flag's value as the setting at `path` has it. Raises ConfigError."""
+    """Convert a flag's value to the type of the setting at `path`. Raises ConfigError."""
     kind: Any = Settings
     for name in path.split("."):
         kind = _without_none(_fields(kind)[name][1])
     if get_origin(kind) is list:
-        many = value if isinstance(value, list | tuple) else str(value).split(",")
-        return [str(one).strip() for one in many if str(one).strip()]
+        items = value if isinstance(value, list | tuple) else str(value).split(",")
+        return [str(item).strip() for item in items if str(item).strip()]
     if get_origin(kind) is dict:
         return _pairs(value, flag)
     reader, wanted = _READERS[kind]
@@ -379,12 +379,12 @@ def read_flag(path: str, value: Any, flag: str) -> Any:
 
 def _pairs(value: Any, flag: str) -> dict[str, str]:
     if isinstance(value, dict):
-        return {str(key): _text(one) for key, one in value.items()}
+        return {str(key): _text(item) for key, item in value.items()}
     out: dict[str, str] = {}
-    for one in [value] if isinstance(value, str) else value:
-        key, sign, text = str(one).partition("=")
+    for item in [value] if isinstance(value, str) else value:
+        key, sign, text = str(item).partition("=")
         if not sign or not key:
-            raise ConfigError(f"-{flag} must be key=value, not {one!r}")
+            raise ConfigError(f"-{flag} must be key=value, not {item!r}")
         out[key] = text
     return out
 

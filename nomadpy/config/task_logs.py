@@ -79,8 +79,8 @@ def task_logs_errors(block: TaskLogs, origin: Callable[[str], str]) -> list[str]
     }
     return [
         f"{origin(f'{path}.{name}') or origin(path)}{path}.{name} {text}"
-        for path, found in errors.items()
-        for name, text in found
+        for path, block_errors in errors.items()
+        for name, text in block_errors
     ]
 
 

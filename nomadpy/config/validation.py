@@ -49,9 +49,9 @@ def check(config: Config) -> None:
     ]
     problems += task_logs_errors(config.client.task_logs, config.origin)
     if config.client.volume_backups is not None:
-        place = f"{config.origin('client.volume_backups')}client.volume_backups"
+        prefix = f"{config.origin('client.volume_backups')}client.volume_backups"
         problems += (
-            f"{place}.{one}" for one in volume_backups_errors(config.client.volume_backups)
+            f"{prefix}.{error}" for error in volume_backups_errors(config.client.volume_backups)
         )
     if len(problems) == 1:
         raise ConfigError(problems[0])
@@ -104,10 +104,10 @@ def check_tls(config: Config) -> list[str]:
         if not protected and not _local(address)
     ]
     if exposed:
-        places = ", ".join(f"{service} on {address}" for service, address in exposed)
+        listeners = ", ".join(f"{service} on {address}" for service, address in exposed)
         origin, directory = config.origin("bind_addr"), _config_directory(config)
         raise ConfigError(
-            f"{origin}{places} would be reachable from other machines without TLS.\n"
+            f"{origin}{listeners} would be reachable from other machines without TLS.\n"
             "To keep this configuration and add TLS to it, run one of:\n"
             f"  nomadpy cluster init -adopt {directory}        (on the first server)\n"
             f"  nomadpy cluster join -adopt {directory} TOKEN  (on every other host)\n"
@@ -405,10 +405,10 @@ def _network_error(text: str, version: int) -> str:
     addresses.
     """
     try:
-        found = ipaddress.ip_network(text, strict=bool(version))
+        network = ipaddress.ip_network(text, strict=bool(version))
     except ValueError:
         return f"must be a CIDR block such as 10.0.0.0/16, not {text!r}"
-    if version and found.version != version:
+    if version and network.version != version:
         return f"must be an IPv{version} CIDR block, not {text!r}"
     return ""
 
@@ -427,17 +427,17 @@ def reserved_ports(text: str) -> list[int]:
 
 
 def reserved_port_errors(text: str) -> list[str]:
-    """Return what is wrong with a list of ports."""
+    """Return the errors in a port list."""
     problems: list[str] = []
     for part in text.replace(" ", "").split(","):
-        ends = part.split("-")
+        bounds = part.split("-")
         if not part:
             continue
-        if len(ends) > 2 or not all(
-            end.isascii() and end.isdigit() and len(end) < 6 for end in ends
+        if len(bounds) > 2 or not all(
+            end.isascii() and end.isdigit() and len(end) < 6 for end in bounds
         ):
             problems.append(f"{part!r} is not a port or a range")
-        elif not 0 < int(ends[0]) <= int(ends[-1]) < 65536:
+        elif not 0 < int(bounds[0]) <= int(bounds[-1]) < 65536:
             problems.append(f"{part!r} must be within 1-65535, with the lower port first")
     return problems
 

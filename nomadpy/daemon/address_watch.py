@@ -55,7 +55,7 @@ def find_change(in_use: Mapping[str, str], interfaces: Interfaces) -> AddressCha
     """Return the first address of `in_use` that has been replaced, or None."""
     present = {address for addresses in interfaces.values() for address in addresses}
     for old, interface in in_use.items():
-        family = [one for one in interfaces.get(interface, ()) if _version(one) == _version(old)]
+        family = [ip for ip in interfaces.get(interface, ()) if _version(ip) == _version(old)]
         if old not in present and (new := usable_address(family)):
             return AddressChange(interface, old, new)
     return None
@@ -91,7 +91,11 @@ def _obstacle(config: Config, change: AddressChange) -> str:
         network = host_network(config)
         for service in SERVICES:
             addresses = [*network.listen(service), network.advertise(service)]
-            hosts = [split_host_port(one)[0] for one in addresses if not one.startswith("unix:")]
+            hosts = [
+                split_host_port(address)[0]
+                for address in addresses
+                if not address.startswith("unix:")
+            ]
             if change.old in hosts:
                 return f"bind_addr, addresses.{service} or advertise.{service} is set to the old address"
     except ConfigError as error:

@@ -130,9 +130,9 @@ def _remove_networks(
     settings: NetworkSettings, state_dir: Path, allocs: list[str], report: Report
 ) -> None:
     plugins, firewall = Plugins(settings.plugin_dirs), Firewall(settings.run_dir)
-    variants = [one for one in VARIANTS if shutil.which(one, path=search_path(""))]
+    variants = [name for name in VARIANTS if shutil.which(name, path=search_path(""))]
     # The agent leaves a directory for each variant that it fell back to; see Firewall.choose.
-    used = [one for one in variants if os.path.isdir(os.path.join(settings.run_dir, one))]
+    used = [name for name in variants if os.path.isdir(os.path.join(settings.run_dir, name))]
     plugins.programs = firewall.choose(used[-1] if used else VARIANTS[0])
     networks = AllocNetworks(settings.run_dir, plugins, firewall, SystemClock())
     for alloc_id in allocs:
@@ -181,13 +181,13 @@ def _unmount_below(directory: str, allocs: list[str], report: Report) -> None:
 
 def _remove_cgroups(allocs: list[str]) -> None:
     """Remove the allocations' cgroups, and the shared ones if they are empty."""
-    found = cgroups.detect()
+    hierarchies = cgroups.detect()
     for alloc_id in allocs:
-        cgroups.remove_empty(found, cgroups.DEFAULT_PARENT, alloc_id)
-    for parent in cgroups.container_folders(found, cgroups.DEFAULT_PARENT):
-        for folder in (f"{parent}/supervisors", parent):
+        cgroups.remove_empty(hierarchies, cgroups.DEFAULT_PARENT, alloc_id)
+    for parent in cgroups.container_folders(hierarchies, cgroups.DEFAULT_PARENT):
+        for cgroup in (f"{parent}/supervisors", parent):
             with contextlib.suppress(OSError):
-                os.rmdir(folder)
+                os.rmdir(cgroup)
 
 
 def _run(program: str, *arguments: str) -> str:

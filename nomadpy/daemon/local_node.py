@@ -63,7 +63,7 @@ class LocalNode:
         rpc: str,
         reload: Callable[[], str],
     ) -> None:
-        """http, rpc: the addresses that others are told. reload: see `reload`."""
+        """http, rpc: the advertised addresses. reload: see `reload`."""
         self._reload = reload
         self._config = config
         self._metrics = metrics
@@ -99,19 +99,19 @@ class LocalNode:
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return statistics by component, as strings under Nomad's names."""
-        found = {"runtime": _runtime()}
+        stats = {"runtime": _runtime()}
         if self._server is not None:
-            found["raft"] = self._raft()
-            found["nomad"] = self._nomad()
-            found["serf"] = self._serf()
-            found["state_check"] = self._server.server.state_check.stats()
+            stats["raft"] = self._raft()
+            stats["nomad"] = self._nomad()
+            stats["serf"] = self._serf()
+            stats["state_check"] = self._server.server.state_check.stats()
             if self._config.other_regions:
-                found["regions"] = self._server.server.federation.stats()
+                stats["regions"] = self._server.server.federation.stats()
             if self._server.server.snapshots is not None:
-                found["snapshot_agent"] = self._server.server.snapshots.stats()
+                stats["snapshot_agent"] = self._server.server.snapshots.stats()
         if self._agent is not None:
-            found["client"] = {**self._agent.stats(), "known_servers": ",".join(self.servers())}
-        return found
+            stats["client"] = {**self._agent.stats(), "known_servers": ",".join(self.servers())}
+        return stats
 
     def _nomad(self) -> dict[str, str]:
         assert self._server is not None
@@ -218,7 +218,7 @@ class LocalNode:
             agent.registration.request_reregistration()
 
     async def join(self, addresses: list[str]) -> int:
-        """Say hello to other servers; how many answered."""
+        """Contact other servers and return how many responded."""
         if self._server is None:
             raise InvalidRequestError("only servers can join other servers")
         failures: list[str] = []
@@ -236,21 +236,21 @@ class LocalNode:
         return joined
 
     async def force_leave(self, name: str, *, prune: bool) -> None:
-        """Treat a server as gone."""
+        """Mark a server as having left."""
         if self._server is not None:
             self._server.server.members.force_leave(name, prune=prune)
 
     def schedulers(self) -> SchedulerWorkers:
-        """The workers of this server: one while it leads, or plans for the leader."""
-        server = self._serving()
+        """Return this server's scheduler workers: one while it is the leader or plans for the leader."""
+        server = self._require_server()
         return SchedulerWorkers(
             server_id=server.settings.member_name,
             schedulers=server.duties.workers.shown() or server.planning.shown(),
         )
 
     def scheduler_config(self) -> SchedulerWorkerConfig:
-        """What this server schedules."""
-        server = self._serving()
+        """Return this server's scheduler worker configuration."""
+        server = self._require_server()
         from nomadpy.server.scheduling.worker import shown_types
 
         settings = server.core.settings
@@ -264,11 +264,12 @@ class LocalNode:
         """Enable or disable the worker and set its job types. Unknown types are ignored."""
         from nomadpy.server.scheduling.worker import CORE_TYPE
 
-        named = asked.enabled_schedulers or []
-        if asked.num_schedulers < 0 or CORE_TYPE not in named:
+        requested = asked.enabled_schedulers or []
+        if asked.num_schedulers < 0 or CORE_TYPE not in requested:
             raise InvalidRequestError("Invalid request")
-        self._serving().duties.workers.configure(
-            on=asked.num_schedulers > 0, types=[kind for kind in SCHEDULER_TYPES if kind in named]
+        self._require_server().duties.workers.configure(
+            on=asked.num_schedulers > 0,
+            types=[kind for kind in SCHEDULER_TYPES if kind in requested],
         )
         return self.scheduler_config()
 
@@ -278,14 +279,14 @@ class LocalNode:
 
     @property
     def debug(self) -> bool:
-        """The setting enable_debug."""
+        """The enable_debug setting."""
         return self._config.enable_debug
 
     def profile(self, name: str) -> bytes:
-        """See inspection.py."""
+        """See diagnostics/debug_endpoints.py."""
         return profile(name)
 
-    def _serving(self) -> Server:
+    def _require_server(self) -> Server:
         assert self._server is not None
         return self._server.server
 

@@ -36,11 +36,10 @@ socket wait while a thread is scheduling or simulating.
 
 
 def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> int:
-    """Run an agent until it is stopped; returns the exit code.
+    """Run an agent until it is stopped, and return the exit code. Raises ConfigError before anything is started.
 
-    flags: by flag name with `_` for `-`: config (list of paths), dev (bool), and the settings of config/flags.py.
-    build: makes the node, whose parts may be changed before it runs.
-    Raises ConfigError before anything is started.
+    flags: by flag name, with `_` for `-`: config (a list of paths), dev (bool), and the settings in config/flags.py.
+    build: creates the node, whose components may be changed before it runs.
     """
     notifier = systemd.Notifier(os.environ)
     config = load(list(flags.get("config") or []), flags, bool(flags.get("dev")))

@@ -39,7 +39,7 @@ def __getattr__(name: str) -> object:
 
 
 def with_port(address: str, port: int) -> str:
-    """`address` with `port` when it names none."""
+    """Add `port` to an address that has none."""
     host, own_port = split_host_port(address)
     return join_host_port(host, own_port or port)
 

@@ -63,8 +63,8 @@ def own_service() -> str:
     """The system service whose main process this is; "" when there is none."""
     if os.geteuid() != 0 or os.getppid() != 1 or not os.path.isdir(cgroups.RUNTIME_UNITS):
         return ""
-    own = cgroups.detect().own
-    unit = os.path.basename(own.get("name=systemd") or own.get("", ""))
+    own_cgroups = cgroups.detect().own
+    unit = os.path.basename(own_cgroups.get("name=systemd") or own_cgroups.get("", ""))
     # A background agent that a service once started has the same parent and cgroup.
     is_main = os.environ.get("SYSTEMD_EXEC_PID", str(os.getpid())) == str(os.getpid())
     return unit if is_main and unit.endswith(".service") else ""
@@ -106,7 +106,7 @@ def start_tasks_unit(service: str, alloc_dir: str) -> None:
         _run(
             *("systemd-run", "--no-block", "--collect", f"--unit={unit}"),
             "--description=nomadpy tasks",
-            *(f"--property={one}" for one in properties),
+            *(f"--property={setting}" for setting in properties),
             "true",
         )
     except (OSError, subprocess.SubprocessError) as error:

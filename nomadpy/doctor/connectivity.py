@@ -207,10 +207,10 @@ def _is_remote(host: HostNetwork, address: str) -> bool:
     with contextlib.suppress(ValueError):
         if ipaddress.ip_address(address).is_link_local:
             return False
-    own = {ip for addresses in host.interfaces.values() for ip in addresses}
+    local_ips = {ip for addresses in host.interfaces.values() for ip in addresses}
     with contextlib.suppress(ConfigError):
-        own.add(split_host_port(host.advertise("http"))[0])
-    return bool(address) and not is_loopback(address) and address not in own
+        local_ips.add(split_host_port(host.advertise("http"))[0])
+    return bool(address) and not is_loopback(address) and address not in local_ips
 
 
 def _fetch(get: Get | None, path: str) -> Any:
@@ -224,5 +224,5 @@ def _names(bridges: Sequence[_Bridge]) -> str:
 
 
 def _summary(items: Sequence[str]) -> str:
-    more = len(items) - _MAX_ERRORS
-    return ", ".join(items[:_MAX_ERRORS]) + (f" and {more} more" if more > 0 else "")
+    omitted = len(items) - _MAX_ERRORS
+    return ", ".join(items[:_MAX_ERRORS]) + (f" and {omitted} more" if omitted > 0 else "")

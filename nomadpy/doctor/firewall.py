@@ -105,8 +105,8 @@ def _check_incoming(
             PortRange(protocol, client.min_dynamic_port, client.max_dynamic_port, source)
             for protocol in ("tcp", "udp")
         ]
-        who = f"another node at {source}" if source == _PLACEHOLDER else f"nodes in {source}"
-        findings += rules.check(dynamic, f"To let {who} reach this node's tasks", mapped=True)
+        senders = f"another node at {source}" if source == _PLACEHOLDER else f"nodes in {source}"
+        findings += rules.check(dynamic, f"To let {senders} reach this node's tasks", mapped=True)
         findings += rules.check(
             _ranges(_public_ports(config)),
             "To serve the ingress and published services from this node",
@@ -137,7 +137,7 @@ def _public_ports(config: Config) -> Iterable[access.Port]:
 
 
 def _private_subnet(address: str) -> str:
-    """Return the subnet of a local address, or "" if its neighbors may be strangers or there are none."""
+    """Return the subnet of a local address, or "" if it may include untrusted hosts or has no other hosts."""
     for entries in psutil.net_if_addrs().values():
         for entry in entries:
             if entry.address == address and entry.netmask:

@@ -54,8 +54,8 @@ def check_cgroups(mounted: cgroups.Hierarchies) -> Finding:
 def check_oci_runtime(path: str) -> Finding:
     """Look for the program that the exec driver starts tasks with."""
     for name in ("runc", "crun"):
-        if found := shutil.which(name, path=path):
-            return Finding("exec", "ok", f"OCI runtime at {found}")
+        if executable := shutil.which(name, path=path):
+            return Finding("exec", "ok", f"OCI runtime at {executable}")
     message = "Neither runc nor crun is installed, so the exec driver is unavailable"
     return Finding("exec", "warn", message, "Run `apt-get install runc`.")
 

@@ -43,7 +43,9 @@ def check_certificates(config: Config, *, now_s: float) -> list[Finding]:
 
 def check_security(config: Config) -> list[Finding]:
     """Report settings that expose the host or other namespaces to anyone who can submit a job."""
-    risks = [(f"{one.name}: {one.risk}", one.snippet) for one in unsafe_settings(config)]
+    risks = [
+        (f"{setting.name}: {setting.risk}", setting.snippet) for setting in unsafe_settings(config)
+    ]
     if not config.acl.enabled:
         risks.append(
             (
@@ -112,8 +114,8 @@ def _check_expiry(subject: str, path: str, fix: str, now_s: float) -> Finding:
         reason = getattr(error, "strerror", None) or "not a PEM certificate"
         return Finding("certificates", "fail", f"{path}: {reason}", "Correct the tls block.")
     # A CA bundle may still hold a retired CA; in a chain, the agent's own certificate comes first.
-    bundle = all(one.issuer == one.subject for one in certificates)
-    latest = max(certificates, key=lambda one: one.not_valid_after_utc)
+    bundle = all(cert.issuer == cert.subject for cert in certificates)
+    latest = max(certificates, key=lambda cert: cert.not_valid_after_utc)
     certificate = latest if bundle else certificates[0]
     expiry = certificate.not_valid_after_utc
     left_s = expiry.timestamp() - now_s

@@ -87,19 +87,23 @@ class Repository:
 
     async def ensure(self) -> list[VolumeBackup]:
         """Create the repository if it does not exist, and return the backups."""
-        found = await self._snapshots()
-        if found is None:
+        backups = await self._snapshots()
+        if backups is None:
             await self._restic("init")
-        return found or []
+        return backups or []
 
     async def back_up(self, path: str, volume_id: str, reason: str) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup."""
-        earlier = {one.id for one in await self.backups()}
+        earlier = {backup.id for backup in await self.backups()}
         tags = ("--tag", f"volume={volume_id},reason={reason}")
 
         async def created() -> list[str]:
-            found = await self.backups()
-            return [one.id for one in found if one.volume_id == volume_id and one.id not in earlier]
+            backups = await self.backups()
+            return [
+                backup.id
+                for backup in backups
+                if backup.volume_id == volume_id and backup.id not in earlier
+            ]
 
         try:
             await self._restic(
@@ -137,7 +141,7 @@ class Repository:
             raise
         except msgspec.DecodeError as error:
             raise BackupError(f"cannot parse restic's list of snapshots: {error}") from error
-        return sorted(map(_backup_of, snapshots or ()), key=lambda one: one.time)
+        return sorted(map(_backup_of, snapshots or ()), key=lambda backup: backup.time)
 
     async def _restic(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Retry while another node has locked the repository."""

@@ -118,14 +118,16 @@ class BackupTasks:
 
     async def backups(self, _context: object, request: VolumeBackupsRequest) -> VolumeBackupsReply:
         """ClientHostVolume.Backups. Raises BackupError and NotFoundError."""
-        named = VolumeRecord(id=request.volume_id, name=request.name, namespace=request.namespace)
-        repository = self._repository(named if named.name else self._volumes.available(named.id))
-        found = await repository.backups()
+        record = VolumeRecord(id=request.volume_id, name=request.name, namespace=request.namespace)
+        repository = self._repository(record if record.name else self._volumes.available(record.id))
+        backups = await repository.backups()
         if request.delete:
-            if all(one.id != request.delete for one in found):
+            if all(backup.id != request.delete for backup in backups):
                 raise NotFoundError(f'the volume has no backup "{request.delete}"')
             await repository.delete([request.delete], wait_s=REPLY_WAIT_S)
-        return VolumeBackupsReply(backups=[one for one in found if one.id != request.delete])
+        return VolumeBackupsReply(
+            backups=[backup for backup in backups if backup.id != request.delete]
+        )
 
     def for_images(self, blobs: BlobStore) -> ImageBackups | None:
         """Return the backups of the node's pushed images, or None if it has no repository."""
@@ -174,9 +176,9 @@ class BackupTasks:
     async def _back_up(self, record: VolumeRecord, path: Path, request: VolumeTask) -> str:
         repository = self._repository(record)
         earlier = [
-            one.id
-            for one in await repository.ensure()
-            if (one.volume_id, one.reason) == (record.id, request.reason)
+            backup.id
+            for backup in await repository.ensure()
+            if (backup.volume_id, backup.reason) == (record.id, request.reason)
         ]
         if request.reason == "manual" and len(earlier) >= MAX_MANUAL:
             raise BackupError(f"the volume has {MAX_MANUAL} manual backups; delete one first")
@@ -194,7 +196,7 @@ class BackupTasks:
 
     async def _restore(self, record: VolumeRecord, path: Path, backup_id: str) -> None:
         repository = self._repository(record)
-        if all(one.id != backup_id for one in await repository.backups()):
+        if all(backup.id != backup_id for backup in await repository.backups()):
             raise BackupError(f'this node\'s repository has no backup "{backup_id}" of the volume')
         try:
             await repository.restore(backup_id, await _finish(replace_files.clear_staging, path))

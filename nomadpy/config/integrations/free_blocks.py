@@ -46,8 +46,8 @@ def decode_block(
         elif value is None or value == "":
             continue
         elif inner := _block_type(hints[name]):
-            values[name], more = decode_block(inner, value, f"{path}.{name}")
-            problems += [origin(name) + problem for problem in more]
+            values[name], nested_errors = decode_block(inner, value, f"{path}.{name}")
+            problems += [origin(name) + problem for problem in nested_errors]
         else:
             try:
                 values[name] = read_plain(hints[name], value)

@@ -56,7 +56,7 @@ def _read(config: Config) -> tuple[IdentitySettings, list[str]]:
         if not problems and not identity.aud:
             problems = [f'{block}.{name} requires aud, such as ["{block}.io"]']
         origin = setting_origin(config, block, cluster, name)
-        warnings.extend(f"{origin}{one}; ignoring the block" for one in problems)
+        warnings.extend(f"{origin}{problem}; ignoring the block" for problem in problems)
         return None if problems else identity
 
     vault = {

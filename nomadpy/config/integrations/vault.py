@@ -61,7 +61,7 @@ def vault_clusters(config: Config) -> dict[str, VaultCluster]:
     """Return the clusters that tasks can use, by name. A dev agent is `builtin` unless its block sets `enabled`."""
     blocks: dict[str, Mapping[str, Any]] = {DEFAULT_CLUSTER: {}, **config.vault}
     clusters = [_decoded(config, name, raw)[0] for name, raw in blocks.items()]
-    return {one.name: one for one in clusters if one.builtin or one.enabled}
+    return {cluster.name: cluster for cluster in clusters if cluster.builtin or cluster.enabled}
 
 
 def vault_warnings(config: Config) -> list[str]:
@@ -108,18 +108,18 @@ def _path(name: str) -> str:
 def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCluster, list[str]]:
     path = _path(name)
     skipped = {*_WITHOUT_EFFECT, "mount", "default_identity"}  # identities.py reads the last one.
-    plain = {key: value for key, value in raw.items() if key.lower() not in skipped}
+    simple_settings = {key: value for key, value in raw.items() if key.lower() not in skipped}
     origin = partial(setting_origin, config, "vault", name)
-    cluster, problems = decode_block(VaultCluster, plain, path, origin)
+    cluster, problems = decode_block(VaultCluster, simple_settings, path, origin)
     versions: dict[str, int] = {}
     for label, block in _labeled(raw.get("mount", {})):
-        place = f"{path}.mount.{label}"
-        mount, more = decode_block(_Mount, block, place)
-        problems += [origin("mount") + problem for problem in more]
+        mount_setting = f"{path}.mount.{label}"
+        mount, mount_errors = decode_block(_Mount, block, mount_setting)
+        problems += [origin("mount") + problem for problem in mount_errors]
         if mount.version in (1, 2):
             versions[label.strip("/")] = mount.version
         else:
-            problems.append(f"{origin('mount')}{place}.version must be 1 or 2")
+            problems.append(f"{origin('mount')}{mount_setting}.version must be 1 or 2")
     builtin = cluster.builtin
     if builtin is None:
         by_default = config.dev_mode or cluster.builtin_by_default
@@ -130,8 +130,8 @@ def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCl
 
 def _labeled(blocks: Any) -> Iterator[tuple[str, Any]]:
     """JSON files may wrap blocks in a list."""
-    for one in blocks if isinstance(blocks, list) else [blocks]:
-        yield from one.items() if isinstance(one, Mapping) else [("", one)]
+    for block in blocks if isinstance(blocks, list) else [blocks]:
+        yield from block.items() if isinstance(block, Mapping) else [("", block)]
 
 
 def _conflicts(cluster: VaultCluster, names: set[str]) -> Iterator[tuple[str, str]]:
@@ -152,17 +152,17 @@ def _conflicts(cluster: VaultCluster, names: set[str]) -> Iterator[tuple[str, st
     for name, reason in _WITHOUT_EFFECT.items():
         if name in names:
             yield name, f"has no effect: {reason}"
-    waits = "tasks that use Vault will wait"
+    consequence = "tasks that use Vault will wait"
     if not is_valid_address(cluster.address):
-        yield "address", f"must be a URL such as https://vault.example.com:8200; {waits}"
+        yield "address", f"must be a URL such as https://vault.example.com:8200; {consequence}"
     if bool(cluster.cert_file) != bool(cluster.key_file):
-        given, missing = (
+        present, missing = (
             ("cert_file", "key_file") if cluster.cert_file else ("key_file", "cert_file")
         )
-        yield given, f"must be set together with {missing}"
+        yield present, f"must be set together with {missing}"
     for name in ("ca_file", "ca_path", "cert_file", "key_file"):
         if (file := getattr(cluster, name)) and not _exists(file):
-            yield name, f"{file!r} does not exist; {waits}"
+            yield name, f"{file!r} does not exist; {consequence}"
 
 
 def _exists(file: str) -> bool:

@@ -35,7 +35,7 @@ class AgentTls:
         self.gate = load_gate(Path(config.data_dir), Path(tls.cert_file))
         self.material: TLSMaterial | None = None
         if tls.rpc or tls.http:
-            # A server whose certificate expired while it was offline signs the next one itself (kept_authority.py).
+            # A server whose certificate expired while it was offline signs the next one itself (ca_copy.py).
             signs = tls.auto_renew and config.server.enabled
             self.material = load_material(
                 Path(tls.ca_file),

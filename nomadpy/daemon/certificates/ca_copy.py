@@ -46,14 +46,14 @@ def keep_authority(process: ServerProcess, folder: Path) -> None:
     process.store.subscribe(follow, [NODE_AUTHORITY.name])
 
 
-def _write(file: Path, authority: RootKey | None) -> None:
-    if authority is None:
+def _write(file: Path, ca: RootKey | None) -> None:
+    if ca is None:
         return
-    aside = file.with_suffix(".new")
+    temp_path = file.with_suffix(".new")
     try:
-        aside.touch(mode=0o600)
-        aside.write_bytes(msgspec.msgpack.encode(authority))
-        aside.replace(file)
+        temp_path.touch(mode=0o600)
+        temp_path.write_bytes(msgspec.msgpack.encode(ca))
+        temp_path.replace(file)
         RealFiles().sync_directory(str(file.parent))
     except OSError as error:
         log.warning("cannot write the local copy of the CA", error=str(error))

@@ -39,7 +39,7 @@ _NS = 1_000_000_000
 
 
 def due_in_s(begins_ns: int, ends_ns: int, now_ns: int) -> float:
-    """Seconds until a certificate is to be renewed: at two thirds of its life."""
+    """Return the seconds until renewal, which is due after two thirds of the certificate's lifetime."""
     return (begins_ns + (ends_ns - begins_ns) * 2 // 3 - now_ns) / _NS
 
 
@@ -54,9 +54,9 @@ class CertificateRenewal:
         clock: Clock,
         network: HostNetwork | None = None,
     ) -> None:
-        """material: what is in use. reload: reads the files again, raises ConfigError when they cannot be used.
+        """material: the TLS material in use. reload: reloads the files, raising ConfigError if they are unusable.
 
-        network: the addresses that the certificate must cover; None keeps the names that it has.
+        network: the addresses that the certificate must cover; None keeps its current names.
         """
         self._network = network
         self._caller = caller
@@ -103,7 +103,7 @@ class CertificateRenewal:
         """Return the names to request. They stay the same while they cover the advertised addresses."""
         if self._network is None:
             return current
-        advertised = {split_host_port(self._network.advertise(one))[0] for one in SERVICES}
+        advertised = {split_host_port(self._network.advertise(service))[0] for service in SERVICES}
         dns, ips = self._network.certificate_names()
         if advertised & {*dns, *ips} <= {*current.dns, *current.ips}:
             return current
@@ -123,19 +123,19 @@ class CertificateRenewal:
 
     def _replace(self, material: TLSMaterial, certificate: bytes) -> None:
         target = material.certificate_file
-        aside = target.with_suffix(".new")
+        temp_path = target.with_suffix(".new")
         try:
-            with aside.open("wb") as file:
+            with temp_path.open("wb") as file:
                 file.write(certificate)
                 file.flush()
                 os.fsync(file.fileno())
-            aside.chmod(0o644)
+            temp_path.chmod(0o644)
             # A server that lags behind may have signed with a CA that this agent does not trust.
-            candidate = msgspec.structs.replace(self._material(), certificate_file=aside)
+            candidate = msgspec.structs.replace(self._material(), certificate_file=temp_path)
             candidate.read_again(now_ns=self._clock.now_ns())
-            aside.replace(target)
+            temp_path.replace(target)
             # After a CA rotation, a power failure must not bring back the old certificate.
             RealFiles().sync_directory(str(target.parent))
         finally:
             with contextlib.suppress(FileNotFoundError):
-                aside.unlink()
+                temp_path.unlink()

@@ -48,7 +48,7 @@ DisableQuotaUtilizationMetrics DisableRPCRateMetricsLabels DisableAllocationHook
 
 
 def shown_config(config: Config, http: str, rpc: str) -> dict[str, Any]:
-    """The effective configuration, its first key ACL as in Nomad; http, rpc: as advertised."""
+    """Return the effective configuration, with ACL as the first key, as in Nomad. http, rpc: the advertised addresses."""
     tls, telemetry, limits = config.tls, config.telemetry, config.limits
     return {
         "ACL": _acl(config),
@@ -240,8 +240,8 @@ def _join(join: Any) -> dict[str, Any]:
 
 def _files(config: Config) -> list[str]:
     """Return the files that set anything, from origins such as `client.hcl:3`."""
-    places = (origin.rpartition(":") for origin in config.origins.values())
-    return sorted({file for file, colon, line in places if colon and line.isdigit()})
+    locations = (origin.rpartition(":") for origin in config.origins.values())
+    return sorted({file for file, colon, line in locations if colon and line.isdigit()})
 
 
 def _pick(block: msgspec.Struct, names: str) -> dict[str, Any]:
@@ -250,7 +250,7 @@ def _pick(block: msgspec.Struct, names: str) -> dict[str, Any]:
 
 
 def _times(block: msgspec.Struct, names: str) -> dict[str, Any]:
-    """The durations with these Go names, as Go's text."""
+    """Return the durations with these Go names, as Go duration strings."""
     return {name: format_duration(getattr(block, _field(name))) for name in names.split()}
 
 

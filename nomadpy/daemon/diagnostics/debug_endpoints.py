@@ -55,24 +55,24 @@ def profile(name: str) -> bytes:
 
 def shown_arguments(arguments: list[str]) -> list[str]:
     """The command line without the values of flags that hold secrets."""
-    shown: list[str] = []
+    redacted: list[str] = []
     flag = ""
     for argument in arguments:
         name, equals, value = argument.partition("=")
         if argument.startswith("-"):
-            shown.append(f"{name}={without_secrets(value, name)}" if equals else argument)
+            redacted.append(f"{name}={without_secrets(value, name)}" if equals else argument)
             flag = "" if equals else argument
         else:
-            shown.append(without_secrets(argument, flag))
+            redacted.append(without_secrets(argument, flag))
             flag = ""
-    return shown
+    return redacted
 
 
 class Inspection:
     """The handlers of one process."""
 
     def __init__(self, dispatcher: Dispatcher, *, debug: bool) -> None:
-        """dispatcher: of the server, or of the client agent. debug: the setting enable_debug."""
+        """dispatcher: the server's or the client's. debug: the enable_debug setting."""
         self._dispatcher = dispatcher
         self._debug = debug
 
@@ -98,12 +98,12 @@ class Inspection:
         self._require(context)
         try:
             async with asyncio.timeout(HOST_TIMEOUT_S):
-                found = await asyncio.to_thread(host_data)
+                details = await asyncio.to_thread(host_data)
         except TimeoutError as cause:
             raise DeadlineError(
                 f"the file systems on {agent_id} did not respond within {HOST_TIMEOUT_S:g} seconds"
             ) from cause
-        body = msgspec.json.encode(HostDataResponse(agent_id=agent_id, host_data=found))
+        body = msgspec.json.encode(HostDataResponse(agent_id=agent_id, host_data=details))
         return Answer(body=body)
 
     async def _profile(self, context: CallContext, request: Inspect) -> Answer:

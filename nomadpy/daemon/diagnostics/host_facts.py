@@ -46,7 +46,7 @@ def host_data() -> HostData:
 
 
 def shown_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """Every variable, with the values of those that are known to hold no secret."""
+    """Return every variable name, with values only for those known not to be secret."""
     return {
         name: without_secrets(value, "") if _HARMLESS.fullmatch(name) else REDACTED
         for name, value in sorted(environment.items())
@@ -67,7 +67,7 @@ def _network() -> list[dict[str, str]]:
 
 
 def _text(path: str) -> str:
-    """The beginning of a file; the reason when it cannot be read."""
+    """Return the start of a file, or the error if it is unreadable."""
     try:
         with open(path, "rb") as file:
             return file.read(MAX_FILE_BYTES).decode("utf-8", "replace")
@@ -76,16 +76,16 @@ def _text(path: str) -> str:
 
 
 def _disks() -> dict[str, DiskUsage]:
-    found: dict[str, DiskUsage] = {}
+    disks: dict[str, DiskUsage] = {}
     for part in psutil.disk_partitions(all=True):
-        if part.fstype in _NO_DISKS or len(found) >= MAX_DISKS:
+        if part.fstype in _NO_DISKS or len(disks) >= MAX_DISKS:
             continue
         try:
             usage = psutil.disk_usage(part.mountpoint)
         except OSError:  # permission denied, or already gone
             continue
         # As in Nomad, space reserved for root counts as used.
-        found[part.mountpoint] = DiskUsage(
+        disks[part.mountpoint] = DiskUsage(
             disk_mb=usage.total // MEBIBYTE, used_mb=(usage.total - usage.free) // MEBIBYTE
         )
-    return found
+    return disks

@@ -40,8 +40,8 @@ class LogExporter:
             if address == server.settings.rpc_address:
                 await self._send(context, request, stream)
                 return
-            async with server.router.open_at(address, inspection.LOG, request) as far:
-                while (chunk := await far.receive()) is not None:
+            async with server.router.open_at(address, inspection.LOG, request) as remote:
+                while (chunk := await remote.receive()) is not None:
                     await stream.send(chunk)
 
         server.router.register_stream(inspection.LOG, routed)

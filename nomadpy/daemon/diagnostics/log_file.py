@@ -38,7 +38,7 @@ class LogFile(logging.Handler):
 
 
 def log_path(config: Config) -> Path | None:
-    """The file that is written at present; None without one."""
+    """Return the path of the current log file, or None."""
     configured = config.log_file
     if not configured:
         return None
@@ -47,7 +47,7 @@ def log_path(config: Config) -> Path | None:
 
 
 def open_log_file(config: Config, clock: Clock) -> None:
-    """Write into the file what goes to standard error from now on. Call it after logs.configure(). Raises ConfigError."""
+    """Start copying log output to the file. Call this after logs.configure(). Raises ConfigError."""
     path = log_path(config)
     if path is None:
         return

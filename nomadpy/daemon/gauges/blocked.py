@@ -29,11 +29,13 @@ class BlockedGauges:
         nodes: dict[tuple[str, str, str], list[float]] = collections.defaultdict(lambda: [0, 0])
         for evaluation in blocked:
             metrics = (evaluation.failed_tg_allocs or {}).values()
-            wanted = [one for m in metrics for one in (m.resources_exhausted or {}).values()]
+            wanted = [
+                resources for m in metrics for resources in (m.resources_exhausted or {}).values()
+            ]
             if not wanted:
                 continue
-            cpu = sum(one.cpu or 0 for one in wanted)
-            memory_mb = sum(one.memory_mb or 0 for one in wanted)
+            cpu = sum(resources.cpu or 0 for resources in wanted)
+            memory_mb = sum(resources.memory_mb or 0 for resources in wanted)
             key = (evaluation.namespace, evaluation.job_id)
             jobs.add(key)
             self._jobs.put(key, {"namespace": key[0], "job": key[1]}, [cpu, memory_mb])

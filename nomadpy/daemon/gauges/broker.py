@@ -27,7 +27,9 @@ class BrokerGauges:
         self._reschedules = registry.table(
             *(f"nomad.scheduler.allocs.reschedule.{name}" for name in _RESCHEDULE)
         )
-        self._ran: collections.deque[tuple[float, Evaluation]] = collections.deque(maxlen=1000)
+        self._recently_run: collections.deque[tuple[float, Evaluation]] = collections.deque(
+            maxlen=1000
+        )
         broker.on_ack = self._observe
 
     def update(self, snapshot: Snapshot) -> None:
@@ -36,11 +38,15 @@ class BrokerGauges:
             ready, unacked = self._broker.counts_of(kind)
             self._registry.gauge(f"nomad.nomad.broker.{kind}_ready", ready)
             self._registry.gauge(f"nomad.nomad.broker.{kind}_unacked", unacked)
-        delayed = {one.id: one for one in self._broker.delayed()}
+        delayed = {evaluation.id: evaluation for evaluation in self._broker.delayed()}
         since_s = self._registry.monotonic() - RETAIN_S
-        delayed |= {one.id: one for ran_s, one in self._ran if ran_s > since_s}
+        delayed |= {
+            evaluation.id: evaluation for ran_s, evaluation in self._recently_run if ran_s > since_s
+        }
         waiting = set()
-        for namespace, job_id in sorted({(one.namespace, one.job_id) for one in delayed.values()}):
+        for namespace, job_id in sorted(
+            {(evaluation.namespace, evaluation.job_id) for evaluation in delayed.values()}
+        ):
             for alloc in snapshot.allocs_by_job(namespace, job_id):
                 follow_up = delayed.get(alloc.followup_eval_id)
                 if follow_up is None or alloc.client_status != "failed":
@@ -59,7 +65,7 @@ class BrokerGauges:
 
     def _observe(self, evaluation: Evaluation, wait_s: float, process_s: float) -> None:
         if to_ns(evaluation.wait_until) > 0:
-            self._ran.append((self._registry.monotonic(), evaluation))
+            self._recently_run.append((self._registry.monotonic(), evaluation))
         # No job label: timers never expire, so dispatched jobs would use up all series.
         labels = {"eval_type": evaluation.type, "triggered_by": evaluation.triggered_by}
         times = {"wait": wait_s, "process": process_s, "response": wait_s + process_s}
@@ -71,7 +77,9 @@ def _attempts(alloc: Allocation) -> tuple[int, int]:
     """Return the reschedules within the policy's interval, and its limit; zeros when there is no limit."""
     job = alloc.job
     groups = job.task_groups if job is not None else None
-    group = next((one for one in groups or () if one.name == alloc.task_group), None)
+    group = next(
+        (candidate for candidate in groups or () if candidate.name == alloc.task_group), None
+    )
     policy = policy_of(job, group) if job is not None and group is not None else None
     if policy is None or not policy.attempts:
         return 0, 0

@@ -45,7 +45,9 @@ class JobHealthGauges:
 
     def _follow(self, state: Reads) -> None:
         records = values(state.rows(schema.JOB_HEALTH))
-        current = {(one.namespace, one.job_id): one for one in records if not one.parent_id}
+        current = {
+            (record.namespace, record.job_id): record for record in records if not record.parent_id
+        }
         self._counts = dict.fromkeys(STATES, 0)
         for key, record in current.items():
             self._counts[record.health.state] += 1

@@ -21,7 +21,7 @@ class JobSummaryGauges:
     """Gauges for all task groups, cached between scrapes."""
 
     def __init__(self, registry: Registry, *, dispatched: bool = True) -> None:
-        """dispatched: whether jobs that were dispatched are shown; each dispatch is a job of its own."""
+        """dispatched: whether to include dispatched jobs; each dispatch is a separate job."""
         self._table = registry.table(*(f"nomad.nomad.job_summary.{state}" for state in STATES))
         self._dispatched = dispatched
         self._index = -1
@@ -43,7 +43,7 @@ class JobSummaryGauges:
                 self._put(before, summary)
 
     def clear(self) -> None:
-        """Show nothing, until the next update."""
+        """Report no jobs until the next update."""
         self._index = -1
         self._seen.clear()
         self._table.clear()
@@ -75,7 +75,7 @@ class JobSummaryGauges:
 def labels_of_child(job_id: str) -> dict[str, str]:
     """Return the extra labels for a dispatched or periodic child job."""
     for kind in ("dispatch", "periodic"):
-        parent, found, own = job_id.partition(f"/{kind}-")
-        if found:
-            return {"parent_id": parent, f"{kind}_id": own}
+        parent, separator, child_id = job_id.partition(f"/{kind}-")
+        if separator:
+            return {"parent_id": parent, f"{kind}_id": child_id}
     return {}

@@ -50,7 +50,7 @@ _MEMORY = {
     "kernel_usage": "Kernel Usage",
     "kernel_max_usage": "Kernel Max Usage",
 }
-"""Gauges, which are fields of MemoryStats, and how its `measured` calls them."""
+"""Maps gauges, which are fields of MemoryStats, to their names in `measured`."""
 _NAMES = (
     *_LIFE,
     *_RESERVED,
@@ -95,18 +95,18 @@ class TaskGauges:
                 for name, task in runner.tasks.items()
                 if task.is_running
             }
-            self._usage = {key: one for key, one in self._usage.items() if key in running}
-            places = asyncio.Semaphore(PARALLEL)
+            self._usage = {key: usage for key, usage in self._usage.items() if key in running}
+            slots = asyncio.Semaphore(PARALLEL)
 
             async def measure(key: TaskKey, task: TaskRunner) -> None:
-                async with places:
+                async with slots:
                     try:
-                        found = await task.stats()
+                        sample = await task.stats()
                     except NomadError:
                         return
-                    if found is not None and found.resource_usage is not None:
-                        self._usage[key] = found.resource_usage
-                        mhz = (found.resource_usage.cpu_stats or CpuStats()).total_ticks
+                    if sample is not None and sample.resource_usage is not None:
+                        self._usage[key] = sample.resource_usage
+                        mhz = (sample.resource_usage.cpu_stats or CpuStats()).total_ticks
                         self._past.setdefault(key, PastEvents()).used(mhz, self._clock.monotonic())
 
             try:
@@ -128,7 +128,7 @@ class TaskGauges:
                 past.look(state)
                 runs = state.state == "running"
                 values = [
-                    *_life(state, past),
+                    *_lifetime_totals(state, past),
                     *(_reserved(runner.alloc, name) if runs else [None] * len(_RESERVED)),
                     *_used(self._usage.get(key) if runs else None),
                     past.ticks,
@@ -159,9 +159,9 @@ class TaskGauges:
         for group in job.task_groups or ():
             if group.name == alloc.task_group:
                 meta.update(group.meta or {})
-                for one in group.tasks or ():
-                    if one.name == task:
-                        meta.update(one.meta or {})
+                for candidate in group.tasks or ():
+                    if candidate.name == task:
+                        meta.update(candidate.meta or {})
         # Keys that differ only in these characters would produce duplicate labels, and Prometheus would
         # reject the scrape.
         return {
@@ -192,7 +192,7 @@ class PastEvents:
         self._measured_s = now_s
 
     def look(self, state: TaskState) -> None:
-        """Count the events since the last look."""
+        """Count the events since the last call."""
         events = [event for event in state.events or () if event.time > self._seen_ns]
         for event in events:
             self.starts += event.type == "Started"
@@ -200,8 +200,8 @@ class PastEvents:
             self._seen_ns = max(self._seen_ns, event.time)
 
 
-def _life(state: TaskState, past: PastEvents) -> list[float | None]:
-    """Totals since the task came to this node. They begin with 0: Prometheus sees no increase in a series that is new."""
+def _lifetime_totals(state: TaskState, past: PastEvents) -> list[float | None]:
+    """Return totals since the task arrived. They start at 0, because Prometheus sees no increase in a new series."""
     dead = state.state == "dead"
     return [
         past.starts,
@@ -214,11 +214,15 @@ def _life(state: TaskState, past: PastEvents) -> list[float | None]:
 
 def _reserved(alloc: Allocation, task: str) -> list[float | None]:
     resources = alloc.allocated_resources
-    mine = (resources.tasks or {}).get(task) if resources is not None else None
-    if mine is None:
+    allocated = (resources.tasks or {}).get(task) if resources is not None else None
+    if allocated is None:
         return [None] * len(_RESERVED)
-    most_mb = mine.memory.memory_max_mb
-    return [mine.cpu.cpu_shares, mine.memory.memory_mb * MIB, most_mb * MIB if most_mb else None]
+    most_mb = allocated.memory.memory_max_mb
+    return [
+        allocated.cpu.cpu_shares,
+        allocated.memory.memory_mb * MIB,
+        most_mb * MIB if most_mb else None,
+    ]
 
 
 def _used(usage: ResourceUsage | None) -> list[float | None]:

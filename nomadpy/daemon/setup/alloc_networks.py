@@ -42,8 +42,8 @@ class NodeNetworks:
         """Return all of the node's fingerprinters, including the one that probes allocation
         networking.
         """
-        look = NetworkFingerprint(self._settings, self._plugins, self._firewall)
-        return {"alloc-networks": look, **FINGERPRINTERS}
+        fingerprinter = NetworkFingerprint(self._settings, self._plugins, self._firewall)
+        return {"alloc-networks": fingerprinter, **FINGERPRINTERS}
 
     def hook(
         self, node: Callable[[], Node], residents: Residents, policy: PolicyEnforcer | None = None

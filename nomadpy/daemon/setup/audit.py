@@ -23,7 +23,7 @@ def audit_log(
     clock: Clock,
     entropy: Entropy,
 ) -> AuditLog | None:
-    """Open the log; None when the configuration wants none. who, address: see AuditLog. Raises ConfigError."""
+    """Open the audit log, or return None if it is disabled. who, address: see AuditLog. Raises ConfigError."""
     if not config.audit.enabled:
         return None
     sink = next(iter(config.audit.sink.values()), AuditSink())
@@ -42,8 +42,8 @@ def audit_log(
         place = config.origin("audit.enabled")
         raise ConfigError(f"{place}cannot open the audit log {path}: {cause}") from cause
     filters = tuple(
-        Filter(tuple(one.endpoints), tuple(one.stages), tuple(one.operations))
-        for one in config.audit.filter.values()
+        Filter(tuple(rule.endpoints), tuple(rule.stages), tuple(rule.operations))
+        for rule in config.audit.filter.values()
     )
     return AuditLog(
         file,

@@ -105,7 +105,7 @@ def _stored_intro_token(config: Config) -> str:
 def template_settings(
     configured: ClientTemplate, private: PrivatePaths | None = None
 ) -> TemplateSettings:
-    """What templates may do on this node."""
+    """Build the template settings."""
     bounds = configured.wait_bounds
     return TemplateSettings(
         wait=TemplateWait(least_s=configured.wait.min / 1e9, most_s=configured.wait.max / 1e9),
@@ -156,10 +156,10 @@ def _switch(options: Mapping[str, str], name: str) -> bool:
     return value.lower() in ("true", "1")
 
 
-def _listed(options: Mapping[str, str], name: str, usual: tuple[str, ...]) -> tuple[str, ...]:
-    """An option with commas between its values."""
+def _listed(options: Mapping[str, str], name: str, default: tuple[str, ...]) -> tuple[str, ...]:
+    """Parse a comma-separated option."""
     if name not in options:
-        return usual
+        return default
     return tuple(part.strip() for part in options[name].split(",") if part.strip())
 
 
@@ -204,9 +204,9 @@ def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
 def network_settings(config: Config) -> NetworkSettings:
     """Build the allocation network settings."""
     client = config.client
-    folders = [one for one in client.cni_path.split(":") if one]
+    directories = [path for path in client.cni_path.split(":") if path]
     return NetworkSettings(
-        plugin_dirs=tuple(dict.fromkeys([*folders, PACKAGED])),
+        plugin_dirs=tuple(dict.fromkeys([*directories, PACKAGED])),
         config_dir=client.cni_config_dir,
         bridge=client.bridge_network_name,
         subnet=client.bridge_network_subnet,

@@ -126,8 +126,8 @@ class ClientParts:
         if self._server is not None:
             return self._server.server, []
         config = self._config
-        named = [*config.client.servers, *config.client.server_join.retry_join]
-        addresses = [rpc_address(a, config.ports) for a in named]
+        configured = [*config.client.servers, *config.client.server_join.retry_join]
+        addresses = [rpc_address(a, config.ports) for a in configured]
         if not addresses:
             raise ConfigError(
                 "the client has no server addresses: set at least one in client { servers = [...] }"
@@ -275,8 +275,8 @@ class ClientParts:
                 registered=agent.registration.registered,
                 residents=residents,
                 settings=dns,
-                places=lambda found: self._with_consul(
-                    with_gateways(found, local_addresses(bridge))
+                places=lambda dns_config: self._with_consul(
+                    with_gateways(dns_config, local_addresses(bridge))
                 ),
                 consul=self.consul_names,
             ),

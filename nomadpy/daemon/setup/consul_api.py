@@ -120,7 +120,9 @@ class BuiltinConsul:
         """Close every listener."""
         if self._dns is not None:
             self._dns.stop()
-        await asyncio.gather(*(one.stop() for one in (self._node, self.tasks) if one is not None))
+        await asyncio.gather(
+            *(listener.stop() for listener in (self._node, self.tasks) if listener is not None)
+        )
 
     def _new_context(self) -> ConsulApi:
         """Return a context with its own rate limit."""

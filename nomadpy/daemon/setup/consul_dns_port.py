@@ -130,8 +130,8 @@ class ConsulDnsPort:
         while sys.platform == "linux":
             gateways, indexes = await asyncio.to_thread(local_interfaces, self._task_bridge)
             known = dict.fromkeys(filter(None, (self._node_address(), *gateways)))
-            wanted = [one for one in known if one not in self._fixed and not self._is_covered(one)]
-            for host in [one for one in self._sockets if one not in (*self._fixed, *wanted)]:
+            wanted = [ip for ip in known if ip not in self._fixed and not self._is_covered(ip)]
+            for host in [ip for ip in self._sockets if ip not in (*self._fixed, *wanted)]:
                 self._close(host)
             for host in wanted:
                 try:

@@ -57,7 +57,7 @@ def build_devices(config: Config, clock: Clock, entropy: Entropy) -> Devices:
 
 
 def driver_plugins(plugins: Mapping[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
-    """The plugin blocks that are about drivers."""
+    """Return the plugin blocks that configure drivers."""
     return {name: block for name, block in plugins.items() if name not in NVIDIA_NAMES}
 
 
@@ -81,22 +81,22 @@ def nvidia_settings(plugins: Mapping[str, dict[str, Any]]) -> NvidiaSettings:
 
 
 def declared(blocks: Mapping[str, Device]) -> list[DeclaredDevices]:
-    """The declared devices as the agent has them."""
-    found: list[DeclaredDevices] = []
+    """Convert `device` blocks to the client's format."""
+    devices: list[DeclaredDevices] = []
     for name, block in blocks.items():
         vendor, kind, model = name.split("/")
-        found.append(
+        devices.append(
             DeclaredDevices(
                 vendor=vendor,
                 type=kind,
                 name=model,
                 instances=[
                     DeclaredInstance(
-                        id=one,
+                        id=device_id,
                         nodes=_nodes(instance.device_nodes, block.permissions),
                         pci_bus_id=instance.pci_bus_id,
                     )
-                    for one, instance in block.instances.items()
+                    for device_id, instance in block.instances.items()
                 ],
                 attributes=block.attributes,
                 nodes=_nodes(block.device_nodes, block.permissions),
@@ -111,7 +111,7 @@ def declared(blocks: Mapping[str, Device]) -> list[DeclaredDevices]:
                 env=block.env,
             )
         )
-    return found
+    return devices
 
 
 def numa_nodes(blocks: Mapping[str, Device]) -> dict[str, int]:

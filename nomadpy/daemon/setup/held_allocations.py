@@ -19,6 +19,6 @@ class HeldAllocations(NoObjects):
         self._runners = runners
 
     def alloc(self, alloc_id: str) -> Allocation | None:
-        """An allocation by its whole ID."""
+        """Look up an allocation by its full ID."""
         runner = self._runners.get(alloc_id)
         return None if runner is None else runner.alloc

@@ -38,18 +38,20 @@ async def provider_web(
     headers: dict[str, str] | None = None,
     peer: str = IDENTITY_PROVIDER,
 ) -> WebReply:
-    """Ask a provider (server/login/providers.py has the contract)."""
+    """Send a request to an identity provider. See server/login/providers.py for the contract."""
     host = peer + host_of(url)
     try:
         async with asyncio.timeout(ANSWER_S):
             # Loading the system's hundred or so CAs takes a while.
-            context = await asyncio.to_thread(_trusting, ca_pem) if _is_tls(url) else None
+            context = await asyncio.to_thread(_tls_context, ca_pem) if _is_tls(url) else None
             timeout = aiohttp.ClientTimeout(total=ANSWER_S)
             async with aiohttp.ClientSession(timeout=timeout) as session:
                 redirects = 0 if form or json or headers else MAX_REDIRECTS
                 if json is not None:
                     headers = {**(headers or {}), "Content-Type": "application/json"}
-                return await _ask(session, url, context, json or form, headers, redirects, peer)
+                return await _send_request(
+                    session, url, context, json or form, headers, redirects, peer
+                )
     except TimeoutError as cause:
         raise ProviderError(f"{host} did not respond within {ANSWER_S:g} seconds") from cause
     except aiohttp.ClientHttpProxyError as cause:
@@ -61,7 +63,7 @@ async def provider_web(
         raise ProviderError(f"cannot reach {host}: {cause}") from cause
 
 
-async def _ask(
+async def _send_request(
     session: aiohttp.ClientSession,
     url: str,
     context: ssl.SSLContext | None,
@@ -131,7 +133,7 @@ def _is_tls(url: str) -> bool:
 
 
 @functools.lru_cache(maxsize=32)
-def _trusting(ca_pem: str) -> ssl.SSLContext:
+def _tls_context(ca_pem: str) -> ssl.SSLContext:
     """Return a context that trusts these CAs, or the system's for "". Raises ValueError if the PEM
     has no certificates.
     """

@@ -27,7 +27,11 @@ def private_paths(config: Config) -> PrivatePaths:
         config.server.data_dir,
         os.path.join(config.data_dir, "audit"),
         config.tls.key_file,
-        *(one.key_file for one in (client.task_logs.otlp, client.task_logs.syslog) if one),
+        *(
+            receiver.key_file
+            for receiver in (client.task_logs.otlp, client.task_logs.syslog)
+            if receiver
+        ),
         snapshots.aws_storage.encryption_key_file,
         config.keyring.get("file", {}).get("path", ""),
         str(config.keyring.get("transit", {}).get("tls_client_key") or ""),

@@ -139,7 +139,7 @@ class ServerProcess:
             await self.pool.close()
 
     def configuration(self) -> list[ServerAddress]:
-        """The servers of Raft's present configuration."""
+        """Return the servers in the current Raft configuration."""
         if not self.raft.initialized:
             return []
         return [

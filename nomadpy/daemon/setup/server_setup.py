@@ -91,21 +91,21 @@ async def _make_root_key(config: Config, entropy: Entropy, clock: Clock) -> Root
 
 
 def _persistent_id(path: Path, make: Callable[[], str]) -> str:
-    """The ID in the file, made at the first start and durable before it is used."""
+    """Load the ID from the file. On the first start, generate it and sync it to disk before use."""
     with contextlib.suppress(FileNotFoundError):
-        found = path.read_bytes().strip()
-        if _SERVER_ID.fullmatch(found):
-            return found.decode()
+        stored = path.read_bytes().strip()
+        if _SERVER_ID.fullmatch(stored):
+            return stored.decode()
         raise ConfigError(
             f"{path} does not contain a server ID. Restore it, or rename the raft directory to "
             "keep a copy and restart to join as a new server"
         )
     identity = make()
-    aside = path.with_suffix(".new")
-    with aside.open("w", encoding="ascii") as file:
+    temp_path = path.with_suffix(".new")
+    with temp_path.open("w", encoding="ascii") as file:
         file.write(identity + "\n")
         file.flush()
         os.fsync(file.fileno())
-    aside.rename(path)
+    temp_path.rename(path)
     RealFiles().sync_directory(str(path.parent))
     return identity

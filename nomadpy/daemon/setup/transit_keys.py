@@ -68,12 +68,12 @@ def _derive(vault: OperatorClient, transit: Transit, version: int) -> tuple[int,
     text = str(vault.write(transit.hmac_path, body).data.get("hmac"))
     try:
         _, number, encoded = text.split(":")
-        found = int(number.removeprefix("v")), base64.b64decode(encoded, validate=True)
+        derived = int(number.removeprefix("v")), base64.b64decode(encoded, validate=True)
     except ValueError:
-        found = 0, b""
-    if len(found[1]) != KEY_BYTES:
+        derived = 0, b""
+    if len(derived[1]) != KEY_BYTES:
         raise ConfigError(f"{transit.hmac_path} did not return an HMAC")
-    return found
+    return derived
 
 
 async def renew_token(transit: Transit) -> None:
