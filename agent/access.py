@@ -52,7 +52,7 @@ class TokenCheck:
         self._enabled = enabled
         self._ttl_s = ttl_s
         self._acl_enabled: bool | None = None
-        self._rights = SharedRights()
+        self._permissions = SharedRights()
         self._known: dict[str, _CachedToken] = {}
 
     async def load(self) -> None:
@@ -125,7 +125,7 @@ class TokenCheck:
         else:
             principal = Principal(
                 kind=reply.kind,
-                rights=EVERYTHING if reply.management else self._rights.of(reply.rules),
+                rights=EVERYTHING if reply.management else self._permissions.of(reply.rules),
                 accessor_id=reply.accessor_id,
                 name=reply.name,
                 expires_ns=reply.expires_ns,

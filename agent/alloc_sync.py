@@ -417,7 +417,9 @@ class AllocSync:
             if other.id == alloc.id or runner.is_terminal:
                 continue
             if runner.is_ending and (
-                other.id in follows or clash(other, alloc) or _written(other) & _written(alloc)
+                other.id in follows
+                or clash(other, alloc)
+                or _exclusive_volumes(other) & _exclusive_volumes(alloc)
             ):
                 await runner.finished.wait()
             elif other.id in follows:
@@ -457,7 +459,7 @@ class AllocSync:
             self._context.watchdogs.retire(keep=live)
 
 
-def _written(alloc: Allocation) -> set[str]:
+def _exclusive_volumes(alloc: Allocation) -> set[str]:
     """Return the host volumes that an allocation writes without declaring that it shares them."""
     return {
         source_of(request, alloc.name)

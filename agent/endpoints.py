@@ -154,7 +154,11 @@ class Endpoints:
 
     def register(self, registry: Registry) -> None:
         """Register all handlers. Allocation requests wait until a restarted agent has restored its allocations."""
-        register, register_stream, known = registry.register, registry.register_stream, self._known
+        register, register_stream, known = (
+            registry.register,
+            registry.register_stream,
+            self._after_restore,
+        )
         register(client.STATS, self.stats)
         register(client.META, self.meta)
         register(client.META_APPLY, self.meta_apply)
@@ -177,8 +181,8 @@ class Endpoints:
         register_stream(client.LOGS, known(self.files_logs))
         register_stream(client.DISK, known(self.files_disk))
 
-    def _known(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
-        async def when_known(*args: P.args, **more: P.kwargs) -> T:
+    def _after_restore(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+        async def wrapper(*args: P.args, **more: P.kwargs) -> T:
             try:
                 async with asyncio.timeout(RESTORE_WAIT_S):
                     await self._sync.restored.wait()
@@ -189,7 +193,7 @@ class Endpoints:
                 ) from cause
             return await handler(*args, **more)
 
-        return when_known
+        return wrapper
 
     # -- the node ---------------------------------------------------------------------------------
 
@@ -201,10 +205,10 @@ class Endpoints:
         if not request.flags.get("allocations"):
             return _json(host)
         fields = {name: getattr(host, name) for name in host.__struct_fields__}
-        uses = await self._alloc_uses(await self._rights(request.token))
+        uses = await self._alloc_uses(await self._resolve_permissions(request.token))
         return _json(HostAndAllocStats(**fields, allocations=uses))
 
-    async def _rights(self, token: str) -> Rights:
+    async def _resolve_permissions(self, token: str) -> Rights:
         """Resolve a token here, because a server that forwards a call checks only node:read."""
         if not self._tokens.required:
             return EVERYTHING

@@ -94,7 +94,7 @@ class GarbageCollector:
         tried: set[str] = set()
         while True:
             chosen = choose(
-                [e for e in self._ended() if e.alloc_id not in tried],
+                [e for e in self._collectable() if e.alloc_id not in tried],
                 self._limits,
                 total=len(self._sync.runners),
                 disk_percent=await self._directories.disk_used_percent(),
@@ -111,7 +111,7 @@ class GarbageCollector:
 
     async def collect_all(self) -> None:
         """Remove every terminal allocation, at an operator's request."""
-        for ended in self._ended():
+        for ended in self._collectable():
             await self._sync.remove(ended.alloc_id)
 
     async def collect_one(self, alloc_id: str) -> bool:
@@ -121,7 +121,7 @@ class GarbageCollector:
         await self._sync.remove(alloc_id)
         return True
 
-    def _ended(self) -> list[Ended]:
+    def _collectable(self) -> list[Ended]:
         return [
             Ended(
                 alloc_id=alloc_id,

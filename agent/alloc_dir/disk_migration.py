@@ -132,7 +132,7 @@ class DiskMigration:
 async def send_disk(stream: Stream, root: str, tasks: list[str]) -> None:
     """Stream the disk of a terminal allocation. Raises ArchiveError."""
     chunks = pack(Path(root), tasks)
-    while batch := await asyncio.to_thread(_next, chunks):
+    while batch := await asyncio.to_thread(_next_batch, chunks):
         for chunk in batch:
             await stream.send(chunk)
     await stream.finish()
@@ -158,7 +158,7 @@ async def _receive(stream: Stream, unpacker: Unpacker) -> None:
             return
 
 
-def _next(chunks: Iterator[bytes]) -> list[bytes]:
+def _next_batch(chunks: Iterator[bytes]) -> list[bytes]:
     """Return about one megabyte of chunks."""
     batch: list[bytes] = []
     size = 0

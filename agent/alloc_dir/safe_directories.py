@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class OutsideError(OSError):
@@ -47,11 +47,11 @@ def open_below(top: Path, names: Sequence[str], owner: tuple[int, int] | None = 
 
     Missing directories are created with mode 0755 regardless of the umask, because the task may run as any user.
     """
-    dir_fd = os.open(top, _FOLDER)
+    dir_fd = os.open(top, _DIRECTORY_FLAGS)
     try:
         for name in names:
-            is_new = _make(name, dir_fd)
-            parent, dir_fd = dir_fd, os.open(name, _FOLDER, dir_fd=dir_fd)
+            is_new = _create_directory(name, dir_fd)
+            parent, dir_fd = dir_fd, os.open(name, _DIRECTORY_FLAGS, dir_fd=dir_fd)
             os.close(parent)
             if is_new:
                 os.fchmod(dir_fd, 0o755)
@@ -63,7 +63,7 @@ def open_below(top: Path, names: Sequence[str], owner: tuple[int, int] | None = 
     return dir_fd
 
 
-def _make(name: str, dir_fd: int) -> bool:
+def _create_directory(name: str, dir_fd: int) -> bool:
     try:
         os.mkdir(name, 0o700, dir_fd=dir_fd)
     except FileExistsError:

@@ -192,7 +192,9 @@ class HostDirectories:
     async def build(self, alloc_id: str, task: str, user: str) -> TaskPaths:
         """See TaskDirectories."""
         paths = self.paths(alloc_id, task)
-        await self._run_in_thread(self._build, paths, user, what=f"building directories of {task}")
+        await self._run_in_thread(
+            self._build, paths, user, description=f"building directories of {task}"
+        )
         return paths
 
     async def write(
@@ -203,7 +205,7 @@ class HostDirectories:
         relative = _inside(name)
         owner = owner_of(user)
         await self._run_in_thread(
-            _write_below, top, relative, data, mode, owner, what=f"writing {name}"
+            _write_below, top, relative, data, mode, owner, description=f"writing {name}"
         )
 
     async def read(self, alloc_id: str, task: str, name: str) -> bytes | None:
@@ -214,7 +216,7 @@ class HostDirectories:
     async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
         """See TaskDirectories."""
         old, new = Path(self.root(previous_id)), Path(self.root(alloc_id))
-        await self._run_in_thread(_adopt, old, new, tasks, what="reusing the ephemeral disk")
+        await self._run_in_thread(_adopt, old, new, tasks, description="reusing the ephemeral disk")
         return await asyncio.to_thread(old.is_dir)
 
     async def remove(self, alloc_id: str) -> None:
@@ -229,7 +231,7 @@ class HostDirectories:
         if left:
             log.info("empty cgroups removed", alloc_id=alloc_id, groups=left)
         await self._run_in_thread(
-            self._remove, Path(self.root(alloc_id)), what="removing the directory"
+            self._remove, Path(self.root(alloc_id)), description="removing the directory"
         )
 
     async def known(self) -> list[str]:
@@ -253,15 +255,15 @@ class HostDirectories:
     def _build(self, paths: TaskPaths, user: str) -> None:
         owner = owner_of(user)
         # The allocation directory hides its tasks from other users. The modes inside it are permissive, as in Nomad.
-        _make(Path(paths.alloc).parent, 0o711)
-        _make(Path(paths.alloc), 0o777)
+        _create_directory(Path(paths.alloc).parent, 0o711)
+        _create_directory(Path(paths.alloc), 0o777)
         for part in SHARED_PARTS:
-            _make(Path(paths.alloc) / part, 0o777)
-        _make(Path(paths.task), 0o777)
-        _make(Path(paths.local), 0o777, owner)
-        _make(Path(paths.task) / "tmp", 0o1777)
+            _create_directory(Path(paths.alloc) / part, 0o777)
+        _create_directory(Path(paths.task), 0o777)
+        _create_directory(Path(paths.local), 0o777, owner)
+        _create_directory(Path(paths.task) / "tmp", 0o1777)
         secrets = Path(paths.secrets)
-        _make(secrets, 0o700, owner)
+        _create_directory(secrets, 0o700, owner)
         if self._mount_secrets and not secrets.is_mount():
             try:
                 _mount_tmpfs(secrets, owner)
@@ -283,11 +285,11 @@ class HostDirectories:
         remove_tree(root)
 
     @staticmethod
-    async def _run_in_thread(work: object, *arguments: object, what: str) -> None:
+    async def _run_in_thread(work: object, *arguments: object, description: str) -> None:
         try:
             await asyncio.to_thread(work, *arguments)  # type: ignore[arg-type]
         except (OSError, KeyError) as cause:
-            raise DirectoryError(f"{what}: {cause}") from cause
+            raise DirectoryError(f"{description}: {cause}") from cause
 
 
 def let_through(folder: Path, below: Path) -> None:
@@ -335,7 +337,7 @@ def owner_of(user: str) -> tuple[int, int] | None:
     return entry.pw_uid, int(group) if group.isdigit() else entry.pw_gid
 
 
-def _make(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
+def _create_directory(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
     with contextlib.suppress(FileExistsError):
         path.mkdir(mode=mode)
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -402,8 +404,8 @@ def _adopt(old: Path, new: Path, tasks: list[str]) -> None:
     for source, target in moves:
         if not source.is_dir() or source.is_symlink():
             continue
-        _make(new, 0o711)
-        _make(target.parent, 0o777)
+        _create_directory(new, 0o711)
+        _create_directory(target.parent, 0o777)
         if target.is_dir() and not any(target.iterdir()):
             target.rmdir()
         if not target.exists():

@@ -17,7 +17,7 @@ from nomadpy.agent.alloc_dir.safe_directories import open_below
 from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.drivers.base import TaskPaths
 
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 def destination(text: str, paths: TaskPaths) -> tuple[Path, list[str]]:
@@ -65,7 +65,7 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
 def _merge(source: Path, dir_fd: int) -> None:
     for entry in sorted(source.iterdir()):
         if entry.is_dir() and not entry.is_symlink() and _is_directory(entry.name, dir_fd):
-            below = os.open(entry.name, _FOLDER, dir_fd=dir_fd)
+            below = os.open(entry.name, _DIRECTORY_FLAGS, dir_fd=dir_fd)
             try:
                 _merge(entry, below)
             finally:
@@ -102,7 +102,7 @@ def _copy(source: Path, name: str, dir_fd: int) -> None:
     facts = source.stat()
     if source.is_dir():
         os.mkdir(name, stat.S_IMODE(facts.st_mode), dir_fd=dir_fd)
-        below = os.open(name, _FOLDER, dir_fd=dir_fd)
+        below = os.open(name, _DIRECTORY_FLAGS, dir_fd=dir_fd)
         try:
             for entry in source.iterdir():
                 _copy(entry, entry.name, below)

@@ -189,7 +189,7 @@ async def _write(
     is_encoded = decode and response.headers.get("Content-Encoding", "").lower() == "gzip"
     decoder = zlib.decompressobj(wbits=_GZIP) if is_encoded else None
 
-    def take(data: bytes) -> None:
+    def write_chunk(data: bytes) -> None:
         nonlocal total
         for piece in _decoded(decoder, data) if decoder else (data,):
             total += len(piece)
@@ -202,7 +202,7 @@ async def _write(
     with target.open("xb") as file:
         async for data in response.content.iter_chunked(_CHUNK):
             try:
-                await asyncio.to_thread(take, data)
+                await asyncio.to_thread(write_chunk, data)
             except OSError as cause:
                 raise ArtifactError(
                     f"cannot write the file: {cause.strerror}", recoverable=True

@@ -109,10 +109,10 @@ class Held(msgspec.Struct, frozen=True):
 def held(wanted: Sequence[AllocatedDeviceResource]) -> list[Held]:
     """Group a task's devices by model, since it may have requested a model more than once."""
     shares_by_model: dict[tuple[str, str, str], dict[str, int]] = {}
-    for one in wanted:
-        milli = shares_by_model.setdefault((one.vendor, one.type, one.name), {})
-        for device in one.device_ids or ():
-            milli[device] = milli.get(device, 0) + (one.share or WHOLE)
+    for assigned in wanted:
+        milli = shares_by_model.setdefault((assigned.vendor, assigned.type, assigned.name), {})
+        for device in assigned.device_ids or ():
+            milli[device] = milli.get(device, 0) + (assigned.share or WHOLE)
     return [Held(*model, milli) for model, milli in shares_by_model.items()]
 
 

@@ -115,7 +115,7 @@ class Devices:
             # The agent may have just started.
             await self.ready()
             owners = self._owners()
-        mine: dict[str, list[AllocatedDeviceResource]] = {}
+        requests_by_plugin: dict[str, list[AllocatedDeviceResource]] = {}
         for assigned in wanted:
             by_plugin: dict[str, list[str]] = {}
             for device in assigned.device_ids or ():
@@ -127,11 +127,11 @@ class Devices:
                 by_plugin.setdefault(owner, []).append(device)
             for owner, ids in by_plugin.items():
                 part = msgspec.structs.replace(assigned, device_ids=ids)
-                mine.setdefault(owner, []).append(part)
+                requests_by_plugin.setdefault(owner, []).append(part)
         parts = [
-            await plugin.reserve(mine[plugin.name])
+            await plugin.reserve(requests_by_plugin[plugin.name])
             for plugin in self._plugins
-            if plugin.name in mine
+            if plugin.name in requests_by_plugin
         ]
         reservation = merged(parts)
         return msgspec.structs.replace(reservation, env={**generic_env(wanted), **reservation.env})
@@ -222,7 +222,7 @@ class Devices:
         while True:
             wake.clear()
             before = self._groups_by_plugin.get(plugin.name) or []
-            await self._look(plugin)
+            await self._fingerprint(plugin)
             self._fingerprinted[plugin.name].set()
             groups = self._groups_by_plugin[plugin.name]
             if groups != before:
@@ -231,7 +231,7 @@ class Devices:
             await asyncio.sleep(_SHORTEST_PAUSE_S)
             await _wait_with_timeout(plugin.interval_s, wake)
 
-    async def _look(self, plugin: DevicePlugin) -> None:
+    async def _fingerprint(self, plugin: DevicePlugin) -> None:
         """Fingerprint a plugin. If that fails, its known devices are kept but marked unhealthy."""
         known = self._groups_by_plugin.get(plugin.name)
         try:

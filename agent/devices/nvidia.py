@@ -107,7 +107,7 @@ class NvidiaPlugin:
         for gpu in gpus:
             row = self._rows.get(gpu.bus, {})
             unlisted = rows is not None and not row
-            device = _device(gpu, row, sick=_UNLISTED if unlisted else health_error)
+            device = _device(gpu, row, health_error=_UNLISTED if unlisted else health_error)
             if device.id in self._settings.ignored_gpu_ids:
                 continue
             model = row.get("name") or gpu.model or _UNKNOWN_MODEL
@@ -159,7 +159,7 @@ class NvidiaPlugin:
 
     def _gpus(self) -> list[_Gpu]:
         """The NVIDIA display controllers bound to the NVIDIA driver, by bus."""
-        held = self._held()
+        held = self._driver_gpus()
         gpus: list[_Gpu] = []
         for directory in _list_directory(self._sys / "bus/pci/devices"):
             vendor, kind = _read(directory / "vendor"), _read(directory / "class")
@@ -168,7 +168,7 @@ class NvidiaPlugin:
                 gpus.append(held[bus])
         return sorted(gpus, key=lambda gpu: gpu.bus)
 
-    def _held(self) -> dict[str, _Gpu]:
+    def _driver_gpus(self) -> dict[str, _Gpu]:
         gpus: dict[str, _Gpu] = {}
         for directory in _list_directory(self._proc / "driver/nvidia/gpus"):
             facts = {
@@ -226,11 +226,11 @@ def bus_id(text: str) -> str:
     return f"{domain[-4:].rjust(4, '0')}:{rest}"
 
 
-def _device(gpu: _Gpu, row: Row, *, sick: str) -> NodeDevice:
+def _device(gpu: _Gpu, row: Row, *, health_error: str) -> NodeDevice:
     return NodeDevice(
         id=row.get("uuid") or gpu.uuid or gpu.bus,
-        healthy=not sick,
-        health_description=sick,
+        healthy=not health_error,
+        health_description=health_error,
         locality=NodeDeviceLocality(pci_bus_id=gpu.bus),
     )
 

@@ -96,10 +96,10 @@ class ConsulDirectory:
             # Other nodes serve the API only to their own tasks.
             return [api]
         endpoints = (
-            Place(one.address, one.port, one.weight, one.datacenter)
-            for one in self._services.get(name, ())
-            if datacenter in ("", one.datacenter.lower())
-            and (not tag or tag in map(str.lower, one.tags))
+            Place(instance.address, instance.port, instance.weight, instance.datacenter)
+            for instance in self._services.get(name, ())
+            if datacenter in ("", instance.datacenter.lower())
+            and (not tag or tag in map(str.lower, instance.tags))
         )
         return list(dict.fromkeys(endpoints))
 

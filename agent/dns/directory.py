@@ -5,7 +5,7 @@
 | `NAME.service.nomad`, `NAME.NAMESPACE.service.nomad` | all healthy ones |
 | `_NAME._tcp.service.nomad`, `_NAME._tcp.NAMESPACE.service.nomad` | the same, by SRV only |
 | `TAG.NAME[.NAMESPACE].service.nomad` | healthy ones with the tag |
-| `INDEX.NAME[.NAMESPACE].service.nomad` | those of the allocation with the index; failing ones where no other has it |
+| `INDEX.NAME[.NAMESPACE].service.nomad` | those with that allocation index; failing ones only if none is healthy |
 | `NAME[.NAMESPACE].proxy.nomad` | the node's proxy, for services that have a port there |
 | `NAME[.NAMESPACE].virtual.nomad` | the service's virtual address |
 | `NAME.STACK.NAMESPACE.virtual.nomad` | that of the service `STACK-NAME`, with hyphens for the dots and underscores in NAME |
@@ -211,7 +211,7 @@ class Directory:
             # A number is always an index, even if a service or namespace has that name.
             return None
         instances = self._services.get(key)
-        return None if instances is None else _places(_healthy(instances))
+        return None if instances is None else _endpoints(_healthy(instances))
 
     def _find_prefixed(self, labels: tuple[str, ...]) -> list[Place] | None:
         """Look up a TAG or INDEX prefix on NAME or NAME.NAMESPACE. A namespace takes precedence over a service of that name."""
@@ -232,7 +232,7 @@ class Directory:
             chosen = _healthy(tagged)
             if tagged and not chosen:
                 return []
-        return _places(chosen) or None
+        return _endpoints(chosen) or None
 
 
 def hexadecimal(address: str) -> str:
@@ -249,5 +249,5 @@ def _healthy(instances: list[ProxiedInstance]) -> list[ProxiedInstance]:
     return [instance for instance in instances if not instance.failing]
 
 
-def _places(instances: list[ProxiedInstance]) -> list[Place]:
+def _endpoints(instances: list[ProxiedInstance]) -> list[Place]:
     return list(dict.fromkeys(Place(instance.address, instance.port) for instance in instances))

@@ -48,7 +48,7 @@ class NameFeed:
         self._registered = registered
         self._residents = residents
         self._settings = settings
-        self._places = places
+        self._add_gateways = places
         self._known: list[ProxiedService] | None = None
         self._problems: list[ListenerError] = []
         self._old_servers = False
@@ -104,7 +104,7 @@ class NameFeed:
         """Add the names to the table if DNS has possible users."""
         if self._settings is None or self._known is None or not self._is_wanted:
             return table
-        settings = await asyncio.to_thread(self._places, self._settings)
+        settings = await asyncio.to_thread(self._add_gateways, self._settings)
         table = msgspec.structs.replace(table, dns=settings, names=self._known)
         if self._consul is None:
             return table

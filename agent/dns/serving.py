@@ -62,7 +62,7 @@ class NameServer:
         """tasks: runs slow queries, which are canceled when the process exits. consul_only: refuse other domains."""
         self._consul_only = consul_only
         self._settings = DnsSettings()
-        self._inside: dict[str, Resident] = {}
+        self._residents_by_netns: dict[str, Resident] = {}
         self._consul: dict[str | None, ConsulDirectory] = {}
         self._loop = asyncio.get_running_loop()
         self._tasks = tasks
@@ -86,7 +86,7 @@ class NameServer:
             for resident in reversed(table.residents)
             for address in resident.addresses
         }
-        self._inside = {resident.inside: resident for resident in table.residents}
+        self._residents_by_netns = {resident.inside: resident for resident in table.residents}
         self._settings = settings
         self._entries = frozenset(entry for service in table.names for entry in service.open_to)
         self._readable, self._directories, self._consul = {}, {}, {}
@@ -152,7 +152,7 @@ class NameServer:
         question = answers.read(data)
         if isinstance(question, bytes):
             return question
-        owner = self._inside.get(origin.inside) if origin.inside else None
+        owner = self._residents_by_netns.get(origin.inside) if origin.inside else None
         came_to = origin.came_to if owner is None else owner.gateway
         if self._consul_only or (self._settings.consul and answers.is_consul(question)):
             find = functools.partial(self._find_consul, owner, came_to)
@@ -200,7 +200,7 @@ class NameServer:
                     async with asyncio.timeout(IDLE_S):
                         size = int.from_bytes(await reader.readexactly(2), "big")
                         data = await reader.readexactly(size)
-                    response = await self._whole(data, origin)
+                    response = await self._resolve_tcp(data, origin)
                     if not response:
                         return
                     writer.write(len(response).to_bytes(2, "big") + response)
@@ -214,7 +214,7 @@ class NameServer:
         finally:
             self._streams -= 1
 
-    async def _whole(self, data: bytes, origin: _Origin) -> bytes:
+    async def _resolve_tcp(self, data: bytes, origin: _Origin) -> bytes:
         response = self._answer(data, origin, stream=True)
         if response is None:
             response = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)

@@ -217,7 +217,7 @@ class ExecDriver(SupervisedDriver):
         env = ("--env", "TERM=xterm", "--tty") if tty else ()
         state = f"{_bundle_of(task.config)}/state"
         argv = [self._runtime, "--root", state, "exec", *env, _CONTAINER, *command]
-        return self._beside(task, argv, self._runtime, {}, tty=tty, inputs=inputs)
+        return self._exec_in_task(task, argv, self._runtime, {}, tty=tty, inputs=inputs)
 
     async def found_runtime(self) -> str:
         """Return the OCI runtime's path, probing for one until it is found. Raises NoRuntimeError."""

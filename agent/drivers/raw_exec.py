@@ -97,7 +97,7 @@ class RawExecDriver(SupervisedDriver):
         # The supervisor adds the task's own environment.
         env = {"TERM": "xterm"} if tty else {}
         path = _lookup(command[0], task.config, self._env(task.config, []))
-        return self._beside(task, command, path, env, tty=tty, inputs=inputs)
+        return self._exec_in_task(task, command, path, env, tty=tty, inputs=inputs)
 
     # -- internals ---------------------------------------------------------------------------------
 

@@ -268,7 +268,7 @@ class SupervisedDriver:
         await self._cpu.add(task.config, cgroup_dirs)
         await note_process(task.config, pid, start_ticks, task.config.kill_signal)
 
-    def _beside(
+    def _exec_in_task(
         self,
         task: SupervisedTask,
         argv: list[str],

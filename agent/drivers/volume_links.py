@@ -23,7 +23,7 @@ def link_volumes(task: TaskConfig) -> None:
             raise DriverError(
                 f"volume {volume.name!r}: read-only mounts require a driver with file system isolation"
             )
-        parts = _inside(task.paths.task, volume)
+        parts = _link_components(task.paths.task, volume)
         try:
             _link(task.paths.task, parts, volume.path)
         except OSError as cause:
@@ -32,7 +32,7 @@ def link_volumes(task: TaskConfig) -> None:
             ) from cause
 
 
-def _inside(root: str, volume: TaskVolume) -> list[str]:
+def _link_components(root: str, volume: TaskVolume) -> list[str]:
     """Return the symlink's path components, relative to the task directory."""
     root = posixpath.normpath(root)
     relative = posixpath.relpath(posixpath.normpath(posixpath.join(root, volume.target)), root)

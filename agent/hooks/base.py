@@ -4,9 +4,9 @@
 |---|---|---|
 | `prepare` | before each start of the task; once in each agent process for an allocation | files, mounts, networks; returns what the task gets |
 | `restore` | instead of `prepare`, when a new agent process reattaches to a running task | returns the variables that the task got |
-| `run` | while the task or the allocation runs; cancelled at its end | renewing, watching, checking |
+| `run` | while the task or the allocation runs; canceled when it stops | renewing, watching, checking |
 | `before_stop` | before a kill or restart, and before `shutdown_delay`; not when the task exits on its own | taking the task out of service |
-| `stop` | after the end, and after a `prepare` that failed | undoing what `prepare` did; may be called twice |
+| `stop` | after it stops, and after a failed `prepare` | undoing what `prepare` did; may be called twice |
 
 `prepare` runs in the order given in order.py; `before_stop` and `stop` run in reverse. Hooks are stateless, because
 one instance serves all tasks on the node. Anything a hook needs after an agent restart goes in its `HookState`,

@@ -115,7 +115,7 @@ class NetworkHook(AllocHook):
         if wanted is None or (wanted.mode in HOST_MODES and wanted.dns is None):
             return Prepared()
         try:
-            record = await self._present(state) or await self._create_network(
+            record = await self._existing_network(state) or await self._create_network(
                 subject, wanted, state
             )
             await self._enforce_policy(record)
@@ -213,7 +213,7 @@ class NetworkHook(AllocHook):
         }
         return msgspec.structs.replace(wanted, **blocks)
 
-    async def _present(self, state: HookState) -> Record | None:
+    async def _existing_network(self, state: HookState) -> Record | None:
         """Return the network that an earlier agent process created, if it still exists. Otherwise, clean up its remains."""
         record = decode(state.saved)
         if record is None:
@@ -236,7 +236,7 @@ class NetworkHook(AllocHook):
 
     async def _repair(self, record: Record, state: HookState) -> Record:
         repaired = await asyncio.to_thread(self._networks.mend, record)
-        await self._keep(repaired, state)
+        await self._save_record(repaired, state)
         return repaired
 
     async def _create_network(
@@ -253,11 +253,11 @@ class NetworkHook(AllocHook):
         record = self._record(alloc, wanted, member)
         if "portMappings" in record.runtime:
             await asyncio.to_thread(check_free, task_env.ports_of(alloc, ""))
-        await self._keep(record, state)
+        await self._save_record(record, state)
         await asyncio.to_thread(self._networks.create, record)
         for step in range(self._networks.steps(record)):
             record = await asyncio.to_thread(self._networks.add, record, step)
-            await self._keep(record, state)
+            await self._save_record(record, state)
         await asyncio.to_thread(self._networks.expect, record)
         return record
 
@@ -280,7 +280,7 @@ class NetworkHook(AllocHook):
         dns_server = self._residents.name_server(gateways(record))
         if dns_server:
             record = msgspec.structs.replace(record, name_server=dns_server)
-            await self._keep(record, state)
+            await self._save_record(record, state)
         return record
 
     async def _divert_dns(self, alloc: Allocation, record: Record, state: HookState) -> Record:
@@ -306,15 +306,15 @@ class NetworkHook(AllocHook):
         ]
         if rules:
             record = msgspec.structs.replace(record, diverts_dns=True)
-            await self._keep(record, state)
+            await self._save_record(record, state)
         if record.diverts_dns:
             await asyncio.to_thread(self._networks.divert, record, "dns", rules)
         if record.diverts_dns and not rules:
             record = msgspec.structs.replace(record, diverts_dns=False)
-            await self._keep(record, state)
+            await self._save_record(record, state)
         return record
 
-    async def _keep(self, record: Record, state: HookState) -> None:
+    async def _save_record(self, record: Record, state: HookState) -> None:
         await state.save(msgspec.json.encode(record))
         await asyncio.to_thread(self._networks.note, record)
 

@@ -107,7 +107,7 @@ class AllocServicesHook(AllocHook):
         """See Hook."""
         services = self._services.of(subject.alloc)
         services.leave()
-        await _known(services)
+        await _wait_for_deregistration(services)
 
     async def stop(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
@@ -138,14 +138,14 @@ class TaskServicesHook(TaskHook):
         services.task_leaves(subject.task.name)
         if not services.leaving:
             # Otherwise, the allocation hook has already waited.
-            await _known(services)
+            await _wait_for_deregistration(services)
 
     async def stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         self._services.of(subject.alloc).task_leaves(subject.task.name)
 
 
-async def _known(services: AllocServices) -> None:
+async def _wait_for_deregistration(services: AllocServices) -> None:
     try:
         async with asyncio.timeout(LEAVE_S):
             await services.until_known()

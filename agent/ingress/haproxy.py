@@ -54,14 +54,14 @@ def find_program(path: str) -> Program | None:
     if not path:
         return None
     build = _run([path, "-vv"], Path("/"))
-    found = re.search(r"version ((\d+)\.(\d+)[\d.]*)", build)
-    if found is None or (int(found[2]), int(found[3])) < OLDEST:
+    version_match = re.search(r"version ((\d+)\.(\d+)[\d.]*)", build)
+    if version_match is None or (int(version_match[2]), int(version_match[3])) < OLDEST:
         raise HaproxyError(f"{path} is not HAProxy 2.6 or later; upgrade it")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     host = Host(
         _worker_user(), min(MAX_CONNECTIONS, files // 3), "+LUA" in build and "+PCRE" in build
     )
-    return Program(os.path.abspath(path), found[1], host)
+    return Program(os.path.abspath(path), version_match[1], host)
 
 
 class Haproxy:

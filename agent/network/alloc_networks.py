@@ -1,9 +1,9 @@
 """Set up, repair and tear down an allocation's network namespace. All functions block.
 
     <run_dir>/<allocation>/netns                 the namespace
-    <run_dir>/<allocation>/{hosts,resolv.conf}   files of its tasks
-    <run_dir>/<allocation>/lock                  held while a plugin works on it, also by one whose agent has died
-    <run_dir>/<allocation>/record                how to undo it, for an agent that has lost its own notes
+    <run_dir>/<allocation>/{hosts,resolv.conf}   mounted in its tasks
+    <run_dir>/<allocation>/lock                  held while a plugin runs, even if its agent has died
+    <run_dir>/<allocation>/record                teardown details, for an agent that has lost its local state
 
 The caller stores the attachment record and saves it before each step. The record is enough to undo the step, even
 after a reboot.

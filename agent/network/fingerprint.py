@@ -111,7 +111,7 @@ class NetworkFingerprint:
         os.makedirs(self._settings.run_dir, exist_ok=True)
         self._remove_stale_probes()
         directory = tempfile.mkdtemp(prefix=_TRY, dir=self._settings.run_dir)
-        with _held(directory):
+        with _lock_directory(directory):
             try:
                 host, task = (os.path.join(directory, name) for name in _TRY_NAMESPACES)
                 for path in (host, task):
@@ -125,7 +125,10 @@ class NetworkFingerprint:
         for name in os.listdir(self._settings.run_dir):
             if name.startswith(_TRY):
                 directory = os.path.join(self._settings.run_dir, name)
-                with contextlib.suppress(BlockingIOError, FileNotFoundError), _held(directory):
+                with (
+                    contextlib.suppress(BlockingIOError, FileNotFoundError),
+                    _lock_directory(directory),
+                ):
                     _remove_probe(directory)
 
     def _connect(self, directory: str, host: str, task: str) -> None:
@@ -143,7 +146,7 @@ class NetworkFingerprint:
 
 
 @contextlib.contextmanager
-def _held(directory: str) -> Iterator[None]:
+def _lock_directory(directory: str) -> Iterator[None]:
     """Raises BlockingIOError if another process holds the lock."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -5,8 +5,8 @@ agents:
 
 | Table | Rule | Why |
 |---|---|---|
-| filter | others may open connections to tasks | Docker drops what is forwarded and not allowed, also what a mapped port brings |
-| nat | what tasks send to other networks gets the host's address | the answer must find its way back |
+| filter | accept connections to tasks | Docker drops forwarded traffic by default, including traffic to mapped ports |
+| nat | masquerade traffic from tasks to other networks | replies need a route back |
 """
 
 from __future__ import annotations

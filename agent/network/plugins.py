@@ -52,26 +52,26 @@ class Plugins:
     """The CNI plugins in a list of directories. The first match wins."""
 
     def __init__(self, folders: Sequence[str]) -> None:
-        self._folders = list(folders)
+        self._directories = list(folders)
         self._versions: dict[tuple[str, float], str] = {}
         # Plugins run `iptables` by name, so a directory at the front of PATH selects the variant; see firewall.py.
         self.programs = ""
 
     def find(self, name: str) -> str:
         """The path of a plugin. Raises PluginError."""
-        for directory in self._folders:
+        for directory in self._directories:
             path = os.path.join(directory, name)
             if os.path.isfile(path) and os.access(path, os.X_OK):
                 return path
         raise PluginError(
-            f"CNI plugin {name!r} not found in {', '.join(self._folders)}: install the reference "
+            f"CNI plugin {name!r} not found in {', '.join(self._directories)}: install the reference "
             "plugins (Debian: containernetworking-plugins)"
         )
 
     def versions(self) -> dict[str, str]:
         """Return each plugin's version by name, or else the newest CNI specification version that it supports."""
         versions: dict[str, str] = {}
-        for directory in reversed(self._folders):
+        for directory in reversed(self._directories):
             try:
                 names = sorted(os.listdir(directory))
             except OSError:
@@ -117,7 +117,7 @@ class Plugins:
             "CNI_NETNS": attachment.namespace,
             "CNI_IFNAME": attachment.interface,
             "CNI_ARGS": ";".join(f"{key}={value}" for key, value in arguments.items()),
-            "CNI_PATH": ":".join(self._folders),
+            "CNI_PATH": ":".join(self._directories),
         }
         try:
             done = subprocess.run(

@@ -88,7 +88,7 @@ class WebPort:
         selector = self._around.selector
         timeout = self._around.loop.call_later(FIRST_BYTES_S, self._reject, client, b"")
 
-        def look(_: int) -> None:
+        def peek_hostname(_: int) -> None:
             data, name = b"", None
             try:
                 data = client.recv(MAX_BYTES, socket.MSG_PEEK)
@@ -123,7 +123,7 @@ class WebPort:
             else:
                 service.accept(client, caller)
 
-        selector.handle(client.fileno(), READ, look)
+        selector.handle(client.fileno(), READ, peek_hostname)
 
     def _reject(self, client: socket.socket, response: bytes) -> None:
         self._around.selector.drop(client.fileno())

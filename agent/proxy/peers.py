@@ -242,7 +242,7 @@ class Peers:
             async with asyncio.timeout(HANDSHAKE_S):
                 await step(secure, secure.do_handshake)
                 line = await _read_request_line(secure)
-                upstream = self._instance(line, identity_of(secure))
+                upstream = self._dial_instance(line, identity_of(secure))
                 await step(secure, lambda: secure.send(_YES))
         except (OSError, ValueError):
             with contextlib.suppress(OSError):
@@ -257,7 +257,7 @@ class Peers:
     def _ended(self) -> None:
         self._stats.open -= 1
 
-    def _instance(self, line: str, identity: str) -> socket.socket:
+    def _dial_instance(self, line: str, identity: str) -> socket.socket:
         """Connect to the instance that the peer requested. Raises OSError or ValueError."""
         alloc_id, name = line.split()
         resident = self._residents().get(alloc_id)

@@ -96,20 +96,20 @@ class ProxyProcess:
             lambda key: self._services[key].spec if key in self._services else None,
             dial_inside,
         )
-        self._over = asyncio.Event()
+        self._finished = asyncio.Event()
         self._handed_over = False
 
     async def run(self) -> None:
         """Serve until there is nothing left to do."""
         before = await self._predecessor()
         async with asyncio.TaskGroup() as group:
-            requests = control.Control(self._handle, self._keep)
+            requests = control.Control(self._handle, self._cancel_handover)
             serving = group.create_task(requests.serve(), name="control")
             if before is not None:
                 await self._follow(before)
-            looking = group.create_task(self._look(), name="look")
+            looking = group.create_task(self._periodic_check(), name="look")
             reaping = group.create_task(close_dead_relays(), name="dead peers")
-            await self._over.wait()
+            await self._finished.wait()
             reaping.cancel()
             serving.cancel()
             looking.cancel()
@@ -142,7 +142,7 @@ class ProxyProcess:
         elif request.op == "hand_over":
             return self._hand_over()
         elif request.op == "stop":
-            self._around.loop.call_later(0.1, self._over.set)
+            self._around.loop.call_later(0.1, self._finished.set)
         elif request.op == "status" and request.wait_s and request.alarms == self._alarms:
             try:
                 async with asyncio.timeout(request.wait_s):
@@ -199,7 +199,7 @@ class ProxyProcess:
         full_status = msgspec.structs.replace(status, table=self._table, listeners=list(handed))
         return full_status, list(handed.values())
 
-    def _keep(self) -> None:
+    def _cancel_handover(self) -> None:
         """Resume serving, because the new process died before taking over the sockets."""
         self._handed_over = False
         self._listening.resume()
@@ -300,22 +300,22 @@ class ProxyProcess:
         self._alarmed = asyncio.Event()
         self._around.selector.attend()
 
-    async def _look(self) -> None:
+    async def _periodic_check(self) -> None:
         """Exit if the directory is removed, or once the last connection closes after a handover."""
         idle_s = 0.0
         while True:
             await asyncio.sleep(LOOK_S)
             if not _is_current_directory(self._directory):
-                self._over.set()
+                self._finished.set()
             elif self._handed_over:
                 if not self._busy():
-                    self._over.set()
+                    self._finished.set()
             elif self._listening.problems or self._name_listening.problems or self._peers.problem:
                 await self._follow(self._table)
             needed = self._table.services or self._table.dns is not None
             idle_s = 0.0 if needed or self._busy() else idle_s + LOOK_S
             if idle_s > IDLE_S:
-                self._over.set()
+                self._finished.set()
 
     def _busy(self) -> bool:
         all_stats = [*(service.stats for service in self._services.values()), *self._past.values()]

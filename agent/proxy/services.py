@@ -208,14 +208,14 @@ class Opening:
         "_caller",
         "_calls",
         "_client",
-        "_ends",
         "_request",
         "_retried",
         "_retry",
         "_service",
-        "_there",
         "_timer",
         "_tried",
+        "_upstream",
+        "_wait_timeout",
     )
 
     def __init__(
@@ -235,14 +235,14 @@ class Opening:
         self._request = request
         self._calls: asyncio.Task[None] | None = None
         self._tried: set[str] = set()
-        self._there: socket.socket | None = None
+        self._upstream: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._retry: asyncio.TimerHandle | None = None
-        self._ends: asyncio.TimerHandle | None = None
+        self._wait_timeout: asyncio.TimerHandle | None = None
 
     def go(self) -> None:
         """Connect to the next instance, or wait if there is none. A connection attempt in progress continues."""
-        while self._there is None and self._calls is None:
+        while self._upstream is None and self._calls is None:
             instance = self._service.choose(self._tried)
             if instance is None:
                 self._wait()
@@ -278,7 +278,7 @@ class Opening:
                 # Connected immediately, which is typical for a local instance.
                 self._connected(instance, upstream)
                 return
-            self._there = upstream
+            self._upstream = upstream
             self._timer = around.loop.call_later(CONNECT_S, self._done, instance, _LATE)
             around.selector.handle(
                 upstream.fileno(), WRITE, functools.partial(self._done, instance)
@@ -302,9 +302,9 @@ class Opening:
         self._stop()
         if self._calls is not None:
             self._calls.cancel()
-        if self._there is not None:
-            self._service.around.selector.drop(self._there.fileno())
-            self._there.close()
+        if self._upstream is not None:
+            self._service.around.selector.drop(self._upstream.fileno())
+            self._upstream.close()
         if self._client.family == socket.AF_UNIX and self._client.getsockname():
             # HAProxy would answer a reset with 502, or close its client's connection too.
             with contextlib.suppress(OSError):
@@ -316,7 +316,7 @@ class Opening:
 
     def _done(self, instance: ProxiedInstance, events: int) -> None:
         """Handle a connection attempt that succeeded, was refused or timed out."""
-        upstream, shared = self._there, self._service.around
+        upstream, shared = self._upstream, self._service.around
         assert upstream is not None
         assert self._timer is not None
         failed = (
@@ -330,7 +330,7 @@ class Opening:
         shared.selector.attend()
         shared.selector.drop(upstream.fileno())
         self._timer.cancel()
-        self._there = None
+        self._upstream = None
         if failed:
             upstream.close()
             self._service.failed(instance, timed_out=failed in _NO_RESPONSE)
@@ -370,8 +370,8 @@ class Opening:
         if not service.spec.wait_s or not service.wait(self):
             self.refuse()
             return
-        if self._ends is None:
-            self._ends = loop.call_later(service.spec.wait_s, self.refuse)
+        if self._wait_timeout is None:
+            self._wait_timeout = loop.call_later(service.spec.wait_s, self.refuse)
         if self._retry is not None:
             self._retry.cancel()
         self._tried.clear()
@@ -379,7 +379,7 @@ class Opening:
 
     def _stop(self) -> None:
         self._service.waits_no_more(self)
-        for timer in (self._timer, self._retry, self._ends):
+        for timer in (self._timer, self._retry, self._wait_timeout):
             if timer is not None:
                 timer.cancel()
 

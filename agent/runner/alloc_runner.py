@@ -298,7 +298,7 @@ class AllocRunner:
                 self.restored.set()
                 await self._cleanup.clean_up()
             else:
-                await self._live()
+                await self._run_lifecycle()
                 for runner in self.tasks.values():
                     await runner.clean_up()
                 await self._hooks.stop()
@@ -319,7 +319,7 @@ class AllocRunner:
         except Exception:  # noqa: BLE001 - a driver's bug must end neither the agent nor other allocations
             self._log.exception("cleanup of terminal allocation may be incomplete")
 
-    async def _live(self) -> None:
+    async def _run_lifecycle(self) -> None:
         async with asyncio.TaskGroup() as group:
             children = [
                 group.create_task(runner.run(), name=f"task {runner.task_id}")

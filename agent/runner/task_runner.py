@@ -335,7 +335,7 @@ class TaskRunner:
                 case messages.Prepare():
                     self._spawn("prepare", self._prepare, self._on_prepare_error)
                 case messages.CancelPrepare():
-                    await self._end("prepare")
+                    await self._cancel_and_wait("prepare")
                     await self._setup.hooks.stop()
                 case messages.Launch():
                     self._spawn("launch", self._launch, self._on_launch_error)
@@ -364,28 +364,34 @@ class TaskRunner:
             self._spawn("remove", self._remove_later, _ignore_error)
 
     def _spawn(
-        self, kind: str, work: Callable[[], Coroutine[Any, Any, None]], broke: Callable[[str], None]
+        self,
+        kind: str,
+        work: Callable[[], Coroutine[Any, Any, None]],
+        on_error: Callable[[str], None],
     ) -> None:
         self._cancel(kind)
         self._children[kind] = self._group.create_task(
-            self._guarded(kind, work, broke), name=f"{kind} {self.task_id}"
+            self._guarded(kind, work, on_error), name=f"{kind} {self.task_id}"
         )
 
     async def _guarded(
-        self, kind: str, work: Callable[[], Coroutine[Any, Any, None]], broke: Callable[[str], None]
+        self,
+        kind: str,
+        work: Callable[[], Coroutine[Any, Any, None]],
+        on_error: Callable[[str], None],
     ) -> None:
         try:
             await work()
         except Exception as cause:  # noqa: BLE001 - the child's life ends here; a driver's bug must not end the agent
             self._log.exception("unexpected error in task step", step=kind)
-            broke(f"internal error in {kind}: {cause!r}")
+            on_error(f"internal error in {kind}: {cause!r}")
 
     def _cancel(self, kind: str) -> None:
         child = self._children.pop(kind, None)
         if child is not None:
             child.cancel()
 
-    async def _end(self, kind: str) -> None:
+    async def _cancel_and_wait(self, kind: str) -> None:
         child = self._children.pop(kind, None)
         if child is not None:
             child.cancel()
@@ -556,7 +562,7 @@ class TaskRunner:
             self._log.warning("failed to send signal for hook", signal=signal, error=cause.message)
 
     async def _discard(self) -> None:
-        await self._end("hooks")
+        await self._cancel_and_wait("hooks")
         await self._destroy()
         await self._setup.hooks.stop()
 

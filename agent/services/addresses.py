@@ -2,10 +2,10 @@
 
 | `address_mode` | Address | Port of a label |
 |---|---|---|
-| `host` | the host's | on the host |
-| `driver` | of the task's own network | inside |
-| `alloc` | of the allocation's network | inside |
-| `auto` | the driver's where it advertises itself, else the host's; if that is a loopback address, the allocation's | as there |
+| `host` | the host's | the host port |
+| `driver` | the task network's | the mapped port |
+| `alloc` | the allocation network's | the mapped port |
+| `auto` | the driver's if advertised, else the host's; if that is a loopback address, the allocation's | as in that mode |
 """
 
 from __future__ import annotations

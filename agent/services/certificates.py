@@ -389,6 +389,7 @@ def spiffe_id(certificate_pem: bytes) -> str:
 
 
 def _may_pass(error: NomadError) -> bool:
+    """Whether the error is temporary."""
     if isinstance(error, NoLeaderError | NotLeaderError | UnreachableError):
         return True
     # A server that has not applied our allocation yet does not know it.

@@ -152,7 +152,7 @@ class Checks:
         self._clock = clock
         self._entropy = entropy
         self._allowed = allowed
-        self._inside = inside
+        self._netns_of = inside
         self._probes = Probes(inside)
         self._due: list[tuple[float, int, Check]] = []
         self._number = itertools.count()
@@ -179,7 +179,7 @@ class Checks:
         spec = check.spec
         if spec.definition.strict or spec.start_period_s or spec.initial_delay_s:
             return False
-        if spec.problem or spec.definition.type == "script" or self._inside(spec.address):
+        if spec.problem or spec.definition.type == "script" or self._netns_of(spec.address):
             return False
         return self._may_connect(check.place, spec.address, spec.port)
 

@@ -43,7 +43,7 @@ class Probes:
 
     def __init__(self, inside: Callable[[str], str] = lambda _: "") -> None:
         """inside: returns the only network namespace that can reach an address, or ""."""
-        self._inside = inside
+        self._netns_of = inside
         self._session: aiohttp.ClientSession | None = None
 
     async def run(self, spec: CheckSpec, script: RunScript | None) -> Outcome:
@@ -126,7 +126,7 @@ class Probes:
     async def _open(
         self, spec: CheckSpec, **tls: Any
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        netns = spec.inside or self._inside(spec.address)
+        netns = spec.inside or self._netns_of(spec.address)
         if not netns:
             return await asyncio.open_connection(spec.address, spec.port, **tls)
         family = socket.AF_INET6 if ":" in spec.address else socket.AF_INET
@@ -140,7 +140,7 @@ class Probes:
 
     def _socket(self, info: aiohttp.AddrInfoType) -> socket.socket:
         family, kind, _, _, address = info
-        return socket_in(_NETNS.get() or self._inside(str(address[0])), family, kind)
+        return socket_in(_NETNS.get() or self._netns_of(str(address[0])), family, kind)
 
 
 def url_of(spec: CheckSpec) -> str:

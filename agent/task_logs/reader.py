@@ -85,7 +85,7 @@ class _Reader:
     """Reads rotated files in sequence; blocking. An open file is read to the end even if it has been deleted."""
 
     def __init__(self, folder: str, name: str) -> None:
-        self._folder = folder
+        self._directory = folder
         self._name = name
         self._fd = -1
         self._index = -1
@@ -141,7 +141,7 @@ class _Reader:
 
     def _sizes(self) -> list[tuple[int, int]]:
         sizes = []
-        for index in indexes(os.path.join(self._folder, self._name)):
+        for index in indexes(os.path.join(self._directory, self._name)):
             try:
                 fd = self._open_fd(index)
             except OSError:
@@ -152,7 +152,7 @@ class _Reader:
 
     def _next_index(self) -> int | None:
         """The oldest file after the one that was read last."""
-        present = indexes(os.path.join(self._folder, self._name))
+        present = indexes(os.path.join(self._directory, self._name))
         later = [index for index in present if index > self._index]
         # All files may have been removed and the numbering restarted.
         if not later and self._fd < 0 and present:
@@ -168,7 +168,7 @@ class _Reader:
         return True
 
     def _open_fd(self, index: int) -> int:
-        dir_fd = os.open(self._folder, _FLAGS | os.O_DIRECTORY)
+        dir_fd = os.open(self._directory, _FLAGS | os.O_DIRECTORY)
         try:
             fd = os.open(f"{self._name}.{index}", _FLAGS, dir_fd=dir_fd)
         finally:

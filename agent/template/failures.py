@@ -81,35 +81,35 @@ def execution_error(error: Exception, call: FailedCall, source: str, *, has_secr
         name, reason = name or failed[1], reason[failed.end() :]
     reason = reason.removeprefix(f"{name}: ")[: 4 * MAX_REASON]
     if has_secrets:
-        reason = _redacted(reason, call.arguments, source, ours=is_own_message)
+        reason = _redacted(reason, call.arguments, source, is_own_message=is_own_message)
     return f"{where}{f'{name}: ' if name else ''}{reason[:MAX_REASON]}"
 
 
-def _redacted(reason: str, arguments: tuple[Any, ...], source: str, *, ours: bool) -> str:
-    """ours: the message is from our own functions, which put text from their arguments in quotes."""
+def _redacted(reason: str, arguments: tuple[Any, ...], source: str, *, is_own_message: bool) -> str:
+    """is_own_message: it is from our own functions, which put text from their arguments in quotes."""
     private = [text for text in map(str, arguments) if text not in source]
     private_text = "\n".join(private).lower()
     words, public = (set(re.findall(r"\w+", text)) for text in (private_text, source))
 
-    def part(found: re.Match[str]) -> str:
-        if found["quote"]:
-            return found[0] if found["inside"] in source else REDACTED
-        word = found[0].strip(_PUNCTUATION)
+    def part(match: re.Match[str]) -> str:
+        if match["quote"]:
+            return match[0] if match["inside"] in source else REDACTED
+        word = match[0].strip(_PUNCTUATION)
         if not word or word in public:
-            return found[0]
+            return match[0]
         if word.lstrip("-").isdigit():
-            secret = word in private or not (ours or _COUNTS.match(reason))
+            secret = word in private or not (is_own_message or _COUNTS.match(reason))
         else:
             pieces = re.findall(r"\w+", word.lower())
-            secret = not ours and (
+            secret = not is_own_message and (
                 any(
                     piece in words or (len(piece) > 3 and piece in private_text) for piece in pieces
                 )
                 or (not pieces and word in private_text)
             )
-        return found[0].replace(word, REDACTED) if secret else found[0]
+        return match[0].replace(word, REDACTED) if secret else match[0]
 
-    if not ours:
+    if not is_own_message:
         for text in sorted(private, key=len, reverse=True):
             if len(text) > 3 or text == reason:
                 reason = reason.replace(text[: 2 * MAX_REASON], REDACTED)

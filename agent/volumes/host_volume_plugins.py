@@ -116,7 +116,7 @@ class MkdirPlugin:
         wanted = MkdirParameters.parse(volume.parameters)
         path = self._volumes_dir / volume.id
         try:
-            await asyncio.to_thread(_make if is_new else _find, path, wanted)
+            await asyncio.to_thread(_create_directory if is_new else _find, path, wanted)
         except OSError as cause:
             raise VolumePluginError(f"mkdir: {path}: {cause.strerror}") from cause
         return Made(path=str(path))
@@ -341,7 +341,7 @@ def _owner(parameters: Mapping[str, str], name: str) -> int | None:
     return int(text)
 
 
-def _make(path: Path, wanted: MkdirParameters) -> None:
+def _create_directory(path: Path, wanted: MkdirParameters) -> None:
     new = True
     try:
         path.mkdir(mode=0o700)

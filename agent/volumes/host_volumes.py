@@ -186,7 +186,7 @@ class HostVolumes:
     async def run(self) -> None:
         """Restore the stored volumes, then monitor volumes and plugins forever."""
         while True:
-            await self._look()
+            await self._check_volumes()
             self.restored.set()
             if self._leftovers:
                 await asyncio.to_thread(remove_leftovers, self._leftovers)
@@ -208,7 +208,7 @@ class HostVolumes:
         assert self._volumes_dir is not None
         self._plugins = await find_plugins(self._volumes_dir, self._plugin_dir, self._node_pool)
 
-    async def _look(self) -> None:
+    async def _check_volumes(self) -> None:
         async with asyncio.TaskGroup() as group:
             for record in list(self._records.values()):
                 group.create_task(
@@ -229,7 +229,7 @@ class HostVolumes:
                     created = await self._plugin(record.plugin_id).create(
                         record, self._node_id(), is_new=False
                     )
-                    await self._keep(_with_result(record, created))
+                    await self._store_record(_with_result(record, created))
                     await self._set_limit(self._records[volume_id], declared_size(record))
             except (NomadError, OSError) as cause:
                 self._ready.discard(volume_id)
@@ -260,7 +260,7 @@ class HostVolumes:
         plugin = self._plugin(request.plugin_id)
         async with self._lock_name(request.name):
             await self._protect_earlier_data(request)
-            known = self._known(request.id, request.name)
+            known = self._existing_record(request.id, request.name)
             wanted = VolumeRecord(
                 id=request.id,
                 name=request.name,
@@ -297,7 +297,7 @@ class HostVolumes:
         if not os.path.isabs(request.host_path):
             raise InvalidRequestError(f"host_path {request.host_path!r} is not absolute")
         async with self._lock_name(request.name):
-            known = self._known(request.id, request.name)
+            known = self._existing_record(request.id, request.name)
             if known is not None and known.plugin_id:
                 raise InvalidRequestError(
                     f"volume {request.id} was created by plugin {known.plugin_id!r}"
@@ -312,7 +312,7 @@ class HostVolumes:
                 capacity_bytes=request.capacity_bytes,
                 parameters=request.parameters,
             )
-            await self._keep(record)
+            await self._store_record(record)
             log.info("host volume registered", name=record.name, id=record.id, path=record.path)
             self._offer(record.id)
         return Empty()
@@ -354,7 +354,7 @@ class HostVolumes:
     async def _mark_deleting(self, record: VolumeRecord) -> None:
         marked = msgspec.structs.replace(record, deleting=True)
         try:
-            await self._keep(marked)
+            await self._store_record(marked)
         except OSError as cause:
             # Deleting a volume is how an operator frees a full disk. The servers have marked it too.
             log.warning("failed to store volume deletion", id=record.id, error=str(cause))
@@ -431,8 +431,8 @@ class HostVolumes:
             )
 
     async def _reinstate(self, copy_id: str, record: VolumeRecord) -> None:
-        if record.id != copy_id and self._known(record.id, record.name) is None:
-            await self._keep(msgspec.structs.replace(record, copy=None))
+        if record.id != copy_id and self._existing_record(record.id, record.name) is None:
+            await self._store_record(msgspec.structs.replace(record, copy=None))
             del self._copies.records[copy_id]
             log.info("host volume reinstated", name=record.name, id=record.id)
 
@@ -476,7 +476,7 @@ class HostVolumes:
             raise NotFoundError(f"no such host volume plugin on this node: {plugin_id!r}")
         return plugin
 
-    def _known(self, volume_id: str, name: str) -> VolumeRecord | None:
+    def _existing_record(self, volume_id: str, name: str) -> VolumeRecord | None:
         """Return the volume with this ID, if any. Raises VolumeNameTakenError, InvalidRequestError."""
         known = self._records.get(volume_id)
         if known is not None and known.name != name:
@@ -498,7 +498,7 @@ class HostVolumes:
         self, record: VolumeRecord, plugin: VolumePlugin, *, was_new: bool
     ) -> None:
         try:
-            await self._keep(record)
+            await self._store_record(record)
         except OSError as cause:
             if was_new:
                 try:
@@ -509,7 +509,7 @@ class HostVolumes:
                     )
             raise VolumePluginError(f"failed to store volume {record.id}: {cause}") from cause
 
-    async def _keep(self, record: VolumeRecord) -> None:
+    async def _store_record(self, record: VolumeRecord) -> None:
         if self._records.get(record.id) != record:
             await self._state.put_volume(record)
             self._records[record.id] = record

@@ -139,20 +139,20 @@ def _host(text: str, path: str, config: Config) -> str:
 def _resolve(configured: str, path: str, config: Config, interfaces: Interfaces) -> str:
     """Replace address templates."""
 
-    def value(found: re.Match[str]) -> str:
-        function, argument = found[1], found[2]
+    def value(match: re.Match[str]) -> str:
+        function, argument = match[1], match[2]
         if function == "GetPrivateIP":
             address = first_private_address(interfaces)
         elif function == "GetInterfaceIP" and argument is not None:
             address = next(iter(interfaces.get(argument, ())), "")
         else:
             raise ConfigError(
-                f"{config.origin(path)}{path}: {found[0]} is not supported; use GetPrivateIP or "
+                f"{config.origin(path)}{path}: {match[0]} is not supported; use GetPrivateIP or "
                 'GetInterfaceIP "NAME"'
             )
         if not address:
             raise ConfigError(
-                f"{config.origin(path)}{path}: {found[0]} matched no address on this host"
+                f"{config.origin(path)}{path}: {match[0]} matched no address on this host"
             )
         return address
 

@@ -306,7 +306,7 @@ def _flag(value: Any) -> bool:
     raise ValueError
 
 
-def _whole(value: Any) -> int:
+def _integer(value: Any) -> int:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, str):
@@ -335,7 +335,7 @@ def _duration_ns(value: Any) -> int:
 _READERS: dict[Any, tuple[Callable[[Any], Any], str]] = {
     str: (_text, "a string"),
     bool: (_flag, "true or false"),
-    int: (_whole, "an integer"),
+    int: (_integer, "an integer"),
     float: (_decimal, "a number"),
     "duration": (_duration_ns, 'a duration such as "30s"'),
 }

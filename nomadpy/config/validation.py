@@ -258,86 +258,86 @@ def _server(config: Config) -> list[str]:
     server = config.server
     problems: list[str] = []
 
-    def refuse(name: str, what: str) -> None:
-        problems.append(f"{config.origin(f'server.{name}')}server.{name} {what}")
+    def reject(name: str, message: str) -> None:
+        problems.append(f"{config.origin(f'server.{name}')}server.{name} {message}")
 
     if server.bootstrap_expect < 0:
-        refuse("bootstrap_expect", "must not be negative")
+        reject("bootstrap_expect", "must not be negative")
     if not 1 <= server.job_max_priority <= PRIORITY_CAP:
-        refuse("job_max_priority", f"must be between 1 and {PRIORITY_CAP}")
+        reject("job_max_priority", f"must be between 1 and {PRIORITY_CAP}")
     elif not 1 <= server.job_default_priority <= server.job_max_priority:
-        refuse(
+        reject(
             "job_default_priority",
             f"must be between 1 and job_max_priority ({server.job_max_priority})",
         )
     if not 0 <= server.raft_reserve_mb <= 16384:
-        refuse("raft_reserve_mb", "must be between 0 and 16384; 0 reserves no disk space")
+        reject("raft_reserve_mb", "must be between 0 and 16384; 0 reserves no disk space")
     if server.image_limit_mb < 0:
-        refuse("image_limit_mb", "must not be negative; 0 disables image uploads")
+        reject("image_limit_mb", "must not be negative; 0 disables image uploads")
     if not 1 <= server.raft_multiplier <= 10:
-        refuse("raft_multiplier", "must be between 1 and 10")
+        reject("raft_multiplier", "must be between 1 and 10")
     if server.auto_finalize_after < 0:
-        refuse("auto_finalize_after", "must not be negative; 0 disables automatic finalization")
+        reject("auto_finalize_after", "must not be negative; 0 disables automatic finalization")
     if server.num_schedulers < 0:
-        refuse("num_schedulers", "must not be negative")
+        reject("num_schedulers", "must not be negative")
     if server.event_buffer_size < 0:
-        refuse("event_buffer_size", "must not be negative")
+        reject("event_buffer_size", "must not be negative")
     if server.job_tracked_versions < 1:
-        refuse("job_tracked_versions", "must be at least 1")
+        reject("job_tracked_versions", "must be at least 1")
     if server.max_heartbeats_per_second <= 0:
-        refuse("max_heartbeats_per_second", "must be greater than zero")
+        reject("max_heartbeats_per_second", "must be greater than zero")
     for name in ("heartbeat_grace", "min_heartbeat_ttl", "failover_heartbeat_ttl"):
         if getattr(server, name) <= 0:
-            refuse(name, "must be greater than zero")
+            reject(name, "must be greater than zero")
     if server.suspect_after_probes and server.suspect_after_probes < 3:
-        refuse("suspect_after_probes", "must be at least 3, or 0 to disable suspicion")
+        reject("suspect_after_probes", "must be at least 3, or 0 to disable suspicion")
     if server.task_certificate_ttl < 10_000_000_000:
-        refuse("task_certificate_ttl", "must be at least 10s so that it can be renewed in time")
+        reject("task_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     if server.node_certificate_ttl < 10_000_000_000:
-        refuse("node_certificate_ttl", "must be at least 10s so that it can be renewed in time")
+        reject("node_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     for dialect in server.ingress_tags:
         if dialect not in ("traefik", "fabio"):
-            refuse("ingress_tags", f"can list traefik and fabio, not {dialect!r}")
+            reject("ingress_tags", f"can list traefik and fabio, not {dialect!r}")
     for kind in server.enabled_schedulers:
         if kind not in ("service", "batch", "system", "sysbatch", "_core"):
-            refuse(
+            reject(
                 "enabled_schedulers",
                 f"contains unknown scheduler {kind!r}; use service, batch, system or sysbatch",
             )
     if server.fair_share.mode not in ("weighted", "dominant", "priority"):
-        refuse(
+        reject(
             "fair_share.mode",
             f"must be weighted, dominant or priority, not {server.fair_share.mode!r}",
         )
     for namespace, share in server.fair_share.namespace.items():
         if not 0 < share.weight < float("inf"):
-            refuse(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
+            reject(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
     for name, problem in autoscaler_errors(server.autoscaler):
-        refuse(f"autoscaler.{name}", problem)
+        reject(f"autoscaler.{name}", problem)
     if "server.acme" in config.origins:
         for name, error in acme_errors(server.acme):
-            refuse(f"acme.{name}", error)
+            reject(f"acme.{name}", error)
     if network_problem := settings_problem(server.cluster_network.initial):
-        refuse("cluster_network", f"is invalid: {network_problem}")
+        reject("cluster_network", f"is invalid: {network_problem}")
     if "server.health_webhook" in config.origins:
         for name, error in health_webhook_errors(server.health_webhook):
-            refuse(f"health_webhook.{name}", error)
+            reject(f"health_webhook.{name}", error)
     tracker = server.plan_rejection_tracker
     if tracker.enabled and (tracker.node_threshold <= 0 or tracker.node_window <= 0):
-        refuse(
+        reject(
             "plan_rejection_tracker",
             "requires node_threshold and node_window to be greater than zero",
         )
     pace = server.eviction_pace
     if not 0 <= pace.silent_share <= 1:
-        refuse("eviction_pace.silent_share", "must be between 0 and 1; 1 disables throttling")
+        reject("eviction_pace.silent_share", "must be between 0 and 1; 1 disables throttling")
     if pace.interval <= 0 or pace.window <= 0 or pace.min_nodes < 0:
-        refuse(
+        reject(
             "eviction_pace", "requires a positive interval and window, and a non-negative min_nodes"
         )
     algorithm = server.default_scheduler_config.scheduler_algorithm
     if algorithm not in SCHEDULER_ALGORITHMS:
-        refuse(
+        reject(
             "default_scheduler_config.scheduler_algorithm",
             f"must be one of {', '.join(SCHEDULER_ALGORITHMS)}, not {algorithm!r}",
         )
@@ -348,11 +348,11 @@ def _client(config: Config) -> list[str]:
     client = config.client
     problems: list[str] = []
 
-    def refuse(name: str, what: str) -> None:
-        problems.append(f"{config.origin(f'client.{name}')}client.{name} {what}")
+    def reject(name: str, message: str) -> None:
+        problems.append(f"{config.origin(f'client.{name}')}client.{name} {message}")
 
     if not 0 < client.min_dynamic_port <= client.max_dynamic_port < 65536:
-        refuse(
+        reject(
             "min_dynamic_port",
             "and max_dynamic_port must be valid ports, and the minimum must not exceed the maximum",
         )
@@ -364,35 +364,35 @@ def _client(config: Config) -> list[str]:
         "gc_max_allocs",
     ):
         if getattr(client, name) < 0:
-            refuse(name, "must not be negative")
+            reject(name, "must not be negative")
     pressure = client.pressure
     if not (0 <= pressure.disk <= 100 and 0 <= pressure.memory <= 100):
-        refuse(
+        reject(
             "pressure",
             "requires disk and memory to be between 0 and 100 percent; 0 disables the check",
         )
     if pressure.relief < 0 or pressure.interval < 1_000_000_000:
-        refuse("pressure", "requires relief to be at least 0 and interval to be at least 1s")
+        reject("pressure", "requires relief to be at least 0 and interval to be at least 1s")
     if client.artifact.decompression_file_count_limit < 0:
-        refuse("artifact.decompression_file_count_limit", "must not be negative")
+        reject("artifact.decompression_file_count_limit", "must not be negative")
     if client.gc_parallel_destroys < 1:
-        refuse("gc_parallel_destroys", "must be at least 1")
+        reject("gc_parallel_destroys", "must be at least 1")
     for label, volume in client.host_volume.items():
         if not volume.path.startswith("/"):
-            refuse(f"host_volume.{label}", f"requires an absolute path, not {volume.path!r}")
+            reject(f"host_volume.{label}", f"requires an absolute path, not {volume.path!r}")
     for name, error in client_network_errors(client.cluster_network):
-        refuse(f"cluster_network.{name}", error)
+        reject(f"cluster_network.{name}", error)
     for label, network in client.host_network.items():
         if network.cidr and (problem := _network_error(network.cidr, 0)):
-            refuse(f"host_network.{label}.cidr", problem)
+            reject(f"host_network.{label}.cidr", problem)
         for problem in reserved_port_errors(network.reserved_ports):
-            refuse(f"host_network.{label}.reserved_ports", f"is invalid: {problem}")
+            reject(f"host_network.{label}.reserved_ports", f"is invalid: {problem}")
     for label, device in client.device.items():
         for problem in device_errors(label, device):
-            refuse(f"device.{label}", problem)
+            reject(f"device.{label}", problem)
     for label, plugin in client.device_plugin.items():
         for problem in plugin_errors(plugin):
-            refuse(f"device_plugin.{label}", problem)
+            reject(f"device_plugin.{label}", problem)
     problems += [
         f"{config.origin('client.reserved.reserved_ports')}client.reserved.reserved_ports: {problem}"
         for problem in reserved_port_errors(client.reserved.reserved_ports)

@@ -89,11 +89,11 @@ async def _run(
                 " host's tasks and keeps their volumes."
             )
         raise DefiniteError(message) from cause
-    _say("==> nomadpy agent configuration:\n")
+    _print_line("==> nomadpy agent configuration:\n")
     width = max(len(name) for name, _ in describe(node))
     for name, value in describe(node):
-        _say(f"  {name:>{width}}: {value}")
-    _say(f"  {'Version':>{width}}: {__version__}\n")
+        _print_line(f"  {name:>{width}}: {value}")
+    _print_line(f"  {'Version':>{width}}: {__version__}\n")
 
     if config.client.enabled and (service := systemd.own_service()):
         await asyncio.to_thread(systemd.start_tasks_unit, service, config.client.alloc_dir)
@@ -103,7 +103,7 @@ async def _run(
     def started() -> None:
         # Ready means that the ports are open. Waiting for a leader would deadlock servers that start one at a time.
         notifier.send("READY=1")
-        _say("==> nomadpy agent started! Log data will stream in below:\n")
+        _print_line("==> nomadpy agent started! Log data will stream in below:\n")
         has_state = node.server is not None
         cleanup.callback(
             collect_what_is_new(SystemClock(), lambda: _rows(node), has_state=has_state)
@@ -148,6 +148,6 @@ def _rows(node: Node) -> int:
     return sum(map(len, node.server.store.snapshot().tables.values())) if node.server else 0
 
 
-def _say(line: str) -> None:
+def _print_line(line: str) -> None:
     sys.stdout.write(line + "\n")
     sys.stdout.flush()

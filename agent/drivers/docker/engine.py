@@ -157,7 +157,7 @@ class DockerEngine:
 
     async def archive(self, container: str, path: str, most_bytes: int) -> bytes:
         """Return a container's file as a tar archive, truncated at most_bytes. Raises EngineError 404."""
-        async with self._answer(
+        async with self._request(
             "GET", f"/containers/{container}/archive", {"path": path}
         ) as response:
             try:
@@ -187,7 +187,7 @@ class DockerEngine:
             "until": f"{until_ns // 10**9}.{until_ns % 10**9:09d}",
             "filters": json.dumps(filters),
         }
-        async with self._answer("GET", "/events", params) as response:
+        async with self._request("GET", "/events", params) as response:
             return {
                 str(event["Actor"]["Attributes"].get("signal"))
                 async for event in _json_lines(response)
@@ -219,7 +219,7 @@ class DockerEngine:
 
     async def load_archive(self, data: IO[bytes] | AsyncIterator[bytes]) -> None:
         """Load images from a tar stream."""
-        async with self._answer(
+        async with self._request(
             "POST", "/images/load", {"quiet": "1"}, data=data, timeout_s=None
         ) as response:
             async for message in _json_lines(response):
@@ -232,7 +232,7 @@ class DockerEngine:
         """Pull an image, yielding its progress. Raises EngineError with the registry's reason."""
         headers = {"X-Registry-Auth": auth_header} if auth_header else {}
         params = {"fromImage": image}
-        async with self._answer(
+        async with self._request(
             "POST", "/images/create", params, headers=headers, timeout_s=None
         ) as response:
             async for message in _json_lines(response):
@@ -248,7 +248,7 @@ class DockerEngine:
         if since_ns:
             params["since"] = f"{since_ns // 10**9}.{since_ns % 10**9:09d}"
         parser = _TerminalLog() if tty else _FramedLog()
-        async with self._answer(
+        async with self._request(
             "GET", f"/containers/{container}/logs", params, timeout_s=None
         ) as response:
             async for chunk in response.content.iter_any():
@@ -301,7 +301,7 @@ class DockerEngine:
     # -- internals ---------------------------------------------------------------------------------
 
     async def _list(self, path: str, params: Mapping[str, str]) -> list[dict[str, Any]]:
-        async with self._answer("GET", path, params) as response:
+        async with self._request("GET", path, params) as response:
             items: list[dict[str, Any]] = json.loads(await response.read())
         return items
 
@@ -316,7 +316,7 @@ class DockerEngine:
     ) -> dict[str, Any]:
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": "application/json"}
-        async with self._answer(
+        async with self._request(
             method, path, params, data=data, headers=headers, timeout_s=timeout_s
         ) as response:
             raw = await response.read()
@@ -326,7 +326,7 @@ class DockerEngine:
         return decoded
 
     @asynccontextmanager
-    async def _answer(
+    async def _request(
         self,
         method: str,
         path: str,
@@ -375,12 +375,12 @@ class DockerEngine:
         return self._prefix
 
     async def _negotiate(self) -> tuple[int, int]:
-        async with self._answer("GET", "/_ping", versioned=False) as response:
+        async with self._request("GET", "/_ping", versioned=False) as response:
             await response.read()
             newest = _api_version(response.headers.get("Api-Version")) or _FALLBACK_API_VERSION
         if newest <= API_VERSION:
             return newest
-        async with self._answer("GET", "/version", versioned=False) as response:
+        async with self._request("GET", "/version", versioned=False) as response:
             oldest = _api_version(json.loads(await response.read()).get("MinAPIVersion"))
         return max(API_VERSION, oldest or API_VERSION)
 

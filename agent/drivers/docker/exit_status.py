@@ -73,7 +73,9 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
                         host.was_oom_killed, task.container
                     )
                 result = _exit_result(code, state, limit)
-                return await _correct_result(engine, task, result, state, away=was_unreachable)
+                return await _correct_result(
+                    engine, task, result, state, was_unreachable=was_unreachable
+                )
             delay_s = RETRY_FIRST_S
             was_unreachable = False
         except EngineUnreachableError as error:
@@ -90,9 +92,14 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
 
 
 async def _correct_result(
-    engine: DockerEngine, task: Ending, result: ExitResult, state: dict[str, Any], *, away: bool
+    engine: DockerEngine,
+    task: Ending,
+    result: ExitResult,
+    state: dict[str, Any],
+    *,
+    was_unreachable: bool,
 ) -> ExitResult:
-    """The result, corrected if the container did not exit on its own. away: the daemon was unreachable as it ran."""
+    """The result, corrected if the container did not exit on its own. was_unreachable: the daemon had an outage."""
     if notes_of(task.config).was_interrupted():
         return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
     if task.signalled or result.oom_killed:
@@ -101,7 +108,7 @@ async def _correct_result(
         ended_ns = parse_timestamp(str(state.get("FinishedAt")))
     except ValueError:
         return result
-    if await _ended_with_daemon(engine, task, result, ended_ns, away=away):
+    if await _ended_with_daemon(engine, task, result, ended_ns, was_unreachable=was_unreachable):
         return msgspec.structs.replace(result, interrupted=True, error=INTERRUPTED)
     if result.successful and await _was_stopped(engine, task, ended_ns):
         return msgspec.structs.replace(result, error=INTERRUPTED)
@@ -109,14 +116,14 @@ async def _correct_result(
 
 
 async def _ended_with_daemon(
-    engine: DockerEngine, task: Ending, result: ExitResult, ended_ns: int, *, away: bool
+    engine: DockerEngine, task: Ending, result: ExitResult, ended_ns: int, *, was_unreachable: bool
 ) -> bool:
     """Whether a shutdown of the daemon, or a crash of the host, stopped the container."""
     if result.exit_code == _EXIT_UNKNOWN and ended_ns >= psutil.boot_time() * 10**9:
         note = notes_of(task.config).read()
         if note is not None and note.boot_id != process.boot_id():
             return True
-    if away or (engine.is_local() and await host.daemon_was_stopping(ended_ns)):
+    if was_unreachable or (engine.is_local() and await host.daemon_was_stopping(ended_ns)):
         return not (await engine.info()).get("LiveRestoreEnabled")
     return False
 

@@ -245,9 +245,9 @@ class LogFollower:
         async for frames in self._engine.logs(
             self._container, since_ns=max(0, newest - overlap_ns), tty=self._tty
         ):
-            await asyncio.to_thread(self._take, streams, frames)
+            await asyncio.to_thread(self._write_frames, streams, frames)
 
-    def _take(self, streams: dict[str, _Stream], frames: list[LogFrame]) -> None:
+    def _write_frames(self, streams: dict[str, _Stream], frames: list[LogFrame]) -> None:
         self.batches += 1
         for frame in frames:
             # The error would recur on every connection.

@@ -130,7 +130,7 @@ class SupervisorClient:
                 # A socket path is limited to 107 bytes, and an allocation's path may be longer.
                 path = f"/proc/self/fd/{dir_fd}/{supervisor_main.SOCKET}"
                 for _ in range(CONNECT_ATTEMPTS):
-                    if _connected(sock, path):
+                    if _try_connect(sock, path):
                         return sock
                     await asyncio.sleep(0.01)
                 raise BlockingIOError("connection backlog is full")
@@ -153,7 +153,7 @@ def _remove_leftovers(record: dict[str, Any]) -> None:
         process.remove_tree(record["bundle"])
 
 
-def _connected(sock: socket.socket, path: str) -> bool:
+def _try_connect(sock: socket.socket, path: str) -> bool:
     """Return False if the listener's backlog is full."""
     try:
         sock.connect(path)

@@ -29,7 +29,7 @@ class RotatingLog:
     """
 
     def __init__(self, prefix: str, *, max_files: int, max_bytes: int, times_dir: str = "") -> None:
-        self._folder, self._name = os.path.split(prefix)
+        self._directory, self._name = os.path.split(prefix)
         self._times = TimeIndex(times_dir, self._name) if times_dir else None
         self._at_ns = 0
         self._dir_fd = -1
@@ -120,8 +120,8 @@ class RotatingLog:
 
     def _open(self) -> None:
         if self._dir_fd < 0:
-            os.makedirs(self._folder, exist_ok=True)
-            self._dir_fd = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY | _SAFE)
+            os.makedirs(self._directory, exist_ok=True)
+            self._dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | _SAFE)
         self._fd = self._open_index(self.index)
         self.size = os.fstat(self._fd).st_size
         self._remove_old()

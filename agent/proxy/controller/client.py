@@ -79,7 +79,7 @@ class ProxyClient:
                     if started.version == self._version:
                         break
         except TimeoutError as error:
-            raise ProxyError(f"the service proxy failed to start: {self._last_words()}") from error
+            raise ProxyError(f"the service proxy failed to start: {self._log_tail()}") from error
         log.info("service proxy started", pid=started.pid, replaces=status.pid if status else 0)
         return started
 
@@ -101,7 +101,7 @@ class ProxyClient:
         except (OSError, subprocess.SubprocessError) as error:
             raise ProxyError(f"the service proxy failed to start: {error}") from error
 
-    def _last_words(self) -> str:
+    def _log_tail(self) -> str:
         try:
             with open(os.path.join(self._directory, LOG), encoding="utf-8") as file:
                 return file.read()[-500:].strip() or "no output"

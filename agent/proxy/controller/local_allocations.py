@@ -43,8 +43,8 @@ class Residents:
         self._known: dict[str, Resident] = {}
         self._guarded: dict[str, str] = {}
         self._served: frozenset[str] = frozenset()
-        self._names_at: frozenset[str] = frozenset()
-        self._names_inside: frozenset[str] = frozenset()
+        self._dns_addresses: frozenset[str] = frozenset()
+        self._dns_namespaces: frozenset[str] = frozenset()
         self._progress = ChangeNotifier()
         self._containers_served = False
         self.containers = False
@@ -99,12 +99,12 @@ class Residents:
 
     def redirected_name_servers(self, inside: str) -> list[str]:
         """Return the IPv4 addresses that a network's own DNS listener stands in for; none unless it has one."""
-        served = self._names_at if inside in self._names_inside else ()
+        served = self._dns_addresses if inside in self._dns_namespaces else ()
         return sorted(ip for ip in served if "." in ip and not ip.startswith("127."))
 
     def name_server(self, gateways: Collection[str]) -> str:
         """The first gateway of a network that serves DNS; "" if there is none."""
-        return next((gateway for gateway in gateways if gateway in self._names_at), "")
+        return next((gateway for gateway in gateways if gateway in self._dns_addresses), "")
 
     async def _is_served(self, alloc_id: str) -> bool:
         """Wait until the proxy knows the allocation. Returns False on timeout."""
@@ -134,8 +134,8 @@ class Residents:
     ) -> None:
         """Record what the proxy now serves. names_at, names_inside: see Status. has_names: whether its DNS server is enabled."""
         self._containers_served = has_names
-        self._names_inside = frozenset(names_inside)
-        self._names_at = frozenset(names_at)
+        self._dns_namespaces = frozenset(names_inside)
+        self._dns_addresses = frozenset(names_at)
         self._served = frozenset(
             resident.alloc_id for resident in residents if self._is_current(resident)
         )
