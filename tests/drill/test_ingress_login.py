@@ -108,7 +108,8 @@ def log_in(browser, user):
 
 def import_oauth2_proxy(site):
     program = partner("oauth2-proxy", "oauth2-proxy=7.15", from_path=False)
-    libraries = re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", program], text=True))
+    # The program needs the dynamic loader, although ldd reports it as static.
+    libraries = re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", "/bin/sh"], text=True))
     for host in site.hosts:
         with tarfile.open(host.home / "login.tar", "w", dereference=True) as archive:
             archive.add(program, "oauth2-proxy")

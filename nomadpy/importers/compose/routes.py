@@ -159,7 +159,7 @@ def _add(
     """Return whether the service got routes. Raises TagError."""
     group, labels = workload.groups[0], workload.origin["labels"].mapping()
     labels = {k.lower(): v for k, v in labels.items() if k.lower().startswith(TRAEFIK_PREFIX)}
-    if not labels or labels.get("traefik.enable", "").lower() == "false":
+    if all(map(_MIDDLEWARE.match, labels)) or labels.get("traefik.enable", "").lower() == "false":
         return False
     ports = {key: labels.pop(key) for key in list(labels) if _PORT.fullmatch(key)}
     if len(ports) > 1:
