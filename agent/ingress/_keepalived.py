@@ -20,6 +20,7 @@ from nomadpy.config.interfaces import FLOATING_LABEL
 from nomadpy.runtime.atomic_file import replace_file
 
 _WAIT_S = 10.0
+_STARTUP_DELAY_S = 2
 _MAX_LOG_BYTES = 1 << 20
 
 
@@ -41,7 +42,7 @@ def configuration(
 global_defs {{
   vrrp_version 3
   vrrp_priority -10
-  vrrp_startup_delay 2
+  vrrp_startup_delay {_STARTUP_DELAY_S}
   vrrp_garp_master_refresh 10
   max_auto_priority -1
   enable_script_security
@@ -168,3 +169,5 @@ class Keepalived:
             await asyncio.to_thread(
                 cgroups.leave_service, cgroups.detect(), cgroups.DEFAULT_PARENT, pids
             )
+        # If version 2.2.8 reloads during this delay, it ignores its peers from then on and claims the address.
+        await asyncio.sleep(_STARTUP_DELAY_S + 0.5)

@@ -1,0 +1,88 @@
+"""Two real keepalived instances, each in its own network namespace, elect one holder."""
+
+import subprocess
+import sys
+import time
+import uuid
+
+import pytest
+
+pytestmark = pytest.mark.real_time
+
+ADDRESS = "192.0.2.100"
+NODE = f"""
+import asyncio, pathlib, socket, sys
+from nomadpy.agent.ingress._keepalived import Keepalived, configuration
+
+async def main(directory, source):
+    keepalived = Keepalived(pathlib.Path(directory))
+    try:
+        for peers in sys.stdin:
+            await keepalived.apply(configuration("{ADDRESS}", "eth0", source, peers.split(), port=80, hook=""))
+            print("applied", flush=True)
+    finally:
+        await keepalived.stop()
+
+with socket.create_server(("0.0.0.0", 80)):
+    asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def ip(arguments):
+    return subprocess.check_output(["ip", *arguments.split()], text=True)
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    """Map each namespace to the process that controls its keepalived."""
+    names = [f"vrrp-{uuid.uuid4().hex[:8]}" for _ in range(2)]
+    processes = {}
+    try:
+        for name in names:
+            ip(f"netns add {name}")
+        ip(f"-n {names[0]} link add eth0 type veth peer name eth0 netns {names[1]}")
+        for number, name in enumerate(names, 1):
+            ip(f"-n {name} address add 192.0.2.{number}/24 dev eth0")
+            for link in ("lo", "eth0"):
+                ip(f"-n {name} link set {link} up")
+            (tmp_path / name).mkdir()
+            program = [sys.executable, "-c", NODE, tmp_path / name, f"192.0.2.{number}"]
+            processes[name] = subprocess.Popen(
+                ["ip", "netns", "exec", name, *program],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+        yield processes
+    finally:
+        for process in processes.values():
+            process.communicate(timeout=60)
+        for name in names:
+            ip(f"netns delete {name}")
+
+
+def apply(nodes, *peer_lists):
+    for process in nodes.values():
+        print(*peer_lists, sep="\n", file=process.stdin, flush=True)
+    for process in nodes.values():
+        assert all(process.stdout.readline() == "applied\n" for _ in peer_lists)
+
+
+def stable_holder(nodes):
+    """Wait until exactly one node has held the address for longer than an election takes."""
+    samples = []
+    while len(samples) < 16 or len(samples[-1]) != 1 or len(set(samples[-16:])) > 1:
+        assert len(samples) < 120, f"the address is held by {samples[-1]}"
+        samples.append(tuple(name for name in nodes if ADDRESS in ip(f"-n {name} address")))
+        time.sleep(0.25)
+    return samples[-1][0]
+
+
+def test_one_holder_after_an_early_reload_and_after_the_address_is_removed(nodes):
+    # https://github.com/acassen/keepalived/issues/2387: the peers change right after startup.
+    apply(nodes, "", "192.0.2.1 192.0.2.2")
+    holder = stable_holder(nodes)
+
+    # https://github.com/acassen/keepalived/issues/1385: systemd-networkd removes foreign addresses.
+    ip(f"-n {holder} address delete {ADDRESS}/32 dev eth0")
+    assert stable_holder(nodes) in nodes
