@@ -48,3 +48,24 @@ class RouteCounts(msgspec.Struct, kw_only=True):
     bytes_out: int = 0
     concurrency: int = 0
     canaries: dict[str, tuple[int, int]] = {}
+
+
+class _RouteTotals:
+    """Each routed service's ingress traffic since the agent started."""
+
+    def __init__(self) -> None:
+        self.services: dict[tuple[str, str], RouteCounts] = {}
+
+    def add(self, interval: list[RouteCounts]) -> None:
+        """Add an interval, and forget the services that it lacks. An empty one may only mean that HAProxy did not respond."""
+        if not interval:
+            return
+        before, self.services = self.services, {}
+        for counts in interval:
+            key = (counts.namespace, counts.service)
+            total = self.services[key] = before.get(key) or RouteCounts(
+                namespace=key[0], service=key[1]
+            )
+            total.requests += counts.requests
+            total.errors += counts.errors
+            total.latency_ms += counts.latency_ms

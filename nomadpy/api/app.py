@@ -14,6 +14,7 @@ from nomadpy.api.local import LocalNode
 from nomadpy.api.messages import Request, UntypedResponse
 from nomadpy.api.process_metrics import process_gauges
 from nomadpy.api.routes import (
+    _alerts,
     _cluster_settings,
     acl,
     agent,
@@ -89,6 +90,7 @@ _MODULES = (
     usage,
     kv,
     images,
+    _alerts,
     _cluster_settings,
     web_certificates,
     variables,

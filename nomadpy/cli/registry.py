@@ -53,6 +53,14 @@ COMMANDS: dict[str, Entry] = {
     "acl token update": Entry("acl.token", "update", "Update a token"),
     "agent": Entry("agent", "agent", "Run an agent as a server, a client, or both"),
     "agent-info": Entry("status", "agent_info", "Show the local agent's status"),
+    "alerts": Entry("_alerts", "list_", "List current problems, and manage notifications"),
+    "alerts channel add": Entry("_alerts", "add_channel", "Add or replace a notification channel"),
+    "alerts channel delete": Entry("_alerts", "delete_channel", "Delete a notification channel"),
+    "alerts channel list": Entry("_alerts", "list_channels", "List notification channels"),
+    "alerts channel test": Entry("_alerts", "test_channel", "Send a test message"),
+    "alerts silence add": Entry("_alerts", "add_silence", "Suppress notifications for a while"),
+    "alerts silence delete": Entry("_alerts", "delete_silence", "End a silence"),
+    "alerts silence list": Entry("_alerts", "list_silences", "List silences"),
     "alloc checks": Entry("service", "checks", "Show an allocation's health checks"),
     "alloc exec": Entry("alloc.exec", "exec_", "Run a command in a task"),
     "alloc fs": Entry("alloc.files", "fs", "Browse an allocation's files"),
@@ -401,6 +409,8 @@ def find(line: list[str]) -> tuple[str, list[str]]:
     for length in range(min(4, len(line)), 0, -1):
         name = " ".join(line[:length])
         name = ALIASES.get(name, name)
+        if name in ("alerts channel", "alerts silence"):
+            break  # These are groups, not `alerts` with an argument.
         if name in COMMANDS:
             return name, line[length:]
     return "", line

@@ -31,6 +31,7 @@ from nomadpy.config.validation import check_tls
 from nomadpy.daemon import settings
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.certificates.expiry_report import report_expiry
+from nomadpy.daemon.diagnostics._alerts import HostChecks, WorkerSender
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
 from nomadpy.daemon.diagnostics.doctor_endpoint import DoctorEndpoint, agent_checks
 from nomadpy.daemon.diagnostics.log_export import LogExporter
@@ -58,6 +59,7 @@ from nomadpy.pki.tls import https_server_context, renew_https
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.methods._alerts import CHECK_NODE, CHECK_SERVER
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import GatedNetwork
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
@@ -233,6 +235,17 @@ class Node:
             exporter.serve_node(self._agent_calls)
             doctor.serve_node(self._agent_calls)
         self._serve_faults()
+        self._serve_alerts()
+
+    def _serve_alerts(self) -> None:
+        checks = HostChecks(self.config, self._clock)
+        if self.server is not None:
+            server = self.server.server
+            server.router.register(CHECK_SERVER, checks.handle)
+            server.alerts.polls_hosts = True
+            server.notifier.sender = WorkerSender()
+        if self.agent is not None:
+            self._agent_calls.register(CHECK_NODE, checks.handle)
 
     def _serve_faults(self) -> None:
         agent, config = self.agent, self.config

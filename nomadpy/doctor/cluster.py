@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any, Protocol
 
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
+from nomadpy.models.cluster._alerts import MAX_CLOCK_SKEW_S
 
-MAX_CLOCK_SKEW_S = 10.0
 _MAX_NAMES = 5
 
 
@@ -59,6 +59,35 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
             text = response.body[:200].decode(errors="replace").strip()
             message = f"{path} returned HTTP {response.status}: {text}"
             yield Finding(name, "fail", message, "Check the agent's log.")
+
+
+def _check_alerts(get: Get) -> Iterator[Finding]:
+    """Alerts are warnings here, so that one team's failing job does not fail the check of a host."""
+    response = get("/v1/alerts?namespace=*")
+    if response.status in (404, 501):
+        return  # The agent is older than alerts.
+    if response.status != 200 or (alerts := _json(response)) is None:
+        yield Finding(
+            "alerts",
+            "skip",
+            f"/v1/alerts returned HTTP {response.status}",
+            "Run `nomadpy alerts` for the reason.",
+        )
+        return
+    firing = [alert for alert in alerts if not (alert["SilencedUntil"] or alert["ClearTime"])]
+    for alert in firing:
+        yield Finding(
+            "alerts",
+            "warn",
+            f"{alert['Subject']} ({alert['Severity']}): {alert['Cause']}",
+            alert["NextStep"],
+        )
+    if not firing:
+        yield Finding(
+            "alerts",
+            "ok",
+            f"No alerts, except {len(alerts)} silenced or recovering" if alerts else "No alerts",
+        )
 
 
 def check_quorum(health: Mapping[str, Any]) -> list[Finding]:

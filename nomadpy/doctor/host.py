@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import sys
-from pathlib import Path
 
 from nomadpy.agent.alloc_dir._host_layout import is_noexec, noexec_fix
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
-from nomadpy.doctor import firewall, network, runtimes
+from nomadpy.doctor import _disks, firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime import libc
 from nomadpy.runtime.python_versions import SUPPORTED
 
-_GIB = 1 << 30
-MIN_FREE_BYTES = _GIB // 4
-LOW_FREE_BYTES = 2 * _GIB
+MIN_FREE_BYTES = _disks.MIN_FREE_BYTES
+LOW_FREE_BYTES = _disks.LOW_FREE_BYTES
+check_disk = _disks.check_disk
 _TIME_ERROR = 5
 """What adjtimex(2) returns while no time daemon disciplines the clock."""
 
@@ -66,28 +63,5 @@ def check_clock(state: int) -> Finding:
 
 
 def check_disks(config: Config) -> list[Finding]:
-    """Check each file system that holds Raft data or allocations."""
-    directories = [config.data_dir]
-    directories += [config.server.data_dir] if config.server.enabled else []
-    directories += [config.client.alloc_dir] if config.client.enabled else []
-    by_device: dict[int, Finding] = {}
-    for directory in directories:
-        path = Path(directory).absolute()
-        existing = next(one for one in (path, *path.parents) if os.path.exists(one))
-        usage = shutil.disk_usage(existing)
-        limit = config.client.pressure.disk if config.client.enabled else 0
-        finding = check_disk(directory, used=usage.used, free=usage.free, max_percent=limit)
-        by_device.setdefault(existing.stat().st_dev, finding)
-    return list(by_device.values())
-
-
-def check_disk(directory: str, *, used: int, free: int, max_percent: float) -> Finding:
-    """used, free: bytes. max_percent: the usage at which a client stops accepting work, 0 for never."""
-    percent = 100 * used / max(used + free, 1)
-    message = f"{directory} has {free / _GIB:.1f} GiB free ({percent:.0f}% used)"
-    fix = "Free up space (`nomadpy system gc`, `docker image prune`), or grow the file system."
-    if free < MIN_FREE_BYTES or 0 < max_percent <= percent:
-        return Finding("disk", "fail", message, fix)
-    if free < LOW_FREE_BYTES or percent >= 90:
-        return Finding("disk", "warn", message, fix)
-    return Finding("disk", "ok", message)
+    """Check each file system that holds the agent's data."""
+    return [disk.finding for disk in _disks.measure_disks(config)]

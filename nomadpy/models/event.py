@@ -15,6 +15,7 @@ TOPICS = (
     "ACLPolicy",
     "ACLRole",
     "ACLToken",
+    "Alert",
     "Allocation",
     "CSIPlugin",
     "CSIVolume",

@@ -441,6 +441,7 @@ def _dicts(values: Any) -> Iterable[dict[str, Any]]:
 
 
 EVENT_NEEDS: dict[str, Capability] = {
+    "Alert": "namespace:read-job",
     "Allocation": "namespace:read-job",
     "CSIVolume": "namespace:csi-read-volume",
     "Deployment": "namespace:read-job",

@@ -28,6 +28,9 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
+from nomadpy.server._alerts.endpoints import AlertEndpoints
+from nomadpy.server._alerts.monitor import AlertMonitor
+from nomadpy.server._alerts.notifier import Notifier
 from nomadpy.server._cluster_settings.endpoints import SettingsEndpoints
 from nomadpy.server._cluster_settings.store import SettingsRekey
 from nomadpy.server._previews.expiry import PreviewExpiry
@@ -298,7 +301,12 @@ class Server:
         self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
         self.duties.add(LeaseKeeper(services))
-        self.duties.add(ImageKeeper(self.core, self.router))
+        images = ImageKeeper(self.core, self.router)
+        self.alerts = AlertMonitor(services, images.backup_errors, run_blocking)
+        self.notifier = Notifier(services, self.alerts.is_working)
+        for duty in (images, self.alerts, self.notifier):
+            self.duties.add(duty)
+        AlertEndpoints(services, self.notifier)
         self.duties.add(
             CertificateManager(
                 self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)

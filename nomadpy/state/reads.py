@@ -362,6 +362,7 @@ class Reads:
         return (
             self.rows(schema.VARIABLES).count("root_key", key_id)
             + self.rows(schema.KV).count("root_key", key_id)
+            + self.rows(schema.ALERT_CHANNELS).count("root_key", key_id)
             + self.rows(schema.CLUSTER_SETTINGS).count("root_key", key_id)
             + self.rows(schema.WEB_CERTIFICATES).count("root_key", key_id)
             + self.rows(schema.CSI_VOLUMES).count("root_key", key_id)

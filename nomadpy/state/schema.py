@@ -24,6 +24,14 @@ from nomadpy.models.allocations.terminal_status import server_terminal, terminal
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Target, Usage, sizing_policies
 from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster._alerts import (
+    Alert,
+    AlertSilence,
+    Notice,
+    NoticeKey,
+    ScopedName,
+    StoredChannel,
+)
 from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
@@ -600,6 +608,25 @@ ACL_BINDING_RULES: TableSpec[str, BindingRule] = TableSpec(
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
 )
+ALERTS: TableSpec[str, Alert] = TableSpec("alerts", key_type=str, row_type=Alert)
+ALERT_CHANNELS: TableSpec[ScopedName, StoredChannel] = TableSpec(
+    "alert_channels",
+    key_type=ScopedName,
+    row_type=StoredChannel,
+    indexes={"namespace": lambda row: row.namespace, "root_key": lambda row: row.sealed.key_id},
+)
+ALERT_NOTICES: TableSpec[NoticeKey, Notice] = TableSpec(
+    "alert_notices",
+    key_type=NoticeKey,
+    row_type=Notice,
+    indexes={"channel": lambda row: row.channel},
+)
+ALERT_SILENCES: TableSpec[ScopedName, AlertSilence] = TableSpec(
+    "alert_silences",
+    key_type=ScopedName,
+    row_type=AlertSilence,
+    indexes={"namespace": lambda row: row.namespace},
+)
 CLUSTER_SETTINGS: TableSpec[str, StoredSetting] = TableSpec(
     "cluster_settings",
     key_type=str,
@@ -742,6 +769,10 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         CSI_ATTACHMENTS,
         IMAGES,
         LEASES,
+        ALERTS,
+        ALERT_CHANNELS,
+        ALERT_NOTICES,
+        ALERT_SILENCES,
     )
 }
 

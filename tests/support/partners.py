@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 HOME = Path(os.environ.get("NOMADPY_PARTNERS", Path(sys.prefix) / "partners"))
@@ -37,3 +38,15 @@ def python_partner(name, requirement):
         install(uv, "venv", "-q", "--clear", "-p", "/usr/bin/python3", HOME / name)
         install(uv, "pip", "install", "-q", "-p", HOME / name, requirement)
     return installed
+
+
+def debian_program(package, name):
+    """Return the path of a program from PATH, or unpack its Debian package. Installing it would start a service."""
+    unpacked = HOME / package / "usr/bin" / name
+    if found := shutil.which(name) or shutil.which(unpacked):
+        return Path(found)
+    HOME.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as directory:
+        install("apt-get", "download", "-qq", package, cwd=directory)
+        subprocess.run(["dpkg", "-x", *Path(directory).glob("*.deb"), HOME / package], check=True)
+    return unpacked

@@ -1,10 +1,11 @@
-"""An HTTP server on loopback that records webhook requests, and returns 404 for every GET."""
+"""An HTTP server on loopback that records webhook requests, and returns 404 for every GET except /ping."""
 
 from __future__ import annotations
 
 import contextlib
 import http.server
 import json
+import socket
 import threading
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -23,6 +24,7 @@ class Receiver:
     def __init__(self) -> None:
         self.status = 204
         self.requests: list[Received] = []
+        self.pings = 0
         receiver = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -37,7 +39,12 @@ class Receiver:
                     self.wfile.write(self.raw_requestline + b"\r\n")
 
             def do_GET(self) -> None:
-                self.send_error(404)
+                if self.path != "/ping":
+                    self.send_error(404)
+                    return
+                receiver.pings += 1
+                self.send_response(200)
+                self.end_headers()
 
             def log_message(self, *_: Any) -> None:
                 """Keep the test output clean."""
@@ -47,8 +54,11 @@ class Receiver:
 
 
 @contextlib.contextmanager
-def receiving() -> Iterator[Receiver]:
+def receiving(listener: socket.socket | None = None) -> Iterator[Receiver]:
     receiver = Receiver()
+    if listener is not None:
+        receiver.server.socket.close()
+        receiver.server.socket = listener
     thread = threading.Thread(target=receiver.server.serve_forever, args=(0.05,), daemon=True)
     thread.start()
     try:

@@ -10,6 +10,7 @@ from playwright.sync_api import Page, expect
 
 from tests.support.real_cluster import group, job, shell
 from tests.support.ui.ui_stage import SECRET, Stage
+from tests.support.webhook_receiver import receiving
 
 pytestmark = pytest.mark.real_time
 
@@ -192,3 +193,25 @@ def test_a_running_fault_is_shown_and_only_the_right_stops_it(
     page.get_by_role("button", name=button).click()
     page.get_by_text("No active faults").wait_for()
     assert api.get("/v1/agent/faults")["Faults"] == []
+
+
+def test_alert_channels_and_silences_are_managed(stage: Stage, page: Page) -> None:
+    page.goto(stage.at("/alerts"))
+    with receiving() as receiver:
+        page.get_by_role("button", name="New channel").click()
+        page.get_by_role("dialog").get_by_label("Name", exact=True).fill("ops")
+        page.get_by_role("dialog").get_by_label("URL").fill(f"http://{receiver.address}/")
+        _confirm(page, "Save")
+        page.get_by_role("button", name="Test ops").click()
+        _confirm(page, "Send")
+        page.get_by_text("ops accepted the test message").wait_for(timeout=60_000)
+        assert "WARNING: test: channel/ops" in [sent.event["Title"] for sent in receiver.requests]
+        page.get_by_role("button", name="Delete ops").click()
+        _confirm(page, "Delete")
+        page.get_by_text("Add a channel to be notified").wait_for()
+    page.get_by_role("button", name="New silence").click()
+    page.get_by_role("dialog").get_by_label("Subject").fill("host/db1")
+    _confirm(page, "Silence")
+    page.get_by_role("button", name="End the silence of host/db1").click()
+    _confirm(page, "End")
+    page.get_by_text("Nothing is silenced").wait_for()

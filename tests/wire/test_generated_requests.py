@@ -39,6 +39,7 @@ CALLS_ADDRESSES = (
     "/v1/acl/auth-method",
     "/v1/acl/login",
     "/v1/acl/oidc",
+    "/v1/alerts/channel/",
 )
 ENDLESS = (
     "/v1/event/stream",

@@ -26,7 +26,7 @@ from nomadpy.agent.proxy.controller.traffic import TrafficReports
 from nomadpy.agent.proxy.host_names import Names
 from nomadpy.agent.proxy.listen_addresses import dns_port_addresses
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
-from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures
+from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures, _RouteTotals
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
@@ -118,6 +118,7 @@ class NodeProxy:
         self._runs = False
         self._restoring = True
         self.figures: list[ServiceFigures] = []
+        self.ingress_totals = _RouteTotals()
 
     async def run(self) -> None:
         """Watch the table, update the process and poll its stats, forever."""
@@ -279,6 +280,7 @@ class NodeProxy:
 
     def _measured(self, counts: list[RouteCounts], rates: list[ServiceTraffic]) -> None:
         self._on_ingress_counts(counts)
+        self.ingress_totals.add(counts)
         self._traffic.put_ingress(rates)
 
     def _take(self, status: Status) -> None:

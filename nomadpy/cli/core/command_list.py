@@ -11,7 +11,7 @@ SECTIONS = {
     "Workloads": "up down job alloc deployment eval service port-forward var volume image stack scaling recommendation",
     "Cluster management": "cluster context node server namespace quota rebalance operator system",
     "Security": "acl login tls sentinel setup",
-    "Monitoring and troubleshooting": "top waste doctor monitor event agent-info",
+    "Monitoring and troubleshooting": "alerts top waste doctor monitor event agent-info",
     "Files and migration": "config fmt import export migrate-from",
     "Batch frameworks": "mapreduce framework",
     "Testing": "demo simulate chaos",

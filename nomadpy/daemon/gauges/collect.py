@@ -12,6 +12,7 @@ import gc
 import sys
 from typing import TYPE_CHECKING, Any
 
+from nomadpy.daemon.gauges._alerts import AlertGauges
 from nomadpy.daemon.gauges.blocked import BlockedGauges
 from nomadpy.daemon.gauges.broker import BrokerGauges
 from nomadpy.daemon.gauges.job_health import JobHealthGauges
@@ -138,6 +139,7 @@ class ServerGauges:
         self._metrics = server.server.core.metrics
         self._broker = BrokerGauges(self._metrics, server.server.duties.broker)
         self._health = JobHealthGauges(self._metrics)
+        self._alerts = AlertGauges(self._metrics)
         server.raft.on_persisted = self._persisted
         self._jobs_index = -1
         self._jobs: dict[str, int] = {}
@@ -156,9 +158,12 @@ class ServerGauges:
                 registry.gauge(f"nomad.nomad.job_status.{status}", count)
             self._summaries.update(self._server.store.snapshot())
             self._health.update(self._server.store.snapshot())
+            core, members = self._server.server.core, self._server.server.members
+            self._alerts.update(core.snapshot(), members.backups(), core.clock.now_ns())
         else:
             self._summaries.clear()
             self._health.clear()
+            self._alerts.clear()
 
     def _persisted(self, seconds: float) -> None:
         if self._server.raft.is_leader:

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from nomadpy._compat import keep_former_attributes
+from nomadpy.fsm.commands._alerts import *
 from nomadpy.fsm.commands.access import *
 from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
@@ -145,6 +146,11 @@ Command = (
     | LeaseSet
     | ClusterSettingsWrite
     | NodeSuspicion
+    | AlertsUpdate
+    | AlertNoticesUpdate
+    | AlertDelivery
+    | AlertChannelSet
+    | AlertSilenceSet
 )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
 
 USED_MB_ATTRIBUTE = "unique.host_volume.{}.used_mb"
@@ -19,6 +20,13 @@ def used_bytes(node: Node | None, volume_id: str) -> int:
     """Return the reported usage, or 0 if there is none."""
     text = _attribute(node, USED_MB_ATTRIBUTE.format(volume_id))
     return int(text) << 20 if text.isdecimal() and len(text) <= _MAX_DIGITS else 0
+
+
+def limit_bytes(volume: HostVolume) -> int:
+    """Return the most bytes that a volume may hold, or 0 if only its disk limits it."""
+    if volume.plugin_id and not volume.requested_capacity_max_bytes:
+        return 0
+    return max(volume.requested_capacity_max_bytes, volume.capacity_bytes)
 
 
 def enforcement(node: Node | None, volume_id: str) -> str:

@@ -80,6 +80,7 @@ TYPES = {
     "FrameworkDelete": "AllocationUpdateDesiredStatus",
     "JobStability": "JobStabilityUpdated",
     "JobHealthUpdate": "JobHealthUpdated",
+    "AlertsUpdate": "AlertUpdated",
     "JobTag": "JobVersionTagged",
     "VariableDelete": "VariableDeleted",
     "SchedulerConfigSet": "SchedulerConfigurationUpdated",
@@ -275,6 +276,14 @@ def _name(row: Any) -> str:
 
 
 _KINDS: dict[str, _Kind] = {
+    # view.py takes the kind from the first filter key.
+    schema.ALERTS.name: _Kind(
+        "Alert",
+        "Alert",
+        _id,
+        also=lambda row: [row.kind, row.subject],
+        types=("AlertUpdated", "AlertResolved"),
+    ),
     schema.JOBS.name: _Kind("Job", "Job", _id),
     schema.JOB_HEALTH.name: _Kind(
         "JobHealth",

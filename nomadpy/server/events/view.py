@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models.calls import EventsRead
+from nomadpy.models.cluster._alerts import capability_for
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.event import ALL
 from nomadpy.rpc.authorization import EVENT_NEEDS, namespace_of, require
@@ -58,6 +59,8 @@ def _open_services(rights: Rights, request: EventsRead, *, restricted: bool) -> 
 
 def _may_see(rights: Rights, event: PendingEvent) -> bool:
     needed = EVENT_NEEDS.get(event.topic, "management")
+    if event.topic == "Alert" and event.filter_keys:
+        return rights.allows(capability_for(event.filter_keys[0], event.namespace), event.namespace)
     if needed == "variables:list":
         return rights.allows_variable(event.namespace, event.key, "list")
     return rights.allows(needed, event.namespace)

@@ -7,6 +7,7 @@ import contextlib
 
 from nomadpy.fsm.commands import ImageUpdate
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
+from nomadpy.models.images import ImageKey
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
@@ -46,6 +47,7 @@ class ImageKeeper(Duty):
         self._failed: dict[Copy, float] = {}
         self._failed_backups: dict[Copy, float] = {}
         self._backing_up: set[str] = set()
+        self.backup_errors: dict[ImageKey, str] = {}
 
     def changed(self, _: ChangeSet) -> None:
         """See Duty."""
@@ -75,6 +77,7 @@ class ImageKeeper(Duty):
         self._failed.clear()
         self._failed_backups.clear()
         self._backing_up.clear()
+        self.backup_errors.clear()
 
     @counted
     async def _round(self, tasks: asyncio.TaskGroup) -> None:
@@ -93,6 +96,9 @@ class ImageKeeper(Duty):
         self._failed_backups = {
             copy: end_s for copy, end_s in self._failed_backups.items() if end_s > now_s
         }
+        for key in list(self.backup_errors):
+            if core.snapshot().rows(IMAGES).get(key) is None:
+                del self.backup_errors[key]
         for request in due_backups(core.snapshot(), now_ns, self._failed_backups):
             # One per namespace, so that two nodes do not initialize the same repository.
             if request.image.namespace not in self._backing_up:
@@ -114,7 +120,9 @@ class ImageKeeper(Duty):
                 )
         except NomadError as error:
             problem = error.message
+        self.backup_errors.pop(image.key, None)
         if problem:
+            self.backup_errors[image.key] = problem
             log.warning(
                 "failed to back up image",
                 namespace=image.namespace,

@@ -13,7 +13,7 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Validatio
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import images, web_certificates
+from nomadpy.state.tables import _alerts, images, web_certificates
 
 
 def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
@@ -42,6 +42,7 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
         if tx.delete(schema.NAMESPACES, name) is None:
             raise NotFoundError("Namespace not found")
         web_certificates.delete_namespace(tx, name)
+        _alerts.delete_namespace(tx, name)
         images.delete_namespace(tx, name)
         problems += [f'namespace "{name}" {what}: [{region}]' for what in left_in(tx, name)]
     if problems:

@@ -1,6 +1,7 @@
 /** The page registry. Each page has a directory in pages/ and an entry here; see README.md. */
 import {
   Activity,
+  Bell,
   Boxes,
   Cpu,
   Database,
@@ -54,6 +55,7 @@ export const pages: Page[] = [
   { path: "/clients/:id/:part?", title: "Node", parent: "/clients", load: () => import("./pages/node/index.tsx") },
   { path: "/topology", title: "Topology", section: "Cluster", icon: LayoutGrid, load: () => import("./pages/topology/index.tsx") },
   { path: "/servers/:part?", title: "Servers", section: "Cluster", icon: Server, load: () => import("./pages/servers/index.tsx") },
+  { path: "/alerts", title: "Alerts", section: "Cluster", icon: Bell, load: () => import("./pages/alerts/index.tsx") },
   { path: "/events", title: "Events", section: "Cluster", icon: Activity, load: () => import("./pages/events/index.tsx") },
   { path: "/faults", title: "Faults", section: "Cluster", icon: Zap, load: () => import("./pages/faults/index.tsx") },
   { path: "/storage/volumes", title: "Volumes", section: "Cluster", icon: HardDrive, load: () => import("./pages/volumes/index.tsx") },

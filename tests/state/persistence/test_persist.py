@@ -93,7 +93,7 @@ from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import checksum
 from nomadpy.state.schema import TABLES
-from tests.support.fsm.command_samples import COMMANDS
+from tests.support.fsm.command_samples import ALERT_COMMANDS, COMMANDS
 from tests.support.fsm.fsm_samples import Machine, alloc, deployment, evaluation, job, node, plan
 
 
@@ -154,6 +154,8 @@ def full() -> Snapshot:
     _add_cluster_network(m)
     certificate = StoredCertificate(namespace="default", kind="acme", name="a.test", jobs=("web",))
     m.run(ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]))
+    for command in ALERT_COMMANDS:
+        m.run(command)
     m.run(WebCertificatesWrite(rows=[certificate]))
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))

@@ -28,6 +28,7 @@ from nomadpy.models.allocations.allocation import AllocationMetric, DesiredTrans
 from nomadpy.models.autoscaling.pool_scaling import NodeAddition, PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster._alerts import Alert, AlertSilence, Notice, StoredChannel
 from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
@@ -72,6 +73,37 @@ CASES = Path(__file__).parents[2] / "fsm/cases"
 
 _EVENT = NodeEvent(message="m", subsystem="s", details={"a": "b"}, timestamp="2026-11-23T00:16:52Z")
 _SEALED = Sealed("k1", b"n" * 12, b"ciphertext")
+_ALERT = Alert(
+    id="a1",
+    kind="node-lost",
+    severity="critical",
+    namespace="",
+    subject="host/n1",
+    cause="down",
+    next_step="start it",
+)
+_NOTICE = Notice(
+    channel=("*", "ops"),
+    incident="i1",
+    alerts=(_ALERT,),
+    alert_ids=("a1",),
+    severity="critical",
+    time=1,
+)
+ALERT_COMMANDS = [
+    c.AlertsUpdate(changes=[("a1", _ALERT), ("a2", None)]),
+    c.AlertChannelSet(
+        key=("*", "ops"),
+        channel=StoredChannel(
+            namespace="*", name="ops", type="webhook", scheme="https", sealed=_SEALED
+        ),
+    ),
+    c.AlertNoticesUpdate(changes=[(_NOTICE.key, _NOTICE)]),
+    c.AlertDelivery(channel=("*", "ops"), revisions={"i1": 1}),
+    c.AlertSilenceSet(
+        key=("*", "s1"), silence=AlertSilence(id="s1", namespace="*", subject="*", end_time=2)
+    ),
+]
 _EVALS = [evaluation("e1"), evaluation("e2", status="blocked")]
 _METRIC = AllocationMetric(
     nodes_evaluated=2,
@@ -678,6 +710,7 @@ COMMANDS: list[c.Command] = [
     ),
     c.ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]),
     c.NodeSuspicion(suspect={"n1": True}),
+    *sorted(ALERT_COMMANDS, key=lambda command: command.__struct_config__.tag),
 ]
 
 

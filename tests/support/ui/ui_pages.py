@@ -46,6 +46,7 @@ PAGES = [
     "/kv/key?key=app%2Fdb",
     "/namespaces",
     "/quotas",
+    "/alerts",
     "/node-pools",
     "/administration/tokens",
     "/administration/policies",

@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Any
 
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands._alerts import describe
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import age, now_ns, pairs, say, section, short, stamp, table, until
@@ -14,6 +15,7 @@ from nomadpy.models.gotime import to_ns
 Json = dict[str, Any]
 
 _DAY_NS = 86_400 * 10**9
+_MAX_ALERTS = 10
 MAX_CLIENTS = 20
 """Clients listed without -verbose."""
 
@@ -21,7 +23,7 @@ MAX_CLIENTS = 20
 @command(
     "cluster status [options]",
     "Show the versions of servers and clients, whether an upgrade is waiting to be finalized, when certificates\n"
-    "expire, and the last scheduled backup. Requires operator:read, and node:read to list clients.",
+    "expire, the last scheduled snapshot, and alerts. Requires operator:read, and node:read to list clients.",
     flags=(JSON, Flag("verbose", "List every client, with full IDs.")),
     examples=("nomadpy cluster status", "nomadpy cluster status -t '{{.Upgrade.State}}'"),
 )
@@ -51,6 +53,10 @@ def status(call: Call) -> int:
     section("Clients", _clients(call, found["Clients"]))
     backups = "\n\n".join(map(_backup, found["Backups"]))
     section("Backups", backups or "No server reports scheduled backups. Configure snapshot_agent.")
+    section(
+        "Alerts",
+        _alerts(call) if found["Leader"] else "Unknown, because the cluster has no leader.",
+    )
     return 0
 
 
@@ -94,6 +100,19 @@ def _fetch(call: Call) -> Json:
             ) from error
         raise
     return found
+
+
+def _alerts(call: Call) -> str:
+    try:
+        # A stale read does not wait for an election.
+        query = {"namespace": "*", "stale": "true"}
+        alerts = call.client.get("/v1/alerts", query, doing="listing alerts")
+    except CliError as error:
+        return str(error)
+    more = len(alerts) - _MAX_ALERTS
+    return describe(alerts[:_MAX_ALERTS]) + (
+        f"\n\nRun `nomadpy alerts` for {more} more." if more > 0 else ""
+    )
 
 
 def _upgrade(upgrade: Json) -> list[tuple[str, str]]:

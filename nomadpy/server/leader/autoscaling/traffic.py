@@ -82,6 +82,16 @@ class Traffic:
             ingress=combined([one.ingress for one in found]),
         )
 
+    def with_errors(self, *, now_s: float) -> list[ServiceTraffic]:
+        """Return the totals of the services that have failed ingress requests."""
+        self._drop_old(now_s)
+        keys = [
+            key
+            for key, nodes in self._by_service.items()
+            if any(report.ingress.errors_per_s for report in nodes.values())
+        ]
+        return [self.total(key, now_s=now_s) for key in keys]
+
     def _drop_old(self, now_s: float) -> None:
         while self._reports:
             node_id, oldest = next(iter(self._reports.items()))

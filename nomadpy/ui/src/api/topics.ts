@@ -11,7 +11,7 @@ export interface ClusterEvent {
 }
 
 /** Namespaced topics, which any token with read-job can subscribe to. */
-const NAMESPACED = new Set(["Job", "JobHealth", "Evaluation", "Allocation", "Deployment", "Service", "HostVolume"]);
+const NAMESPACED = new Set(["Alert", "Job", "JobHealth", "Evaluation", "Allocation", "Deployment", "Service", "HostVolume"]);
 
 export const isNamespaced = (topic: string): boolean => NAMESPACED.has(nameOf(topic));
 

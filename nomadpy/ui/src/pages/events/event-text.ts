@@ -4,6 +4,7 @@ import type { ClusterEvent } from "../../api/topics.ts";
 /** The most useful fields of an object, by topic. */
 const ABOUT: Record<string, string[]> = {
   Job: ["Type", "Status", "Version"],
+  Alert: ["Subject", "Severity", "Cause"],
   JobHealth: ["State", "Reason"],
   Evaluation: ["JobID", "TriggeredBy", "Status"],
   Allocation: ["Name", "NodeName", "DesiredStatus", "ClientStatus"],

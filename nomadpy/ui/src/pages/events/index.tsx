@@ -13,7 +13,7 @@ import "./events.css";
 import { MOST, type SeenEvent, useEvents } from "./feed.ts";
 
 const TOPICS = [
-  ...["Job", "JobHealth", "Allocation", "Deployment", "Evaluation", "Service", "Node", "NodePool", "HostVolume", "Variable", "Operator"],
+  ...["Alert", "Job", "JobHealth", "Allocation", "Deployment", "Evaluation", "Service", "Node", "NodePool", "HostVolume", "Variable", "Operator"],
   ...["ACLToken", "ACLPolicy", "ACLRole", "ACLAuthMethod", "ACLBindingRule"],
 ];
 const SHOWN = 200;

@@ -15,6 +15,7 @@ import { plural, sentence, withShortIds } from "../../format.ts";
 import { isUnhealthy, stateOf } from "../../health.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
 import { session } from "../../session.ts";
+import type { Alert } from "../alerts/alert.ts";
 import { FaultNotice } from "../faults/notice.tsx";
 import { CapacityBox } from "./capacity.tsx";
 import { attention, lately, type News, type NodeStub, type ServerHealth } from "./news.ts";
@@ -35,14 +36,15 @@ export default function Overview() {
   const nodes = useLive<NodeStub[]>("/v1/nodes", ["Node"]);
   const servers = withUnhealthy(useLive<ServerHealth>("/v1/operator/autopilot/health", []));
   useEvery(servers, HEALTH_MS);
-  const unchecked = Object.entries({ deployments, nodes, servers }).filter(([, live]) => live.error);
+  const alerts = useLive<Alert[]>(withQuery("/v1/alerts", { namespace }), ["Alert"]);
+  const unchecked = Object.entries({ alerts, deployments, nodes, servers }).filter(([, live]) => live.error);
   return (
     <>
       <Head title="Overview" />
       <FaultNotice />
       <Loaded live={jobs}>
         {(found) => {
-          const problems = attention(found, deployments.data ?? [], nodes.data, servers.data);
+          const problems = attention(found, deployments.data ?? [], nodes.data, servers.data, alerts.data);
           const changes = lately(found, deployments.data ?? [], failed.data ?? [], now.value * 1e6);
           return (
             <>
@@ -165,7 +167,7 @@ function Entries({ entries, limit }: { entries: News[]; limit: number }) {
   return (
     <ul class="rows">
       {entries.slice(0, limit).map((one) => (
-        <li key={`${one.text}${one.state ?? ""}${one.timeNs ?? ""}`}>
+        <li key={`${one.text}${one.state ?? ""}${one.timeNs ?? ""}${one.detail ?? ""}`}>
           {one.state ? (
             <span class="badge-column">
               <Status status={one.state} tone={one.tone} />
@@ -186,7 +188,7 @@ function Entries({ entries, limit }: { entries: News[]; limit: number }) {
 }
 
 function addressOf(to: NonNullable<News["to"]>): string {
-  if (to.kind === "servers") return `${BASE}/servers`;
+  if (to.kind === "servers" || to.kind === "alerts") return `${BASE}/${to.kind}`;
   if (to.kind === "job") return jobLink(to.id, to.namespace);
   return to.kind === "node" ? nodeLink(to.id) : allocationLink(to.id);
 }

@@ -4,6 +4,7 @@ import { waitsForPromotion } from "../../deployment-state.ts";
 import { plural } from "../../format.ts";
 import { isUnhealthy, stateOf } from "../../health.ts";
 import { type Tone, toneOf } from "../../status.ts";
+import { type Alert, alertState } from "../alerts/alert.ts";
 
 export interface NodeStub {
   ID: string;
@@ -27,18 +28,19 @@ export interface News {
   text: string;
   /** The cause. */
   detail?: string;
-  to?: { kind: "job"; id: string; namespace: string } | { kind: "node" | "allocation"; id: string } | { kind: "servers" };
+  to?: { kind: "job"; id: string; namespace: string } | { kind: "node" | "allocation"; id: string } | { kind: "servers" } | { kind: "alerts" };
   timeNs?: number;
 }
 
 const HOUR_NS = 3600e9;
 
-/** Current problems, most severe first. A list is undefined if the token cannot read it. */
+/** Current problems, most severe first. A list is undefined if the token cannot read it. Job, node and server states show at once, before they become alerts. */
 export function attention(
   jobs: readonly JobStub[],
   deployments: readonly Deployment[],
   nodes: readonly NodeStub[] | undefined,
   servers: ServerHealth | undefined,
+  alerts: readonly Alert[] = [],
 ): News[] {
   const found: News[] = [];
   const sick = (servers?.Servers ?? []).filter((one) => !one.Healthy);
@@ -64,8 +66,18 @@ export function attention(
       found.push({ tone: "progress", state: "waiting", text: one.JobID, detail: `The canaries of version ${one.JobVersion} need to be promoted`, to });
     }
   }
-  const order: Tone[] = ["bad", "warning", "progress"];
+  for (const alert of alerts.filter((alert) => !alert.ClearTime && !found.some((entry) => describes(entry, alert)))) {
+    const { word, tone } = alertState(alert);
+    found.push({ tone, state: word, text: alert.Subject, detail: alert.Cause, timeNs: alert.StartTime, to: { kind: "alerts" } });
+  }
+  const order: Tone[] = ["bad", "warning", "progress", "ended"];
   return found.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
+}
+
+function describes({ to, text, state }: News, alert: Alert): boolean {
+  if (to?.kind === "job") return alert.Kind === "job-unhealthy" && alert.Subject === `job/${to.id}` && alert.Namespace === to.namespace;
+  if (to?.kind === "node") return alert.Kind === "node-lost" && text === alert.Subject.replace("host/", "Node ");
+  return alert.Kind === (state === "at risk" ? "no-failure-tolerance" : "server-lost");
 }
 
 /** Activity in the last hour, newest first. Failures in the same group are combined. */

@@ -1,0 +1,213 @@
+"""Alerts, the channels that are notified of them, and silences. Times are Unix nanoseconds."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.base import Duration, Wire, always
+from nomadpy.models.calls.base import Call
+from nomadpy.models.envelope import WriteOptions
+
+ALERTS_FORMAT = 11
+MAX_CLOCK_SKEW_S = 10.0
+
+Severity = Literal["warning", "critical"]
+
+KINDS = {
+    "node-lost": "node:read",
+    "server-lost": "operator:read",
+    "no-failure-tolerance": "operator:read",
+    "disk-full": "node:read",
+    "clock-skew": "node:read",
+    "tunnel-broken": "node:read",
+    "agent-certificate": "node:read",
+    "snapshot-failed": "operator:read",
+    "volume-backup-failed": "namespace:host-volume-read",
+    "volume-not-backed-up": "namespace:host-volume-read",
+    "volume-full": "namespace:host-volume-read",
+    "image-backup-failed": "namespace:read-job",
+    "deployment-failed": "namespace:read-job",
+    "job-unhealthy": "namespace:read-job",
+    "periodic-run-missed": "namespace:read-job",
+    "ingress-certificate": "namespace:read-job",
+    "ingress-errors": "namespace:read-job",
+    "channel-failing": "namespace:read-job",
+}
+"""The capability that reveals each kind of alert. Causes come before their consequences."""
+LOST_HOST = ("node-lost", "server-lost")
+
+ScopedName = tuple[str, str]
+"""A namespace, or "*" for the whole cluster, and a name."""
+NoticeKey = tuple[str, str, str]
+
+
+def capability_for(kind: str, namespace: str) -> str:
+    """Return the capability that a caller needs to see an alert."""
+    needed = KINDS.get(kind, "management")
+    return "operator:read" if needed.startswith("namespace:") and not namespace else needed
+
+
+class Alert(Wire, frozen=True, kw_only=True):
+    """A current problem. Namespace is "" if it concerns the cluster. Alerts with the same Incident share their messages.
+
+    ClearTime is set while a problem that has gone away is watched for a recurrence. Times are Unix nanoseconds, or 0.
+    """
+
+    id: str
+    kind: str
+    severity: Severity
+    namespace: str
+    subject: str
+    cause: str
+    next_step: str
+    incident: str = ""
+    start_time: int = 0
+    modify_time: int = 0
+    clear_time: int = 0
+    silenced_until: int = 0
+
+
+class AlertChannelSpec(Wire, frozen=True, kw_only=True):
+    """A channel to add. Type is apprise, webhook, alertmanager or heartbeat; the URL decides between the first two by default."""
+
+    name: str = ""
+    url: str = ""
+    type: str = ""
+    min_severity: str = "warning"
+
+    def __repr__(self) -> str:
+        """Omit the URL."""
+        return f"AlertChannelSpec({self.name!r})"
+
+
+class AlertChannel(Wire, frozen=True, kw_only=True):
+    """A channel without its URL. Namespace is "*" for the whole cluster. A Restricted channel reaches only public addresses."""
+
+    namespace: str
+    name: str
+    type: str
+    scheme: str
+    min_severity: str = "warning"
+    restricted: bool = False
+    error: str = ""
+    last_delivery_time: int = 0
+
+
+class StoredChannel(AlertChannel, frozen=True, kw_only=True):
+    """hidden_kinds: the alerts that its creator was not allowed to see."""
+
+    sealed: Sealed
+    hidden_kinds: tuple[str, ...] = ()
+
+    @property
+    def key(self) -> ScopedName:
+        """The row's key."""
+        return self.namespace, self.name
+
+
+class AlertSilenceSpec(Wire, frozen=True, kw_only=True):
+    """A silence to add. A final * in Subject matches any text, and an empty Kind matches every kind."""
+
+    subject: str = ""
+    kind: str = ""
+    duration: Duration = 0
+    comment: str = ""
+
+
+class AlertSilence(Wire, frozen=True, kw_only=True):
+    """Suppresses messages until EndTime, in Unix nanoseconds. Namespace is "*" for the whole cluster."""
+
+    id: str
+    namespace: str
+    subject: str
+    kind: str = ""
+    comment: str = ""
+    end_time: int = 0
+
+
+class Notice(Wire, frozen=True, kw_only=True):
+    """The latest message about one incident for one channel. It is pending until `delivered` reaches `revision`.
+
+    alerts: those that the message describes. alert_ids: all that it counts. end_time: set once the incident is over.
+    """
+
+    channel: ScopedName
+    incident: str
+    alerts: tuple[Alert, ...]
+    alert_ids: tuple[str, ...]
+    severity: Severity
+    time: int
+    end_time: int = 0
+    revision: int = 1
+    delivered: int = 0
+
+    @property
+    def key(self) -> NoticeKey:
+        """The row's key."""
+        return *self.channel, self.incident
+
+
+class ChannelWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Alerts.SetChannel."""
+
+    spec: AlertChannelSpec
+    options: WriteOptions = WriteOptions()
+
+
+class SilenceWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Alerts.SetSilence."""
+
+    spec: AlertSilenceSpec
+    options: WriteOptions = WriteOptions()
+
+
+class HostCheckRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """subnets: those of the nodes to ping through the tunnel."""
+
+    node_id: str = ""
+    subnets: tuple[str, ...] = ()
+
+
+class HostFinding(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The result of one of `doctor`'s checks. The last three fields describe a disk."""
+
+    status: str
+    message: str
+    fix: str = ""
+    path: str = ""
+    used_bytes: int = 0
+    free_bytes: int = 0
+
+
+class HostReport(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """What only an agent can measure. time: when the request arrived. unreachable: the subnets that did not respond."""
+
+    time: int
+    disks: tuple[HostFinding, ...] = ()
+    certificates: tuple[HostFinding, ...] = ()
+    unreachable: tuple[str, ...] = ()
+
+
+class Reach(Call, frozen=True, kw_only=True):
+    """Limits a delivery to the public addresses that are in an `allowed` CIDR block and not `denied`."""
+
+    allowed: tuple[str, ...] = ()
+    denied: tuple[str, ...] = ()
+
+
+class Delivery(Call, frozen=True, kw_only=True):
+    """A request to the notification worker. `validate` only parses an Apprise URL. `level` is an Apprise notification type."""
+
+    action: Literal["get", "post", "apprise", "validate"]
+    url: str
+    title: str = ""
+    body: str = ""
+    level: str = "info"
+    incident: str = ""
+    reach: Reach | None = None
+    environment: dict[str, str] = always(dict)
+
+    def __repr__(self) -> str:
+        """Omit the URL."""
+        return f"Delivery({self.action!r}, {self.title!r})"

@@ -1,0 +1,57 @@
+"""The `alerts` commands, and the alerts in `doctor`."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from nomadpy.doctor.cluster import _check_alerts
+from tests.support.cli.faking import answering, run
+from tests.support.webhook_receiver import receiving
+
+ALERT = {
+    "Kind": "volume-full",
+    "Severity": "critical",
+    "Namespace": "shop",
+    "Subject": "volume/db",
+    "Cause": "It is full",
+    "NextStep": "Free up space.",
+    "StartTime": 1,
+    "ClearTime": 0,
+    "SilencedUntil": 0,
+}
+
+
+@pytest.mark.parametrize(
+    ("changes", "code", "status"),
+    [({}, 2, "warn"), ({"ClearTime": 1}, 0, "ok"), ({"SilencedUntil": 1}, 0, "ok")],
+)
+def test_only_firing_alerts_count(changes, code, status, monkeypatch, capsys):
+    alerts = [ALERT | changes]
+    with answering({"GET /v1/alerts": alerts}, monkeypatch):
+        exit_code, output, _ = run(capsys, "alerts", "-check")
+    assert exit_code == code
+    assert output.startswith("CRITICAL  volume-full  volume/db  (namespace shop, ")
+    assert output.endswith("\n  It is full\n  Free up space.\n")
+    (finding,) = _check_alerts(lambda _: SimpleNamespace(status=200, body=json.dumps(alerts)))
+    assert finding.status == status
+
+
+def test_a_url_can_come_from_a_windows_file_and_never_enters_a_path(tmp_path, monkeypatch, capsys):
+    route = "PUT /v1/alerts/channel/ops"
+    with (
+        receiving() as receiver,
+        answering({route: {"Namespace": "*", "Type": "webhook"}}, monkeypatch) as agent,
+    ):
+        url = f"http://{receiver.address}/hunter2"
+        (tmp_path / "url").write_bytes(f"\ufeff{url}\r\n".encode())
+        assert run(capsys, "alerts", "channel", "add", "ops", f"@{tmp_path}/url")[0] == 0
+        ((query, body),) = agent.of(route)
+        assert (query["namespace"], body["URL"]) == ("*", url)
+        _, _, error = run(capsys, "alerts", "channel", "add", url, "ops")
+    assert "channel's name" in error
+    assert "hunter2" not in error
+
+
+def test_a_group_lists_its_subcommands(capsys):
+    assert "alerts channel test" in run(capsys, "alerts", "channel")[1]

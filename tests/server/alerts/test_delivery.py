@@ -1,0 +1,206 @@
+"""The real worker process, with receivers on loopback."""
+
+import asyncio
+import contextlib
+import email
+import email.policy
+import json
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+from aiosmtpd.controller import Controller
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from nomadpy.daemon.diagnostics._alerts import WorkerSender
+from nomadpy.demo.client import until
+from nomadpy.models.cluster._alerts import AlertChannelSpec, Notice, Reach
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.server._alerts.channel_rules import TYPES, classify
+from nomadpy.server._alerts.messages import delivery_for
+from nomadpy.server._alerts.problems import Condition
+from nomadpy.workers._notifications import BLOCKED, inert
+from tests.support.agent_process import free_port
+from tests.support.partners import debian_program
+
+MARKUP = "<b>@channel</b> *bold* [text](link) &lt;é"
+ALERT = (
+    Condition("job-unhealthy", "job/web\r\nX-Extra: 1", "default")
+    .found("critical", MARKUP, "Fix it.")
+    .alert
+)
+NOTICE = Notice(
+    channel=("*", "ops"),
+    incident="i",
+    alerts=(ALERT,),
+    alert_ids=(ALERT.id,),
+    severity="critical",
+    time=1,
+)
+
+
+@contextlib.asynccontextmanager
+async def sending():
+    sender = WorkerSender()
+
+    async def send(channel_type, url, notice=NOTICE, reach=None):
+        delivery = delivery_for(channel_type, url, [notice], "global/1234", time.time_ns())
+        return await sender.send(replace(delivery, reach=reach))
+
+    try:
+        yield send
+    finally:
+        await sender.close()
+
+
+@pytest.fixture
+def mailbox():
+    class Mailbox(list):
+        async def handle_DATA(self, _server, _session, envelope):  # noqa: N802
+            self.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
+            return "250 OK"
+
+    mails, port = Mailbox(), free_port()
+    mails.url = (
+        f"mailto://127.0.0.1:{port}?smtp=127.0.0.1&from=cluster@example.org&to=ops@example.org"
+    )
+    server = Controller(
+        mails, hostname="127.0.0.1", port=port, server_hostname="localhost", ready_timeout=60
+    )
+    server.start()
+    yield mails
+    server.stop()
+
+
+@pytest.mark.real_time
+async def test_messages_arrive_as_text_and_errors_hide_the_url(receiver, mailbox):
+    receiver.status = 200
+    async with sending() as send:
+        assert await send("heartbeat", f"http://{receiver.address}/ping") == ""
+        assert await send("webhook", f"http://user:hunter2@{receiver.address}/hook") == ""
+        assert await send("apprise", f"mmost://{receiver.address}/hunter2") == ""
+        assert await send("apprise", mailbox.url) == ""
+        webhook, chat = receiver.requests
+        assert receiver.pings == 1
+        assert webhook.event["Alerts"][0]["Cause"] == MARKUP
+        assert webhook.headers["Authorization"] == "Basic dXNlcjpodW50ZXIy"
+        assert r"\*bold\*" in chat.event["text"]
+        assert [
+            text for text in ("<b>", "@channel", "](", "&lt;") if text in chat.event["text"]
+        ] == []
+        (mail,) = mailbox
+        assert mail["Subject"] == "CRITICAL: job unhealthy: job/web X-Extra: 1"
+        assert (mail["X-Extra"], mail.get_content_type()) == (None, "text/plain")
+        assert MARKUP in mail.get_content()
+
+        for receiver.status, error in ((403, "returned status 403"), (0, "closed the connection")):
+            for channel_type, scheme in (("webhook", "http"), ("apprise", "json")):
+                assert (
+                    await send(channel_type, f"{scheme}://{receiver.address}/hunter2")
+                    == f"the receiver {error}"
+                )
+        assert "does not accept" in await send("apprise", f"nosuch://{receiver.address}/")
+
+
+@pytest.mark.real_time
+async def test_a_restricted_channel_cannot_reach_the_servers_loopback(receiver, mailbox):
+    async with sending() as send:
+        for channel_type, url in (
+            ("webhook", f"http://{receiver.address}/"),
+            ("heartbeat", f"http://localhost:{receiver.server.server_port}/ping"),
+            ("apprise", f"json://{receiver.address}/"),
+            ("apprise", mailbox.url),
+        ):
+            assert (
+                await send(channel_type, url, reach=Reach(allowed=("0.0.0.0/0", "::/0"))) == BLOCKED
+            )
+    assert (receiver.requests, receiver.pings, mailbox) == ([], 0, [])
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["xml://{}/", "json://{}/?template=a", "json://{}/?to=a;Template=a", "mailto://{}/?%70gppub=a"],
+)
+def test_other_services_and_options_need_a_management_token(url, receiver):
+    spec = AlertChannelSpec(name="ops", url=url.format(receiver.address))
+    assert classify(spec, restricted=False)[0] == "apprise"
+    with pytest.raises(InvalidRequestError, match="management token"):
+        classify(spec, restricted=True)
+
+
+@given(
+    st.sampled_from(["", "http://", "json://"]),
+    st.text("[]:@/?&%=.1é \n"),
+    st.sampled_from(["", *TYPES]),
+)
+def test_validation_accepts_or_rejects_any_text_without_quoting_it(prefix, text, channel_type):
+    try:
+        result = classify(
+            AlertChannelSpec(name="ops", url=f"{prefix}{text}/hunter2", type=channel_type),
+            restricted=True,
+        )
+    except InvalidRequestError as error:
+        result = error.message
+    assert "hunter2" not in str(result)
+
+
+def test_ordinary_text_is_not_changed_for_chat():
+    assert inert('task "a" exited [1] & failed') == 'task "a" exited [1] & failed'
+
+
+@pytest.mark.real_time
+@pytest.mark.long
+async def test_a_real_alertmanager_forwards_the_start_and_the_end(receiver, tmp_path):
+    config = {
+        "route": {"receiver": "test", "group_wait": "0s", "group_interval": "1s"},
+        "receivers": [
+            {"name": "test", "webhook_configs": [{"url": f"http://{receiver.address}/"}]}
+        ],
+    }
+    (tmp_path / "config").write_text(json.dumps(config))
+    address = f"127.0.0.1:{free_port()}"
+    program = debian_program("prometheus-alertmanager", "prometheus-alertmanager")
+    flags = [
+        "--config.file=config",
+        "--storage.path=.",
+        "--cluster.listen-address=",
+        f"--web.listen-address={address}",
+    ]
+    process = await asyncio.create_subprocess_exec(program, *flags, cwd=tmp_path, env={})
+    try:
+        async with sending() as send, asyncio.timeout(90):
+            while await send("heartbeat", f"http://{address}/-/ready"):
+                assert process.returncode is None
+                await asyncio.sleep(0.2)
+            assert await send("alertmanager", f"http://{address}") == ""
+            until(lambda: receiver.requests, seconds=60, what="the alert")
+            assert (
+                await send(
+                    "alertmanager",
+                    f"http://{address}/api/v2/alerts",
+                    replace(NOTICE, end_time=time.time_ns()),
+                )
+                == ""
+            )
+            until(lambda: receiver.requests[1:], seconds=60, what="its resolution")
+    finally:
+        process.kill()
+        await process.wait()
+    assert [request.event["status"] for request in receiver.requests] == ["firing", "resolved"]
+    assert receiver.requests[0].event["commonLabels"]["alertname"] == "NomadpyJobUnhealthy"
+    assert receiver.requests[0].event["commonAnnotations"]["summary"] == MARKUP
+
+
+@pytest.mark.real_time
+@pytest.mark.long
+def test_promtool_passes_the_tests_of_the_alert_rules():
+    file = Path(__file__).with_name("prometheus_rules_test.yml")
+    done = subprocess.run(
+        [debian_program("prometheus", "promtool"), "test", "rules", file],
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,390 @@
+"""Cause each problem on simulated servers, and watch its alert appear and clear.
+
+A scenario breaks something, yields, and repairs it. tests/drill/test_alerts.py covers what needs real hosts.
+"""
+
+import asyncio
+import contextlib
+import re
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from nomadpy.cli.main import main
+from nomadpy.cli.registry import find
+from nomadpy.config.load import load_text
+from nomadpy.daemon.diagnostics._alerts import HostChecks
+from nomadpy.daemon.gauges._alerts import AlertGauges
+from nomadpy.fsm.commands import ImagePush, ImageUpdate
+from nomadpy.models import calls
+from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
+from nomadpy.models.cluster._alerts import KINDS
+from nomadpy.models.images import Blob, Image
+from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
+from nomadpy.models.nodes._volume_usage import USED_MB_ATTRIBUTE
+from nomadpy.models.nodes.volume_backup import BackupPolicy
+from nomadpy.rpc.methods import _alerts as methods
+from nomadpy.rpc.methods import host_volumes, images, overlay, scaling
+from nomadpy.runtime.metrics import Registry
+from nomadpy.server._alerts import growth
+from nomadpy.server._alerts.problems import SECOND
+from nomadpy.server.settings import SnapshotSettings
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import IMAGES
+from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
+from tests.support.server.routed_jobs import routed_job
+from tests.support.server.server_world import job, rolling, running
+from tests.support.server.volume_storage import storage
+
+DAILY = BackupPolicy(schedule="0 3 * * *")
+NO_RETRY = {"ReschedulePolicy": {"Attempts": 0, "Unlimited": False}}
+
+
+async def use(store, used_mb):
+    (node,) = (host.node for host in store.nodes if host.offered)
+    usage = {USED_MB_ATTRIBUTE.format(store.volume.id): str(used_mb)}
+    await node.register(attributes=node.node.attributes | usage)
+
+
+async def blocked_job(start, _):
+    world = await start(running())
+    await world.register(job())
+    yield world
+    await obey([await world.node()], 3)
+
+
+async def degraded_job(start, _):
+    world = await start(running())
+    node = await world.node()
+    await world.register(job(count=2, group=NO_RETRY))
+    await obey([node], 3)
+    await node.report(node.allocs()[0], status="failed")
+    yield world
+    await world.register(job(count=2, cpu=101))
+    await obey([node], 60)
+
+
+async def rolled_back_deployment(start, _):
+    world = await start(running())
+    node, update = await world.node(), rolling(AutoRevert=True)
+    await world.register(job(Update=update))
+    await obey([node], 5)
+    await world.register(job(cpu=101, Update=update))
+    await world.settled()
+    await node.report(*node.wanted(), healthy=False)
+    await obey([node], 10)
+    yield world
+    await world.register(job(cpu=102, Update=update))
+    await obey([node], 5)
+
+
+async def _periodic(start):
+    world = await start(running())
+    node = await world.node()
+    await world.register(
+        job(
+            Type="batch",
+            Update=None,
+            group=NO_RETRY,
+            Periodic={"Spec": "*/2 * * * *", "ProhibitOverlap": True},
+        )
+    )
+    await world.until(node.allocs, seconds=150)
+    await node.obey()
+    return world, node
+
+
+async def failed_run(start, _):
+    world, node = await _periodic(start)
+    await node.report(*node.allocs(), status="failed")
+    yield world
+    pending = await world.until(
+        lambda: [a for a in node.allocs() if a.client_status == "pending"], seconds=150
+    )
+    await node.report(*pending, status="complete")
+
+
+async def stuck_run(start, _):
+    world, node = await _periodic(start)
+    advance_clocks(world, 600)
+    yield world
+    await node.report(*node.allocs(), status="complete")
+
+
+async def lost_node(start, _):
+    world = await start(running())
+    node = await world.node()
+    await node.heartbeat("down")
+    yield world
+    await node.register()
+
+
+async def lost_server(start, _):
+    world = await start(running(3))
+    server = next(server for server in world.servers if server is not world.leading)
+    await server.crash(power=True)
+    yield world
+    await server.start()
+
+
+async def _checked_host(start, settings):
+    """Run the agent's real checks for the server, with a clock of their own."""
+    world = await start(running(form=False))
+    await world.cluster.start()
+    server, clock = world.servers[0].process.server, world.cluster.clock_of("other")
+    config = load_text(settings, flags={"server": True})
+    server.router.register(methods.CHECK_SERVER, HostChecks(config, clock).handle)
+    server.alerts.polls_hosts = True
+    await world.has_leader()
+    return world, clock
+
+
+async def skewed_clock(start, test):
+    world, clock = await _checked_host(start, f'data_dir = "{test.path}"')
+    clock.skew_ns += 40 * SECOND
+    yield world
+    clock.skew_ns -= 40 * SECOND
+
+
+async def expiring_agent_certificate(start, test):
+    for line in ("tls ca create", "tls cert create -server -days 100"):
+        assert main(line.split()) == 0
+    files = {
+        "ca_file": "nomad-agent-ca",
+        "cert_file": "global-server-nomad",
+        "key_file": "global-server-nomad-key",
+    }
+    tls = "\n".join(f'{name} = "{test.path / file}.pem"' for name, file in files.items())
+    world, clock = await _checked_host(
+        start, f'data_dir = "{test.path}"\ntls {{\nrpc = true\n{tls}\n}}'
+    )
+    clock.skew_ns += time.time_ns() - clock.now_ns() + 95 * 86_400 * SECOND
+    yield world
+    for file in test.path.glob("global-*"):
+        file.unlink()
+    assert main("tls cert create -server -days 365".split()) == 0
+
+
+async def node_without_tunnel(start, _):
+    world = await start(running())
+    await world.call(
+        overlay.CONFIGURE, calls.ClusterNetworkWrite(config=ClusterNetwork(enabled=True))
+    )
+    await world.node("n1")
+    node = await world.node()
+    attributes = node.node.attributes
+    await node.register(attributes=attributes | {PROBLEM_ATTRIBUTE: "no WireGuard"})
+    yield world
+    await node.register(attributes=attributes)
+
+
+async def unwritable_snapshots(start, test):
+    (test.path / "file").touch()
+    yield await start(running(snapshots=SnapshotSettings(path=str(test.path / "file/snapshots"))))
+    (test.path / "file").unlink()
+
+
+async def failed_volume_backup(start, _):
+    store = await start(storage())
+    await store.create(backup=DAILY)
+    store.failures["task"] = 1
+    await store.start(host_volumes.BACK_UP)
+    yield store.world
+    store.failures["task"] = 0
+    await store.start(host_volumes.BACK_UP)
+
+
+async def overdue_volume_backup(start, _):
+    store = await start(storage())
+    await store.create(backup=DAILY)
+    store.failures["lost"] = 1
+    await store.start(host_volumes.BACK_UP)
+    advance_clocks(store.world, 26 * 3600)
+    yield store.world
+    store.failures["lost"] = 0
+
+
+async def volume_without_backups(start, _):
+    store = await start(storage())
+    await store.create()
+    await use(store, 5)
+    yield store.world
+    await store.create(id=store.volume.id, backup=DAILY)
+
+
+async def full_volume(start, _):
+    store = await start(storage())
+    await store.create(requested_capacity_max_bytes=100 << 20)
+    await use(store, 96)
+    yield store.world
+    await use(store, 50)
+
+
+async def growing_volume(start, test):
+    test.monkeypatch.setattr(growth, "SAMPLE_S", 20)
+    store = await start(storage())
+    await store.create(requested_capacity_max_bytes=1000 << 20)
+    for used_mb in range(1, 20):
+        await use(store, used_mb)
+        await asyncio.sleep(10)
+    yield store.world
+
+
+async def failed_image_backup(start, _):
+    store, problem = await start(storage()), ["wrong password"]
+
+    async def back_up(*_):
+        return images.BACK_UP.reply(problem=problem[0])
+
+    store.nodes[0].dispatcher.register(images.BACK_UP, back_up)
+    core = store.world.leader.server.core
+    await core.propose(
+        ImagePush(
+            image=Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),)),
+            limit_bytes=1,
+        )
+    )
+    (image,) = values(store.world.state.rows(IMAGES))
+    await core.propose(
+        ImageUpdate(key=image.key, create_index=image.create_index, added=store.nodes[0].node.id)
+    )
+    yield store.world
+    problem[0] = ""
+
+
+async def missing_ingress_certificate(start, _):
+    world = await start(running())
+    await world.register(routed_job(HostNames=["www.example.org"], Certificate="shop"))
+    yield world
+    await world.register(job())
+
+
+async def failing_route(start, _):
+    world = await start(running())
+    node = await world.node()
+    services = [
+        ServiceTraffic(
+            namespace="default",
+            service=name,
+            ingress=IngressTraffic(requests_per_s=100, errors_per_s=errors),
+        )
+        for name, errors in (("web", 20), ("api", 1))
+    ]
+    for _ in range(15):
+        await world.call(
+            scaling.REPORT_TRAFFIC,
+            calls.TrafficReport(node_id=node.id, secret_id=node.node.secret_id, services=services),
+        )
+        await asyncio.sleep(5)
+    yield world
+
+
+async def failing_channel(start, test):
+    world = await start(running())
+    outbox = Outbox(world, test.receiver)
+    outbox.error = "connection refused"
+    await outbox.add_channel(type="heartbeat")
+    yield world
+    outbox.error = ""
+
+
+CASES = [
+    (blocked_job, "job-unhealthy", "critical job/web", "is blocked"),
+    (degraded_job, "job-unhealthy", "warning job/web", "is degraded"),
+    (rolled_back_deployment, "deployment-failed", "warning job/web", "rolling back"),
+    (failed_run, "job-unhealthy", "warning job/web", "last run"),
+    (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),
+    (lost_node, "node-lost", "critical host/n0", "is down"),
+    (lost_server, "server-lost", "critical host/", "not responding"),
+    (lost_server, "no-failure-tolerance", "warning servers", "2 of 3"),
+    (skewed_clock, "clock-skew", "warning host/", "by 40 seconds"),
+    (expiring_agent_certificate, "agent-certificate", "warning host/", "expires on"),
+    (node_without_tunnel, "tunnel-broken", "warning host/n0", "no WireGuard"),
+    (unwritable_snapshots, "snapshot-failed", "critical snapshots", "Not a directory"),
+    (failed_volume_backup, "volume-backup-failed", "critical volume/data", "disk full"),
+    (overdue_volume_backup, "volume-backup-failed", "critical volume/data", "overdue"),
+    (volume_without_backups, "volume-not-backed-up", "warning volume/data", "no backup"),
+    (full_volume, "volume-full", "critical volume/data", "96 of 100 MiB"),
+    (growing_volume, "volume-full", "warning volume/data", "full within 3h"),
+    (failed_image_backup, "image-backup-failed", "warning image/web", "wrong password"),
+    (
+        missing_ingress_certificate,
+        "ingress-certificate",
+        "critical certificate/www.example.org",
+        "does not exist",
+    ),
+    (failing_route, "ingress-errors", "warning service/web", "20%"),
+    (failing_channel, "channel-failing", "warning channel/ops", "connection refused"),
+]
+
+
+@pytest.fixture
+def context(tmp_path, monkeypatch, receiver):
+    monkeypatch.chdir(tmp_path)
+    return SimpleNamespace(path=tmp_path, monkeypatch=monkeypatch, receiver=receiver)
+
+
+async def wait_for(look):
+    for _ in range(400):
+        if found := look():
+            return found
+        await asyncio.sleep(2)
+    pytest.fail("timed out")
+
+
+@pytest.mark.parametrize(("scenario", "kind", "heading", "cause"), CASES)
+async def test_a_problem_appears_and_clears(scenario, kind, heading, cause, context):
+    async with contextlib.AsyncExitStack() as stack:
+        steps = scenario(stack.enter_async_context, context)
+        world = await anext(steps)
+        (alert,) = await wait_for(lambda: alerts(world, kind))
+        assert f"{alert.severity} {alert.subject}".startswith(heading)
+        assert cause in alert.cause
+        assert 0 < alert.start_time <= world.leader.server.core.clock.now_ns()
+        assert all(
+            find(line.split())[0] for line in re.findall(r"`nomadpy (.*?)`", alert.next_step)
+        )
+        assert alert.id in [row["ID"] for row in await world.get(methods.LIST, namespace="*")]
+        await anext(steps, None)
+        await wait_for(lambda: not alerts(world, kind))
+
+
+def test_every_kind_has_a_scenario_here_or_in_the_drill():
+    assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full"}
+
+
+def test_a_single_jump_in_usage_is_not_a_trend():
+    tracked = growth.Growth()
+    for step in range(60):
+        tracked.sample(
+            {("host", "jump"): 10**9 * (step > 20), ("host", "steady"): 600 * step}, 600 * step
+        )
+        assert tracked.rates == ({} if step < 6 else {("host", "jump"): 0, ("host", "steady"): 1})
+
+
+async def test_metrics_report_alerts_nodes_and_volumes():
+    async with storage() as store:
+        await store.create(requested_capacity_max_bytes=100 << 20, backup=DAILY)
+        await use(store, 96)
+        await wait_for(lambda: alerts(store.world))
+        registry = Registry()
+        gauges = AlertGauges(registry)
+        gauges.update(store.world.state, [], store.volume.create_time + 70 * SECOND)
+        series = {
+            f"{name} {labels}".strip(): float(value)
+            for name, labels, value in re.findall(
+                r'^nomad_nomad_(\w+)\{(state="\w+")?.*\} (\S+)$',
+                registry.prometheus_text(),
+                re.MULTILINE,
+            )
+        }
+        assert {name: value for name, value in series.items() if value} == {
+            "alerts_active": 1,
+            'nodes_count state="ready"': 2,
+            "host_volume_used_bytes": 96 << 20,
+            "host_volume_limit_bytes": 100 << 20,
+            "host_volume_backup_age_seconds": 70,
+        }
+        gauges.clear()
+        assert "volume" not in registry.prometheus_text()
