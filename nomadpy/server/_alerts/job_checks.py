@@ -41,6 +41,10 @@ def health(facts: Facts) -> Results:
         wait_s = UNHEALTHY_S
         if is_batch and state == states.BLOCKED:
             wait_s = 3600  # Batch jobs routinely wait for capacity or for each other.
+        elif state == states.BLOCKED and 'waiting for job "' in reason:
+            wait_s = (
+                900  # A new stack starts in order, and a dependency that fails has its own alert.
+            )
         elif job.periodic and state == states.FAILED:
             wait_s = 0
         yield condition.found(

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import email
 import email.policy
+import ipaddress
 import json
 import subprocess
 import time
@@ -22,7 +23,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server._alerts.channel_rules import TYPES, classify
 from nomadpy.server._alerts.messages import delivery_for
 from nomadpy.server._alerts.problems import Condition
-from nomadpy.workers._notifications import BLOCKED, inert
+from nomadpy.workers._notifications import BLOCKED, inert, is_reachable
 from tests.support.agent_process import free_port
 from tests.support.partners import debian_program
 
@@ -145,6 +146,14 @@ def test_validation_accepts_or_rejects_any_text_without_quoting_it(prefix, text,
     except InvalidRequestError as error:
         result = error.message
     assert "hunter2" not in str(result)
+
+
+def test_a_public_address_must_be_allowed_and_outside_the_cluster(monkeypatch):
+    reach = Reach(allowed=("127.0.0.0/30",), denied=("127.0.0.2",))
+    hosts = ("127.0.0.1", "127.0.0.2", "::ffff:127.0.0.2", "127.0.0.9", "localhost")
+    assert not any(is_reachable(host, reach) for host in hosts)
+    monkeypatch.setattr(ipaddress.IPv4Address, "is_global", True)
+    assert [host for host in hosts if is_reachable(host, reach)] == ["127.0.0.1"]
 
 
 def test_ordinary_text_is_not_changed_for_chat():

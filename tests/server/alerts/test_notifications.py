@@ -6,14 +6,17 @@ import random
 import msgspec
 import pytest
 
-from nomadpy.fsm.commands import NamespaceDelete, NamespaceUpsert
+from nomadpy.fsm.commands import JobPolicyUpsert, NamespaceDelete, NamespaceUpsert
 from nomadpy.models import calls
+from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import QueryOptions, WriteOptions
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import _alerts as methods
-from nomadpy.rpc.methods import events, host_volumes, jobs, keyring, nodes
+from nomadpy.rpc.methods import events, host_volumes, jobs, keyring, nodes, overlay
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
+from nomadpy.server._alerts.channel_rules import reach_of
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERT_SILENCES
 from tests.support.server.acl_world import managed
@@ -96,6 +99,40 @@ async def test_updates_restarts_and_drains_send_nothing_and_an_idle_cluster_writ
         world.leader.store.subscribe(lambda changes: commands.append(changes.command))
         await asyncio.sleep(120)
         assert (outbox.titles(), alerts(world), list(filter(None, commands))) == ([], [], [])
+
+
+async def test_a_job_that_waits_for_a_slow_migration_sends_nothing_at_first(receiver):
+    async with running() as world:
+        outbox, node = await watched(world, receiver)
+        await world.register(job("migrate", Type="batch", Update=None))
+        await world.register(job(DependsOn=[{"Job": "migrate", "Condition": "complete"}]))
+        await obey([node], 120)
+        assert outbox.titles() == []
+        advance_clocks(world, 900)
+        await asyncio.sleep(10)
+        assert outbox.titles() == ["CRITICAL: job unhealthy: job/web"]
+
+
+async def test_admission_policies_limit_a_teams_channel_to_the_egress_of_its_jobs():
+    async with running() as world:
+        await world.call(
+            overlay.CONFIGURE, calls.ClusterNetworkWrite(config=ClusterNetwork(enabled=True))
+        )
+        await world.node(http_addr="127.0.0.2:4646")
+        await world.register(
+            job(
+                NetworkPolicy={"Egress": {"Allow": ["192.0.2.0/24"]}},
+                group={"Networks": [{"Mode": "bridge"}]},
+            )
+        )
+        reach = reach_of(world.state, "default", ["[::1]:4647"])
+        assert "0.0.0.0/0" in reach.allowed
+        assert {"::1", "127.0.0.2"} <= set(reach.denied)
+        await world.leader.server.core.propose(
+            JobPolicyUpsert(policy=SentinelPolicy(name="egress"))
+        )
+        assert reach_of(world.state, "default", []).allowed == ("192.0.2.0/24",)
+        assert reach_of(world.state, "empty", []).allowed == ()
 
 
 async def test_flapping_is_damped(receiver):
