@@ -135,7 +135,7 @@ local function auth_request(txn, backend, service, path, selected)
   local lines = {"GET " .. path .. " HTTP/1.1", "connection: close"}
   for name, value in pairs(own) do lines[#lines + 1] = name .. ": " .. value end
   for name, values in pairs(txn.http:req_get_headers()) do
-    local hyphenated = name:gsub("_", "-")
+    local hyphenated = name:gsub("%W", "-")
     -- Some services prefer X-Original-URL to the forwarded headers.
     local is_reserved = own[hyphenated] or HOP_BY_HOP[hyphenated] or hyphenated:find("^x%-original%-")
     if not is_reserved and (next(selected) == nil or selected[name]) then

@@ -78,7 +78,7 @@ def wait_for_status(site, name, status, *options):
 
 @pytest.fixture
 def provider(production):
-    program = python_partner("oidc-provider-mock", "oidc-provider-mock==0.3.4")
+    program = python_partner("oidc-provider-mock", "oidc-provider-mock==0.3.4", "authlib==1.6.*")
     users = [f"--user-claims={json.dumps(user)}" for user in USERS]
     with subprocess.Popen([program, "--host", GATEWAY, *users]) as process:
         yield

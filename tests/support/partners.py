@@ -30,13 +30,13 @@ def partner(name, package="", *, from_path=True):
     return installed
 
 
-def python_partner(name, requirement):
+def python_partner(name, *requirements):
     """Return the path of a program from PyPI, installed in an environment of its own that every user can run."""
     installed = HOME / name / "bin" / name
     if not installed.exists():
         uv = shutil.which("uv", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
         install(uv, "venv", "-q", "--clear", "-p", "/usr/bin/python3", HOME / name)
-        install(uv, "pip", "install", "-q", "-p", HOME / name, requirement)
+        install(uv, "pip", "install", "-q", "-p", HOME / name, *requirements)
     return installed
 
 
