@@ -25,7 +25,13 @@ DOCKER_GATEWAY = "172.17.0.1"
 class ConsulListeners(Protocol):
     """Serves the API on allocations' sockets. See api/consul/task_listeners.py."""
 
-    async def open(self, alloc_id: str, namespace: str, listening: socket.socket) -> None: ...
+    async def open(
+        self,
+        alloc_id: str,
+        namespace: str,
+        listening: socket.socket,
+        emit: Callable[[str], None] | None = None,
+    ) -> None: ...
 
     def is_open(self, alloc_id: str) -> bool: ...
 
@@ -59,7 +65,7 @@ class ConsulApiHook(AllocHook):
         if record is None or record.chain is None:
             return Prepared()
         try:
-            await listeners.open(alloc.id, alloc.namespace, self._bind(record))
+            await listeners.open(alloc.id, alloc.namespace, self._bind(record), subject.say)
             await asyncio.to_thread(self._redirect, record)
         except (OSError, PluginError) as cause:
             subject.say(f"Failed to set up the Consul API in the allocation's network: {cause}")

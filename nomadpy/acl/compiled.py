@@ -197,6 +197,11 @@ class CompiledRights:
             broader in granted for broader in _IMPLIED_BY.get(wanted, ())
         )
 
+    def denies_service(self, place: str) -> bool:
+        """Return whether a `deny` rule covers a service or its namespace."""
+        namespace = self._places["namespace"].find(place.partition(_SEPARATOR)[0])
+        return DENY in namespace or DENY in self._services.find(place)
+
     def sees_namespace(self, name: str) -> bool:
         """See Rights."""
         return bool(self._places["namespace"].find(name) - _DENIED)

@@ -59,6 +59,10 @@ class WorkloadRights:
         """See Rights."""
         return self._policies.allows(capability, place)
 
+    def denies_service(self, place: str) -> bool:
+        """Return whether an attached policy keeps the task from registering a service that its job declares."""
+        return isinstance(self._policies, CompiledRights) and self._policies.denies_service(place)
+
     def sees_namespace(self, name: str) -> bool:
         """See Rights."""
         return self._policies.sees_namespace(name)

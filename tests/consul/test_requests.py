@@ -12,6 +12,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
+from nomadpy.acl.missing_permission import service_refusal
 from nomadpy.acl.permissions import EVERYTHING
 from nomadpy.acl.principal import OPEN, Principal
 from nomadpy.api import ApiConfig, ApiServer
@@ -303,3 +304,21 @@ async def test_random_queries_cause_no_internal_error():
             query = "&".join(f"{choose(names)}={choose(values)}" for _ in range(3))
             _, _, body = await api.get(URL(f"{NODES}?{query}", encoded=True))
             assert b"internal error" not in body, query
+
+
+async def test_a_tasks_denied_requests_become_a_few_distinct_events():
+    signed = SimpleNamespace(identities=[SimpleNamespace(jwt="of-group")])
+    caller, events = FakeCaller(Alloc__SignIdentities=signed), []
+    api = ConsulApi(
+        caller=caller, local=FakeLocal(), config=ApiConfig(addresses=()), settings=SETTINGS
+    )
+    listeners = TaskListeners(lambda: api, lambda: ("node", "secret"))
+    listening = socket.create_server(("127.0.0.1", 0))
+    await listeners.open("a1", "shop", listening, events.append)
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{listening.getsockname()[1]}") as session:
+        for name in "aabcd":
+            caller.replies["Catalog.Register"] = service_refusal("shop", name)
+            async with session.put(REGISTER) as response:
+                assert response.status == 403
+    await listeners.stop()
+    assert [event.split('"')[1] for event in events] == ["a", "b", "c"]

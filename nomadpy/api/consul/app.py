@@ -17,7 +17,7 @@ from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.consul.errors import error_response, unsupported_route
 from nomadpy.api.context import Api, Route
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
-from nomadpy.api.errors import text_response
+from nomadpy.api.errors import refusal_reason, text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.models import calls
@@ -73,6 +73,9 @@ class _ConsulEntry(Entry):
         return self.api
 
     def error_response(self, error: NomadError) -> Reply:
+        workload = self._consul.workload
+        if isinstance(error, PermissionDeniedError) and workload and workload.report_denial:
+            workload.report_denial(refusal_reason(error) or error.message)
         return error_response(error)
 
 

@@ -33,6 +33,7 @@ class Workload:
 
     namespace: str
     token: Callable[[], Awaitable[str]]
+    report_denial: Callable[[str], None] | None = None
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

@@ -18,11 +18,14 @@ from nomadpy.models import calls
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.printable import one_line
 
 RENEW_S = 300.0
 """Well within the identity's lifetime, so that requests for stale data keep working without a leader."""
 RETRY_S = 30.0
 _SIGN_TIMEOUT_S = 10.0
+_MAX_DENIALS = 3
+"""More would push a task's other events out."""
 
 
 class TaskListeners:
@@ -36,11 +39,27 @@ class TaskListeners:
         self._credentials = credentials
         self._open: dict[str, tuple[asyncio.Server, ApiServer]] = {}
 
-    async def open(self, alloc_id: str, namespace: str, listening: socket.socket) -> None:
-        """Serve an allocation of a Nomad namespace on a bound socket, and take ownership of the socket."""
+    async def open(
+        self,
+        alloc_id: str,
+        namespace: str,
+        listening: socket.socket,
+        emit: Callable[[str], None] | None = None,
+    ) -> None:
+        """Serve an allocation of a Nomad namespace on a bound socket, and take ownership of the socket.
+
+        `emit` adds a task event. Many Consul clients hide a denied request, so each reason is reported once.
+        """
+        reported: set[str] = set()
+
+        def report_denial(reason: str) -> None:
+            if emit is not None and reason not in reported and len(reported) < _MAX_DENIALS:
+                reported.add(reason)
+                emit(one_line(f"A Consul API request was denied: {reason[:300]}"))
+
         api = self._new_context()
         identity = _GroupIdentity(api.caller, alloc_id, self._credentials)
-        workload = Workload(namespace=namespace, token=identity.token)
+        workload = Workload(namespace=namespace, token=identity.token, report_denial=report_denial)
         config = dataclasses.replace(api.config, single_client=True)
         api = dataclasses.replace(api, workload=workload, config=config)
         server = ApiServer(create_consul_app(api))

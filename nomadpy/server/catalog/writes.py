@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from nomadpy.acl.compiled import service_place
 from nomadpy.acl.missing_permission import service_refusal
+from nomadpy.acl.workload import WorkloadRights
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
@@ -101,12 +102,12 @@ class CatalogWrites:
     async def update_check(self, context: CallContext, request: calls.CatalogWrite) -> Answer:
         """Restart a check's TTL. The log is written only if the status or the output changed."""
         namespace, node, check_id = await self._begin(request), request.node, _id(request)
-        _require_writer(context, namespace)
+        self._require_writer(context, namespace)
         status, output = requests.check_update(request.body, request.flags)
         snapshot = self._core.snapshot()
         check, service_id = external.known_check(snapshot, namespace, node, check_id)
         names = [external.name_of(snapshot, namespace, node, service_id)]
-        _authorize(context, namespace, names)
+        self._authorize(context, namespace, names)
         if not check.ttl_s:
             raise InvalidRequestError(f'CheckID "{check_id}" does not have associated TTL')
         if not self._timers.renew(namespace, node, replace(check, status=status, output=output)):
@@ -126,11 +127,11 @@ class CatalogWrites:
     ) -> Answer:
         """Take an external service out of rotation, or put it back."""
         namespace, node, service_id = await self._begin(request), request.node, _id(request)
-        _require_writer(context, namespace)
+        self._require_writer(context, namespace)
         check_id = SERVICE_MAINTENANCE + service_id
         check = _maintenance(request, check_id, "service")
         name = external.name_of(self._core.snapshot(), namespace, node, service_id)
-        _authorize(context, namespace, [name])
+        self._authorize(context, namespace, [name])
         if check is None:
             removal = Removal(namespace=namespace, node=node, check_id=check_id)
             return await self._remove(context, request, removal)
@@ -164,7 +165,7 @@ class CatalogWrites:
         self, context: CallContext, request: calls.CatalogWrite, change: Registration
     ) -> Answer:
         snapshot, namespace = self._core.snapshot(), change.namespace
-        _require_writer(context, namespace, change.service.name if change.service else "")
+        self._require_writer(context, namespace, change.service.name if change.service else "")
         if change.service is not None and change.service.name.lower() in CLUSTER_SERVICES:
             raise InvalidRequestError(
                 f'the service name "{change.service.name}" is reserved for agents; choose another'
@@ -176,7 +177,7 @@ class CatalogWrites:
                 )
             change = replace(change, entry=self._server_entry(change))
         names = external.affected_names(snapshot, change)
-        _authorize(context, namespace, names)
+        self._authorize(context, namespace, names)
         command = commands.CatalogRegister(change=change, permitted=names)
         answer = await commit(self._core, command, request.options)
         name = change.service.name if change.service else ""
@@ -193,7 +194,7 @@ class CatalogWrites:
     async def _remove(
         self, context: CallContext, request: calls.CatalogWrite, change: Removal
     ) -> Answer:
-        _require_writer(context, change.namespace)
+        self._require_writer(context, change.namespace)
         if (change.service_id or change.check_id).startswith("_nomad-"):
             raise InvalidRequestError(
                 "this service or check belongs to a job or an agent; stop or update the job instead"
@@ -202,7 +203,7 @@ class CatalogWrites:
             names = external.affected_names(self._core.snapshot(), change)
         except NotFoundError:
             return done()
-        _authorize(context, change.namespace, names)
+        self._authorize(context, change.namespace, names)
         command = commands.CatalogDeregister(change=change, permitted=names)
         return await commit(self._core, command, request.options)
 
@@ -216,17 +217,33 @@ class CatalogWrites:
                 return NodeEntry(namespace=change.namespace, name=change.node, address=address)
         return None
 
+    def _require_writer(self, context: CallContext, namespace: str, name: str = "") -> None:
+        """Reject outsiders before any lookup, whose errors would reveal the namespace's services. name: one that the caller sent."""
+        has_rule = context.principal.rights.allows("service:write-some", namespace)
+        if not has_rule and not self._declared_names(context, namespace):
+            raise service_refusal(namespace, name or external.ANY_NAME)
 
-def _require_writer(context: CallContext, namespace: str, name: str = "") -> None:
-    """Reject outsiders before any lookup, whose errors would reveal the namespace's services. name: one that the caller sent."""
-    if not context.principal.rights.allows("service:write-some", namespace):
-        raise service_refusal(namespace, name or external.ANY_NAME)
+    def _authorize(self, context: CallContext, namespace: str, names: list[str]) -> None:
+        rights = context.principal.rights
+        for name in names:
+            has_rule = rights.allows("service:write", service_place(namespace, name))
+            if not has_rule and name.lower() not in self._declared_names(context, namespace):
+                raise service_refusal(namespace, name)
 
-
-def _authorize(context: CallContext, namespace: str, names: list[str]) -> None:
-    for name in names:
-        if not context.principal.rights.allows("service:write", service_place(namespace, name)):
-            raise service_refusal(namespace, name)
+    def _declared_names(self, context: CallContext, namespace: str) -> set[str]:
+        """Return the service names in a calling task's job, which it can register without a policy."""
+        rights = context.principal.rights
+        if not isinstance(rights, WorkloadRights) or rights.namespace != namespace:
+            return set()
+        alloc = self._core.snapshot().alloc(context.principal.accessor_id)
+        groups = alloc.job.task_groups if alloc and alloc.job else None
+        return {
+            service.name.lower()
+            for group in groups or ()
+            for services in (group.services, *(task.services for task in group.tasks or ()))
+            for service in services or ()
+            if not rights.denies_service(service_place(namespace, service.name))
+        } - {external.ANY_NAME}
 
 
 def _id(request: calls.CatalogWrite) -> str:

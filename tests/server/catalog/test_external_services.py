@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 
 from nomadpy.fsm import commands
-from nomadpy.rpc.methods import catalog, service_registrations
+from nomadpy.models.access.acl import JobACL
+from nomadpy.models.calls import SignIdentitiesRequest
+from nomadpy.rpc.methods import allocs, catalog, service_registrations
 from nomadpy.runtime.errors import (
     InvalidRequestError,
     NotFoundError,
@@ -22,7 +24,7 @@ from nomadpy.server.catalog import requests
 from nomadpy.state.catalog import external
 from tests.support.server.acl_world import managed
 from tests.support.server.catalog_world import ADDRESS, client, ports, put, statuses
-from tests.support.server.server_world import World, running
+from tests.support.server.server_world import World, job, running
 
 TTL = {"Name": "db", "Port": 5432, "Check": {"TTL": "10s", "DeregisterCriticalServiceAfter": "2m"}}
 
@@ -220,3 +222,30 @@ def test_any_json_is_parsed_or_rejected() -> None:
         ):
             with contextlib.suppress(InvalidRequestError, TooLargeError):
                 parse(json.dumps({**valid, **fields(3)}).encode(), "default", "n0")
+
+
+async def test_a_task_registers_only_the_names_that_its_job_declares() -> None:
+    async with managed() as operator:
+        world = operator.world
+        node = await client(world)
+        await operator.policy("anonymous", 'namespace "default" { policy = "write" }')
+        await world.register(job(count=1, group={"Services": [{"Name": "pg"}]}))
+        await world.settled()
+        request = SignIdentitiesRequest(
+            node_id=node.id, secret_id=node.node.secret_id, alloc_id=node.wanted()[0].id, task=""
+        )
+        token = (await world.call(allocs.SIGN_IDENTITIES, request)).identities[0].jwt
+        await put(world, catalog.REGISTER_SERVICE, TTL, token=operator.secret)
+        await put(world, catalog.REGISTER_SERVICE, {"Name": "pg", "ID": "pg/0"}, token=token)
+        await put(world, catalog.DEREGISTER_SERVICE, identity="pg/0", token=token)
+        for body, namespace in (
+            ({"Name": "other"}, "default"),
+            ({"Name": "pg", "ID": "db"}, "default"),
+            ({"Name": "pg"}, "other"),
+        ):
+            with pytest.raises(PermissionDeniedError):
+                await put(world, catalog.REGISTER_SERVICE, body, namespace=namespace, token=token)
+        rules = 'namespace "default" {\n service "*" { policy = "deny" }\n}'
+        await operator.policy("deny", rules, job_acl=JobACL(namespace="default", job_id="web"))
+        with pytest.raises(PermissionDeniedError):
+            await put(world, catalog.REGISTER_SERVICE, {"Name": "pg"}, token=token)
