@@ -8,11 +8,13 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations._health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
+from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.reconcile.updates import same_version
+from nomadpy.server.health import _service_roles
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import NODES
 
@@ -56,8 +58,27 @@ class Inspector:
         self.recheck_ns = 0
         self._has_suspects = bool(snapshot.rows(NODES).count("suspect", True))
         self._services: dict[str, list[ServiceRegistration]] = {}
+        self._tagged: list[ServiceRegistration] = []
         for row in snapshot.services_by_job(job.namespace, job.id):
-            self._services.setdefault(row.alloc_id, []).append(row)
+            if row.tags and not _service_roles.TAGS.isdisjoint(row.tags):
+                self._tagged.append(row)
+            else:
+                self._services.setdefault(row.alloc_id, []).append(row)
+
+    def with_tagged_services(self, state: str, cause: Cause) -> tuple[str, Cause]:
+        """Return the job's state after considering the services with a `nomadpy.health` tag."""
+        if not self._tagged or state not in (HEALTHY, DEPLOYING, DEGRADED):
+            return state, cause
+        has_started = any(map(self._is_established, self._tagged))
+        if has_started and (text := _service_roles.outage(self._snapshot, self._tagged)):
+            return FAILING, Cause(f"{text}; {cause.text}" if state == DEGRADED else text)
+        if state == HEALTHY and (text := _service_roles.warning(self._snapshot, self._tagged)):
+            return DEGRADED, Cause(text)
+        return state, cause
+
+    def _is_established(self, row: ServiceRegistration) -> bool:
+        alloc = self._snapshot.alloc(row.alloc_id)
+        return alloc is not None and not self._awaits_verdict(alloc)
 
     def condition(self, alloc: Allocation, group: TaskGroup) -> Condition:
         """Return the condition of an allocation that the servers want to run."""

@@ -113,6 +113,7 @@ def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     inspector = Inspector(snapshot, job, now_ns)
     groups = _groups(snapshot, job, allocs, open_evals, inspector)
     state, cause = _verdict(snapshot, job, groups, allocs, open_evals)
+    state, cause = inspector.with_tagged_services(state, cause)
     if state == states.HEALTHY and (
         problem := _middleware_problem(snapshot, job) or _certificate_problem(snapshot, job)
     ):

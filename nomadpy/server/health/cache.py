@@ -29,6 +29,7 @@ _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH)
 HEALTH_INPUTS = (
     _JOB_PARTS
     | _KEYED_BY_JOB
+    | {schema.SERVICE_DETAILS.name}
     | {schema.WEB_CERTIFICATES.name, schema.NODES.name, schema.VARIABLES.name}
 )
 """The tables that `affected_jobs` looks at."""
@@ -43,6 +44,9 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
             parents.setdefault((row.namespace, row.job_id), "")
         elif change.table in _KEYED_BY_JOB:
             parents[change.key] = row.parent_id
+        elif change.table == schema.SERVICE_DETAILS.name:
+            if (service := snapshot.service(*change.key)) and service.status:
+                parents.setdefault((service.namespace, service.job_id), "")
         elif change.table == schema.WEB_CERTIFICATES.name:
             for job_id in (*row.jobs, *(change.before.jobs if change.before else ())):
                 parents.setdefault((row.namespace, job_id), "")

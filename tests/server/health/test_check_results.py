@@ -1,6 +1,7 @@
 """Servers act on the check results in task events, and store the settings of imported checks."""
 
 import asyncio
+import itertools
 
 import pytest
 
@@ -8,6 +9,7 @@ from nomadpy.agent.runner import events
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.calls import ServiceReport
+from nomadpy.models.consul.catalog import CheckState, ServiceDetails
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.rpc.methods import jobs, service_registrations
 from nomadpy.runtime.errors import ValidationError
@@ -156,3 +158,41 @@ async def test_a_working_job_whose_update_waits_for_a_migration_is_deploying():
         await world.settled()
         health = await world.get(jobs.HEALTH, "web")
         assert (health["State"], "migrate" in health["Reason"]) == ("deploying", True)
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"),
+    [
+        ("any", ["healthy", "healthy", "failing"]),
+        ("warn", ["healthy", "degraded", "degraded"]),
+        ("ignore", ["healthy", "healthy", "healthy"]),
+    ],
+)
+async def test_a_tag_sets_what_zero_one_and_all_failing_instances_mean(mode, expected):
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=2, Update=rolling()))
+        await world.settled()
+        await world.obeyed([node], lambda: world.state.job("default", "web").stable)
+        for failing, check in itertools.product(range(3), ("lag", "archiving")):
+            services = {
+                alloc.id: [
+                    ReportedService(
+                        id=f"_nomad-task-{alloc.id}-db",
+                        service_name="db",
+                        namespace="default",
+                        alloc_id=alloc.id,
+                        tags=[f"nomadpy.health={mode}"],
+                        status="failure" if index < failing else "",
+                        details=ServiceDetails(checks=[CheckState(id=check, name=check)]),
+                    )
+                ]
+                for index, alloc in enumerate(node.wanted())
+            }
+            report = ServiceReport(
+                node_id=node.id, secret_id=node.node.secret_id, services=services
+            )
+            await world.call(service_registrations.REPORT, report)
+            health = await world.get(jobs.HEALTH, "web")
+            assert health["State"] == expected[failing]
+            assert (f'the check "{check}"' in health["Reason"]) == (health["State"] != "healthy")
