@@ -295,3 +295,12 @@ def test_a_preview_shares_no_host_name_port_or_volume_with_the_original():
 def test_a_preview_cannot_write_to_shared_storage_or_use_the_host_network(fields):
     with pytest.raises(InvalidRequestError, match="override file"):
         preview(fields, "{external: true}")
+
+
+def test_a_stored_secret_replaces_the_environment_variable_that_compose_uses():
+    found = service("environment: [URL=local], x-nomadpy-secret-env: [URL]")
+    (task,) = found.group().tasks
+    assert task.env == {"URL": "${secret.supplied.URL}"}
+    assert [secret.path for secret in task.secrets] == [f"nomad/jobs/{found.job().id}"]
+    with pytest.raises(InvalidRequestError, match="name of an environment variable"):
+        service("x-nomadpy-secret-env: ['a}b']")

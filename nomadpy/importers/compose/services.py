@@ -25,7 +25,7 @@ from nomadpy.importers.docker import (
 )
 from nomadpy.importers.docker_needs import extra_caps
 from nomadpy.importers.inputs import Inputs
-from nomadpy.importers.model import Check, Container, Group, Wait, Workload, reference, slug
+from nomadpy.importers.model import Check, Container, Group, Secret, Wait, Workload, reference, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 from nomadpy.models.jobs._preview import is_preview
@@ -151,6 +151,10 @@ def _container(project: Project, name: str, service: Field) -> Container:
         stop_signal=service["stop_signal"].text(),
         stop_wait_s=grace_period(service["stop_grace_period"], 10, with_unit=True),
     )
+    for entry in service["x-nomadpy-secret-env"].each():
+        if not re.fullmatch(r"[A-Za-z_]\w*", key := entry.text(), re.ASCII):
+            raise entry.invalid("the name of an environment variable, such as DATABASE_URL")
+        container.env[key] = container.reveal(Secret(key))
     _health(service["healthcheck"], container, restarts=swarm)
     if not swarm:
         if service["network_mode"].value == "host":
