@@ -89,7 +89,8 @@ def needs(workload: str, nemeses: Iterable[str]) -> set[str]:
 
 def agents_for(asked: int, workload: str, nemeses: Iterable[str]) -> int:
     """How many agents a run has: what was asked for, and some when somebody needs them."""
-    return asked or (AGENTS_WHEN_NEEDED if AGENTS in needs(workload, nemeses) else 0)
+    usual = getattr(WORKLOADS[workload], "default_agents", AGENTS_WHEN_NEEDED)
+    return asked or (usual if AGENTS in needs(workload, nemeses) else 0)
 
 
 class _Time:

@@ -84,3 +84,19 @@ start_vault() {
     in_background vault server -dev -dev-listen-address=127.0.0.1:8200 -dev-root-token-id=root -dev-no-store-token
     eventually vault kv put secret/ready is=true
 }
+
+# One host with the cluster network and its own Docker, which has a stand-in for debian:trixie-slim.
+start_docker_host() {
+    ip link add lan type bridge && ip address add 192.0.2.11/24 dev lan
+    ip link set lan up && ip route add default dev lan
+    # PID 1 has its own mounts.
+    [ $$ = 1 ] && mount -t tmpfs -o mode=755 run /run && mount --make-rshared / || return
+    unset DOCKER_HOST
+    in_background dockerd --data-root /run/docker-data --exec-opt native.cgroupdriver=cgroupfs
+    eventually docker info
+    docker import "$(python -c 'import sys; print(sys.prefix)')/partners/postgres-base.tar" debian:trixie-slim
+    nomadpy cluster init -node node-1 -bind 192.0.2.11 -data-dir node
+    . node/config/admin.env
+    nomadpy network enable -allow-unencrypted
+    eventually sh -c 'nomadpy node status -self -verbose | grep -q cluster.backend'
+}

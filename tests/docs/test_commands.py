@@ -7,6 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from jepsen_style.fixtures.postgres import base_image_archive
 
 from tests.docs.doc_shell import namespaces, run
 from tests.support.docs.doc_blocks import DOCUMENTS, blocks_of, name_of
@@ -19,8 +20,8 @@ WITH_COMMANDS = [
     # test_readme_pasted.py runs the README in a fresh checkout.
     if document.name != "README.md" and steps_of(document)
 ]
-# PostgreSQL is installed only by `./run docs` and `./run test-long`.
-LONG = ("vault.md", "web-app.md")
+WITH_POSTGRES = ("postgres.md", "web-app.md")
+LONG = ("vault.md", *WITH_POSTGRES)
 # Only what runs all tests, these included, or needs files outside the repository.
 NOT_RUN = {
     "docs/how-to/compose.md": 2,
@@ -55,6 +56,8 @@ def runs(
     if any(document.name == "vault.md" for document in selected):
         # The page's shell cannot download it from its own network.
         partner("vault")
+    if any(document.name in WITH_POSTGRES for document in selected):
+        base_image_archive()
     with ThreadPoolExecutor(AT_ONCE if namespaces() else 1) as pool:
         yield {
             document: pool.submit(run, steps_of(document), tmp_path_factory.mktemp("document"))

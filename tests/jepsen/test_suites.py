@@ -38,7 +38,7 @@ def test_every_plan_of_every_suite_can_be_run_and_the_long_one_leaves_no_nemesis
     refuted = {n for n, kind in NEMESES.items() if kind.refuted}
     assert refuted <= {p.nemeses for p in suites.SUITES["proofs"]}
     assert set(mutations.MUTATIONS) == {p.mutation for p in suites.SUITES["proofs"]} - {""}
-    assert set(WORKLOADS) - {plan.workload for plan in suites.SUITES["long"]} == set()
+    assert set(WORKLOADS) - {plan.workload for plan in suites.SUITES["long"]} == {"postgres-async"}
 
 
 def test_every_plan_has_the_time_for_all_faults_that_it_requests() -> None:

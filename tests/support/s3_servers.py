@@ -19,16 +19,17 @@ SECRET_KEY = "test-secret-that-must-never-be-shown"
 
 
 class S3Server:
-    def __init__(self, port, host="127.0.0.1"):
-        self.endpoint = f"http://{host}:{port}"
+    def __init__(self, port, host="127.0.0.1", ca_file=None):
+        self.endpoint = f"http{'s' if ca_file else ''}://{host}:{port}"
         self.environment = {
             "AWS_ENDPOINT_URL": self.endpoint,
             "AWS_ACCESS_KEY_ID": ACCESS_KEY,
             "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
-        }
+        } | ({"AWS_CA_BUNDLE": ca_file} if ca_file else {})
         self.client = botocore.session.Session().create_client(
             "s3",
             region_name="us-east-1",
+            verify=ca_file,
             endpoint_url=self.endpoint,
             aws_access_key_id=ACCESS_KEY,
             aws_secret_access_key=SECRET_KEY,
@@ -69,12 +70,19 @@ def _minio():
 
 
 @contextlib.contextmanager
-def s3_server(kind="moto", host="127.0.0.1"):
+def s3_server(kind="moto", host="127.0.0.1", *, tls=False):
+    """tls: for MinIO only."""
     port = free_port()
     with tempfile.TemporaryDirectory(prefix="nomadpy-s3-") as home:
         command = [sys.executable, "-m", "moto.server", "-H", host, "-p", str(port)]
         if kind == "minio":
             command = [_minio(), "server", "--address", f"{host}:{port}", f"{home}/data"]
+        ca_file = f"{home}/public.crt" if tls else None
+        if tls:
+            request = f"req -x509 -newkey rsa:2048 -nodes -subj /CN={host} -addext subjectAltName=IP:{host}"
+            files = ["-keyout", f"{home}/private.key", "-out", ca_file]
+            subprocess.run(["openssl", *request.split(), *files], check=True, capture_output=True)
+            command += ["--certs-dir", home]
         environment = os.environ | {
             "HOME": home,
             "AWS_EC2_METADATA_DISABLED": "true",
@@ -94,7 +102,7 @@ def s3_server(kind="moto", host="127.0.0.1"):
 
         try:
             until(is_listening, seconds=120, what=f"{kind} to listen")
-            server = S3Server(port, host)
+            server = S3Server(port, host, ca_file)
             server.client.list_buckets()
             yield server
         finally:

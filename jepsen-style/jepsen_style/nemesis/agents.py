@@ -7,8 +7,10 @@ import os
 import signal
 import subprocess
 from abc import abstractmethod
+from pathlib import Path
 
 from jepsen_style.cluster import OwnCluster
+from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.nemesis.base import Nemesis, Note, NothingToStrikeError, killable
 from nomadpy.demo.client import until
 from nomadpy.faults.checkers.monotonic import RESTARTS
@@ -75,29 +77,69 @@ class PauseAgent(_OneAgent):
         self.cluster.resume(name)
 
 
+def _signal_host(cluster: OwnCluster, name: str, *numbers: signal.Signals) -> list[int]:
+    """Signal the processes in a node's network namespace and in its containers, and return them."""
+    command = [*cluster.network.inside(name), "readlink", "/proc/self/ns/net"]
+    network = subprocess.check_output(command, text=True).strip()
+    if network == os.readlink("/proc/self/ns/net"):
+        raise NothingToStrikeError(f"{name} has no network namespace of its own")
+    containers, pids = _containers(cluster, name), []
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            cgroups = Path(f"/proc/{pid}/cgroup").read_text()
+            is_on_host = os.readlink(f"/proc/{pid}/ns/net") == network
+            if is_on_host or any(container in cgroups for container in containers):
+                pids.append(int(pid))
+    for number in numbers:
+        for victim in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(victim, number)
+    return pids
+
+
+def _containers(cluster: OwnCluster, name: str) -> list[str]:
+    daemon = cluster.fixtures.get(PrivateDaemon.need)
+    if not isinstance(daemon, PrivateDaemon):
+        return []
+    allocs = {path.name for path in cluster.hosts[name].data.glob("alloc/*-*")}
+    with daemon.client() as docker:
+        return [c["Id"] for c in docker.api.containers() if allocs & set(c["Labels"].values())]
+
+
 class PowerOffAgent(_OneAgent):
-    """Kills every process in the node's network namespace: the agent, its helpers and its host-network tasks."""
+    """Kills the agent, its helpers, its host-network tasks and its containers."""
 
     def _strike(self, name: str) -> None:
         self.cluster.kill(name)
-        until(lambda: not self._kill_processes(name), seconds=30, what=f"{name} to power off")
-
-    def _kill_processes(self, name: str) -> list[int]:
-        command = [*self.cluster.network.inside(name), "readlink", "/proc/self/ns/net"]
-        namespace = subprocess.check_output(command, text=True).strip()
-        if namespace == os.readlink("/proc/self/ns/net"):
-            raise NothingToStrikeError(f"{name} has no network namespace of its own")
-        pids = []
-        for pid in filter(str.isdecimal, os.listdir("/proc")):
-            with contextlib.suppress(OSError):
-                if os.readlink(f"/proc/{pid}/ns/net") == namespace:
-                    pids.append(int(pid))
         # Freeze them first, so that none reacts to another's death.
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            for victim in pids:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(victim, number)
-        return pids
+        until(
+            lambda: not _signal_host(self.cluster, name, signal.SIGSTOP, signal.SIGKILL),
+            seconds=30,
+            what=f"{name} to power off",
+        )
+
+
+class FreezeHost(PauseAgent):
+    """Suspends the agent with its tasks, like a paused virtual machine."""
+
+    def _strike(self, name: str) -> None:
+        super()._strike(name)
+        _signal_host(self.cluster, name, signal.SIGSTOP)
+
+    def _restore(self, name: str) -> None:
+        _signal_host(self.cluster, name, signal.SIGCONT)
+        super()._restore(name)
+
+
+class IsolateHost(_OneAgent):
+    """Drops all packets between a client node and every other node. The workload still reaches it."""
+
+    def _strike(self, name: str) -> None:
+        pairs = [(name, other) for other in self.cluster.all_names if other != name]
+        self.cluster.network.cut([*pairs, *((b, a) for a, b in pairs)])
+
+    def _restore(self, name: str) -> None:  # noqa: ARG002
+        self.cluster.network.mend()
 
 
 class DrainAgent(_OneAgent):

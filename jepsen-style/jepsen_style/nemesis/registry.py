@@ -11,6 +11,8 @@ import msgspec
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.agents import (
     DrainAgent,
+    FreezeHost,
+    IsolateHost,
     KillAgent,
     PartitionAgents,
     PauseAgent,
@@ -264,6 +266,12 @@ NEMESES: dict[str, Kind] = {
         AGENTS | {"hosts"},
         alone=True,
         excludes=frozenset({"docker"}),
+    ),
+    "host-freeze": Kind(
+        FreezeHost, "SIGSTOP a client node with its tasks", AGENTS | {"hosts"}, alone=True
+    ),
+    "host-isolate": Kind(
+        IsolateHost, "isolate a client node from all other nodes", AGENTS | {"hosts"}, alone=True
     ),
     "drain-agent": Kind(DrainAgent, "drain a client node", AGENTS, alone=True),
     "partition-agents": Kind(

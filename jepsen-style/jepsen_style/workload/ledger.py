@@ -78,9 +78,9 @@ class PostgresLedger(OnAgents):
             except TimeoutError as error:
                 raise NotDoneError(str(error)) from error
             return Outcome(type="ok", value=[int(row) for row in rows.split()])
-        # The address, start time and timeline together identify one term of a primary.
+        # The node's address, start time and timeline together identify one term of a primary.
         primary = self._run_sql(
-            f"INSERT INTO entries VALUES ({int(request.value)}) RETURNING host(inet_server_addr()), "  # noqa: S608
+            f"INSERT INTO entries VALUES ({int(request.value)}) RETURNING :'HOST', "  # noqa: S608
             "pg_postmaster_start_time(), left(pg_walfile_name(pg_current_wal_lsn()), 8)",
             first=request.key,
         )
@@ -111,10 +111,16 @@ class PostgresLedger(OnAgents):
             "PGCONNECT_TIMEOUT": "2",
             "PGTARGETSESSIONATTRS": "read-write",
         }
-        command = [f"{postgres_programs()}/psql", "-XqAtc", sql]
+        command = [f"{postgres_programs()}/psql", "-XqAt", "--set=ON_ERROR_STOP=1"]
         try:
             done = subprocess.run(
-                command, env=env, capture_output=True, text=True, timeout=QUERY_S, check=False
+                command,
+                input=sql,
+                env=env,
+                capture_output=True,
+                text=True,
+                timeout=QUERY_S,
+                check=False,
             )
         except subprocess.TimeoutExpired as error:
             raise OutcomeUnknownError("timeout") from error

@@ -8,6 +8,7 @@ from jepsen_style.workload.csi import CSI
 from jepsen_style.workload.deployments import Deploy
 from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.ledger import FencedLedger
+from jepsen_style.workload.patroni import AsynchronousLedger, ReplicatedLedger
 from jepsen_style.workload.placement import Placement
 from jepsen_style.workload.soak import Soak
 from jepsen_style.workload.subnets import Subnets
@@ -29,6 +30,8 @@ WORKLOADS: dict[str, type[Workload]] = {
             Addresses,
             CSI,
             FencedLedger,
+            ReplicatedLedger,
+            AsynchronousLedger,
             Soak,
         )
     },

@@ -37,6 +37,7 @@ GROUPS = {
     "node": "Inspect and drain nodes, and manage node pools",
     "operator": "Manage snapshots, Raft, keyrings, and the scheduler",
     "plugin": "Inspect CSI plugins",
+    "postgres": "Run PostgreSQL with failover and backups",
     "quota": "Manage resource quotas",
     "recommendation": "Review and apply resource recommendations",
     "scaling": "Inspect scaling policies",

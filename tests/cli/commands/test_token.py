@@ -37,6 +37,7 @@ MORE = {
     "operator snapshot save": ("new.snap",),
     "operator raft remove-peer": ("-peer-id=a",),
     "operator raft transfer-leadership": ("-peer-id=a",),
+    "postgres scale": ("a", "3"),
     "setup vault": ("-check",),
     "simulate change": ("-node-down=a",),
     "stack deploy": ("-c=compose.yaml",),

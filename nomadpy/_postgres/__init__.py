@@ -1,0 +1,1 @@
+"""PostgreSQL with failover, as an ordinary job. The daemon imports none of this."""

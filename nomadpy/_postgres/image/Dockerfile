@@ -1,0 +1,23 @@
+# Any Debian 13 image. If it has a PostgreSQL server, that one is used.
+ARG BASE=debian:trixie-slim
+FROM $BASE
+USER root
+RUN set -e; missing=; \
+    for package in patroni python3-consul pgbackrest ca-certificates; do \
+        dpkg -s $package >/dev/null 2>&1 || missing="$missing $package"; \
+    done; \
+    ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || missing="$missing postgresql"; \
+    if [ -n "$missing" ]; then \
+        apt-get update; \
+        DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing; \
+    fi; \
+    rm -rf /var/lib/apt/lists/* /var/lib/postgresql/*/main /etc/postgresql; \
+    groupmod -g 5432 postgres; \
+    usermod -u 5432 -d /tmp postgres; \
+    ln -s "$(dirname "$(ls -v /usr/lib/postgresql/*/bin/postgres | tail -n 1)")" /opt/bin
+COPY --chown=5432:5432 member/*.py /opt/member/
+ENV PATH=/opt/bin:/usr/local/bin:/usr/bin:/bin PYTHONPATH=/opt LANG=C.UTF-8 PGHOST=/tmp PGUSER=postgres \
+    PGBACKREST_CONFIG=/secrets/pgbackrest.conf PATRONICTL_CONFIG_FILE=/secrets/patroni.yml
+USER 5432:5432
+ENTRYPOINT ["python3", "-m", "member"]
+CMD ["run"]

@@ -1,0 +1,116 @@
+"""Create a data directory: empty, from a backup, or as a copy of the primary."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from .local import STAGING, MemberError, Settings, log, publish_staging, request, run, sql
+
+_LOG = Path("/tmp/seed.log")
+_RECOVERY_SETTING = re.compile(r"^(restore_command|recovery_target\w*) .*\n", re.MULTILINE)
+
+
+def is_new(settings: Settings) -> bool:
+    """Whether the database has never had a primary. Otherwise, an empty one must not take its place."""
+    if settings["state"] != "creating":
+        return False
+    while True:
+        status, text = request(
+            f"/v1/kv/service/{settings['id']}/initialize", address="127.0.0.1:8500"
+        )
+        if status in (200, 404):
+            return status == 404
+        log(f"waiting for the node's built-in Consul API: {text}")
+        time.sleep(2)
+
+
+def create(settings: Settings) -> None:
+    """Create the first member's data. Raises MemberError, and then leaves none."""
+    with _staging():
+        if settings["restore_source"]:
+            _restore(settings["restore_source"], settings["restore_time"])
+        else:
+            run("initdb", "--locale=C.UTF-8", "--data-checksums", "--auth=trust", str(STAGING))
+        with _private_server():
+            if not settings["restore_source"]:
+                roles = "CREATE USER replicator REPLICATION; CREATE USER app;"
+                sql(f"{roles} CREATE DATABASE app OWNER app", 300)
+            for role in ("postgres", "replicator", "app"):
+                password = settings[f"{role}_password"].replace("'", "''")
+                sql(f"ALTER ROLE {role} PASSWORD '{password}'", 300)
+        overrides = STAGING / "postgresql.auto.conf"
+        overrides.write_text(_RECOVERY_SETTING.sub("", overrides.read_text()))
+
+
+def clone(connection: str) -> None:
+    """Copy the primary's data."""
+    with _staging():
+        run("pg_basebackup", "-w", "--checkpoint=fast", "-D", str(STAGING), "-d", connection)
+
+
+def choose_stanza(source: str, stanzas: list[str]) -> str:
+    """Return the backup ID that a database's name or ID refers to. Raises MemberError."""
+    matches = [stanza for stanza in stanzas if source in (stanza, stanza.rpartition("-")[0])]
+    if len(matches) == 1:
+        return matches[0]
+    problem = "several databases" if matches else "no database"
+    choices = ", ".join(matches or stanzas) or "none"
+    raise MemberError(f'the backup location has {problem} named "{source}". Its IDs: {choices}')
+
+
+@contextlib.contextmanager
+def _staging() -> Iterator[None]:
+    shutil.rmtree(STAGING, ignore_errors=True)
+    try:
+        yield
+        publish_staging()
+    finally:
+        shutil.rmtree(STAGING, ignore_errors=True)
+
+
+def _restore(source: str, target: str) -> None:
+    stanza = choose_stanza(source, run("pgbackrest", "repo-ls", "backup").split())
+    until = ("--type=time", f"--target={target}", "--target-action=promote") if target else ()
+    run("pgbackrest", f"--stanza={stanza}", f"--pg1-path={STAGING}", *until, "restore")
+
+
+@contextlib.contextmanager
+def _private_server() -> Iterator[None]:
+    """Finish recovery in a server that nobody else can reach, and that writes nothing to the source's archive."""
+    options = (
+        "--listen_addresses=",
+        "--unix_socket_directories=/tmp",
+        "--archive_mode=off",
+        "--hot_standby=off",
+        "--synchronous_standby_names=",
+        "--shared_buffers=64MB",
+        "--log_statement=none",
+        f"--hba_file={STAGING}/pg_hba.conf",
+        f"--ident_file={STAGING}/pg_ident.conf",
+    )
+    with _LOG.open("w") as output:
+        server = subprocess.Popen(["postgres", "-D", STAGING, *options], stderr=output)
+    try:
+        while subprocess.run(["pg_isready", "-q"]).returncode:
+            if server.poll() is not None:
+                raise MemberError(recovery_failure(_LOG.read_text(errors="replace")))
+            time.sleep(0.5)
+        log(_LOG.read_text(errors="replace")[-2000:])
+        yield
+    finally:
+        server.terminate()
+        server.wait()
+
+
+def recovery_failure(server_log: str) -> str:
+    """Explain why the server exited."""
+    if "recovery ended before configured recovery target" in server_log:
+        return "the archive has no commit after that time. Omit -to to restore all that it has"
+    errors = re.findall(r"(?:FATAL|PANIC): +(?!the database system| )(.*)", server_log)
+    return f"PostgreSQL did not start: {errors[-1] if errors else server_log[-300:]}"

@@ -1,0 +1,77 @@
+"""Read the status that each member keeps in its task directory."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+
+from nomadpy._postgres.job import TASK
+from nomadpy._postgres.record import Row, find
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.models.nodes.host_volume import index_of
+
+_TIMEOUT_S = 5
+
+
+class Replica(msgspec.Struct):
+    """A streaming replica, as the primary sees it."""
+
+    sync: bool
+    lag_bytes: int
+
+
+class Member(msgspec.Struct, kw_only=True):
+    """problems: the reason for each failing check. Only the primary reports `replicas` and backups."""
+
+    alloc_id: str
+    node_id: str
+    node: str
+    state: str
+    name: str = ""
+    role: str = ""
+    version: int = 0
+    problems: dict[str, str] = {}
+    replicas: dict[str, Replica] = {}
+    last_backup_s: int = 0
+    backup_revision: str = ""
+
+
+def allocations(client: Client, name: str) -> list[Row]:
+    """Return the allocations that may be running, by index."""
+    allocs = find(client, f"/v1/job/{name}/allocations") or ()
+    live = [
+        alloc
+        for alloc in allocs
+        if alloc["TaskGroup"] == TASK and alloc["ClientStatus"] in ("pending", "running", "unknown")
+    ]
+    return sorted(live, key=lambda alloc: index_of(alloc["Name"]))
+
+
+def read(client: Client, name: str) -> list[Member]:
+    """Return the members, by index."""
+    return [_member(client, alloc) for alloc in allocations(client, name)]
+
+
+def primary_of(members: list[Member]) -> Member | None:
+    """Return the primary. Reports are a few seconds old, so there is none while two claim the role."""
+    primaries = [member for member in members if member.role == "primary"]
+    return primaries[0] if len(primaries) == 1 else None
+
+
+def _member(client: Client, alloc: Row) -> Member:
+    state = (alloc["TaskStates"] or {}).get(TASK, {}).get("State", "pending")
+    status = {"state": "disconnected" if alloc["ClientStatus"] == "unknown" else state}
+    if status["state"] == "running":
+        path, query = f"/v1/client/fs/cat/{alloc['ID']}", {"path": f"{TASK}/local/status.json"}
+        try:
+            with contextlib.closing(Client(client.settings, answer_s=_TIMEOUT_S)) as impatient:
+                status = impatient.get(path, query, doing="reading a member's status")
+        except CliError as error:
+            code = error.code if isinstance(error, ApiError) else 0
+            if code == 403:
+                raise
+            status = {"state": "starting" if code == 404 else "unreachable"}
+    place = {"alloc_id": alloc["ID"], "node_id": alloc["NodeID"], "node": alloc["NodeName"]}
+    return msgspec.convert(status | place, Member)

@@ -1,0 +1,125 @@
+"""Give a database one host volume per member, and a spare on which the scheduler can rebuild a lost member.
+
+There is never a second spare. Every commit is on two volumes, so any placement of the members includes one of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from nomadpy._postgres.job import NODE_ID
+from nomadpy._postgres.record import Database, Row, find
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.volumes import wait_until_offered
+
+_UID = "5432"
+_REQUIREMENTS = (
+    {"LTarget": "${attr.driver.docker}", "Operand": "is_set"},
+    {"LTarget": "${attr.unique.network.cluster.backend}", "Operand": "is_set"},
+    {"LTarget": "${attr.consul.builtin}", "Operand": "=", "RTarget": "true"},
+)
+
+
+def named(client: Client, name: str) -> list[Row]:
+    """Return the dynamic host volumes with a name, oldest first."""
+    volumes = find(client, "/v1/volumes", type="host") or []
+    return sorted((v for v in volumes if v["Name"] == name), key=lambda v: v["CreateIndex"])
+
+
+def unusable_nodes(client: Client) -> set[str]:
+    """Return the nodes that cannot take a member, as far as the token can tell."""
+    return {
+        node["ID"]
+        for node in find(client, "/v1/nodes", optional=True) or ()
+        if (node["Status"], node["SchedulingEligibility"]) != ("ready", "eligible")
+    }
+
+
+def retire(
+    nodes: Sequence[str], members: int, running: Sequence[str], last: Collection[str]
+) -> list[str]:
+    """Return the nodes whose volumes are surplus. running: by allocation index. last: the least useful nodes."""
+    ranked = dict.fromkeys([*running, *sorted(nodes, key=lambda node: node in last)])
+    return sorted(list(ranked)[_with_spare(members) :])
+
+
+def provide(client: Client, database: Database, running: Sequence[str] = ()) -> None:
+    """Create the missing volumes, and set `retired_nodes`. If `members` is 0, set it to what fits, up to three."""
+    existing = named(client, database.id)
+    unusable = unusable_nodes(client) | {v["NodeID"] for v in existing if v["State"] != "ready"}
+    unusable -= set(running)
+    nodes = [volume["NodeID"] for volume in existing]
+    constraints = list(_REQUIREMENTS)
+    if database.backup_volume and (allowed := _backup_nodes(client, database)):
+        targets = ",".join(sorted(allowed))
+        constraints.append({"LTarget": NODE_ID, "Operand": "set_contains_any", "RTarget": targets})
+    while (usable := len(set(nodes) - unusable)) < _with_spare(database.members or 3):
+        try:
+            nodes.append(_create(client, database, database.id, {"Constraints": constraints}))
+        except ApiError as error:
+            if "no node is available" not in str(error):
+                raise
+            if usable >= (database.members or 1):
+                break
+            backups = f', and the volume "{database.backup_volume}"' * bool(database.backup_volume)
+            raise CliError(
+                f"{error}\nFound {usable} of {database.members or 1} nodes. Each member needs its own, with "
+                f"Docker, the cluster network (see `nomadpy network status`) and the built-in Consul API{backups}."
+            ) from error
+    database.members = database.members or min(usable, 3)
+    retired = database.retired_nodes.split()
+    nodes.sort(key=lambda node: node in retired)
+    database.retired_nodes = " ".join(retire(nodes, database.members, running, unusable))
+    provide_for_backups(client, database)
+
+
+def active_nodes(client: Client, database: Database) -> set[str]:
+    """Return the nodes on which members may run."""
+    nodes = {volume["NodeID"] for volume in named(client, database.id)}
+    return nodes - set(database.retired_nodes.split())
+
+
+def provide_for_backups(client: Client, database: Database) -> None:
+    """Create the backup volume of a single member. Several members need shared storage, which only an operator has."""
+    if not (name := database.backup_volume):
+        return
+    present = _backup_nodes(client, database)
+    missing = sorted(active_nodes(client, database) - present - unusable_nodes(client))
+    is_restoring = database.state == "creating" and database.restore_source
+    if missing and (present or database.members > 1 or is_restoring):
+        raise CliError(
+            f'The host volume "{name}" is missing on these nodes: {", ".join(n[:8] for n in missing)}. '
+            "Mount the same directory on each and run `nomadpy volume register`, or use S3."
+        )
+    for node in missing:
+        _create(client, database, name, {"NodeID": node})
+
+
+def _with_spare(members: int) -> int:
+    return members + (members > 1)
+
+
+def _backup_nodes(client: Client, database: Database) -> set[str]:
+    name, nodes = database.backup_volume, find(client, "/v1/nodes", optional=True) or ()
+    static = {
+        node["ID"]
+        for node in nodes
+        if (volume := (node.get("HostVolumes") or {}).get(name)) and not volume.get("ID")
+    }
+    return static | {volume["NodeID"] for volume in named(client, name)}
+
+
+def _create(client: Client, database: Database, name: str, placement: Row) -> str:
+    mode = "single-node-single-writer" if name == database.id else "single-node-writer"
+    request = placement | {
+        "Name": name,
+        "Namespace": database.namespace,
+        "NodePool": database.node_pool,
+        "PluginID": "mkdir",
+        "Parameters": {"uid": _UID, "gid": _UID},
+        "RequestedCapabilities": [{"AccessMode": mode, "AttachmentMode": "file-system"}],
+    }
+    response = client.put("/v1/volume/host/create", {"Volume": request}, doing="creating volume")
+    wait_until_offered(client, response["Volume"])
+    return str(response["Volume"]["NodeID"])

@@ -1,0 +1,151 @@
+"""The job, flags and decisions behind `nomadpy postgres`. tests/drill/test_postgres.py runs real databases."""
+
+import configparser
+import itertools
+import os
+import random
+
+import msgspec
+import pytest
+
+from nomadpy._postgres import job, record, volumes
+from nomadpy._postgres.image.member import backups, configuration, monitor, seed
+from nomadpy._postgres.image.member.local import MemberError
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands._postgres import options
+from nomadpy.cli.core.flags import Options
+from nomadpy.cli.files import hcl_job
+
+
+def database(**fields):
+    defaults = {"members": 3, "image": "pg:1", "node_pool": "default"}
+    return msgspec.structs.replace(record.new("db", "default"), **defaults | fields)
+
+
+def settings(stored):
+    return {key: str(value) for key, value in msgspec.structs.asdict(stored).items()}
+
+
+def parsed(stored):
+    return hcl_job.parse(job.render(stored), "db.hcl", hcl_job.Variables({}))[0]
+
+
+@pytest.fixture
+def environment(monkeypatch):
+    variables = {key: value for key, value in os.environ.items() if not key.startswith("AWS_")}
+    variables |= {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "hidden"}
+    monkeypatch.setattr(os, "environ", variables)
+    return variables
+
+
+def test_the_job_mounts_its_volumes_and_has_no_password():
+    stored = database(backup="volume:nfs", retired_nodes="n1", allow_from="default/web")
+    (group,) = parsed(stored)["TaskGroups"]
+    assert {volume["Source"] for volume in group["Volumes"].values()} == {stored.id, "nfs"}
+    passwords = [value for key, value in settings(stored).items() if key.endswith("password")]
+    assert len(set(passwords)) == 4
+    assert not any(password in job.render(stored) for password in passwords)
+
+
+def test_new_settings_keep_the_users_edits():
+    before = database(retired_nodes="n1")
+    after = msgspec.structs.replace(before, retired_nodes="n2", backup="volume:nfs", members=2)
+    edited, expected = parsed(before), parsed(after)
+    for spec in (edited, expected):
+        spec["TaskGroups"][0]["Constraints"].insert(0, {"LTarget": "${meta.ssd}"})
+        spec["TaskGroups"][0]["Tasks"][0]["Env"]["TZ"] = "UTC"
+    job._apply(parsed(after), edited)
+    assert edited == expected
+
+
+@pytest.mark.parametrize("members", [1, 2, 3])
+def test_running_members_keep_their_volumes_and_at_most_one_is_spare(members):
+    for in_use in itertools.permutations("abcde", members):
+        active = set("fabcde") - set(volumes.retire("fabcde", members, in_use, {"f"}))
+        assert set(in_use) <= active <= set("abcde")
+        assert len(active) == {1: 1, 2: 3, 3: 4}[members]
+
+
+@pytest.mark.parametrize(
+    ("members", "replication", "expected"),
+    [(3, "sync", [True, True]), (2, "sync", [True, False]), (3, "async", [False, False])],
+)
+def test_strict_mode_needs_three_members(members, replication, expected):
+    stored = database(members=members, replication=replication)
+    assert list(configuration.replication_mode(settings(stored)).values()) == expected
+
+
+def test_an_empty_volume_never_replaces_an_existing_database():
+    values = settings(database(state="ready"))
+    assert not seed.is_new(values)
+    assert "bootstrap" not in configuration.patroni(values, "a", "10.0.0.1", 512, has_data=False)
+
+
+@pytest.mark.parametrize(
+    ("days", "timeline", "expected"),
+    [(0.5, 10, ""), (0.5, 11, "diff"), (2, 10, "diff"), (8, 10, "full")],
+)
+def test_backups_are_due_daily_weekly_and_after_a_failover(days, timeline, expected):
+    full = {"type": "full", "timestamp": {"stop": 0}, "archive": {"stop": "0000000A" + "0" * 16}}
+    assert backups.due([full], timeline, days * 86400) == expected
+
+
+def test_a_restore_never_guesses_between_databases_with_one_name():
+    stanzas = ["db-11111111", "db-22222222", "db-old-33333333"]
+    assert seed.choose_stanza("db-old", stanzas) == stanzas[2]
+    assert seed.choose_stanza(stanzas[1], stanzas) == stanzas[1]
+    with pytest.raises(MemberError, match=r"several databases.*db-11111111, db-22222222$"):
+        seed.choose_stanza("db", stanzas)
+
+
+def test_the_primary_reports_lost_and_lagging_replicas():
+    values, current = settings(database()), {"sync": True, "lag_bytes": 0, "lag_s": 0}
+    assert not monitor.replication_problems(values, {"a": current, "b": current})
+    problems = monitor.replication_problems(values, {"a": current | {"lag_bytes": 1 << 30}})
+    assert problems.keys() == {"replicas", "lag"}
+
+
+def test_s3_settings_reach_pgbackrest(environment):
+    environment["AWS_ENDPOINT_URL"] = "https://s3.example:9000/"
+    options.apply(Options({"backup": "s3://bucket/a/b/"}), stored := database())
+    config = configparser.ConfigParser()
+    config.read_string(configuration.pgbackrest(settings(stored)))
+    values = [config["global"][f"repo1-{key}"] for key in ("s3-endpoint", "s3-bucket", "path")]
+    assert values == ["s3.example:9000", "bucket", "/a/b"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "variables", "error"),
+    [
+        ({"backup": "/srv/backups"}, {}, "volume register"),
+        ({"backup": "s3://key:hidden@bucket"}, {}, "must be s3://"),
+        ({}, {"AWS_SECRET_ACCESS_KEY": "hidden\ncmd=x"}, "one line"),
+        ({}, {"AWS_SESSION_TOKEN": "hidden"}, "does not expire"),
+        ({}, {"AWS_ENDPOINT_URL": "http://s3.example"}, "requires TLS"),
+        ({"members": 0}, {}, "from 1 to 7"),
+        ({"replication": "fast"}, {}, "sync or async"),
+    ],
+)
+def test_invalid_settings_are_rejected_without_showing_secrets(
+    environment, flags, variables, error
+):
+    environment.update(variables)
+    with pytest.raises(CliError, match=error) as raised:
+        options.apply(Options({"backup": "s3://bucket"} | flags), database())
+    assert "hidden" not in str(raised.value)
+
+
+def test_a_restore_time_needs_a_zone_and_must_be_in_the_past():
+    assert options.restore_time("2020-03-01 14:05:00.25+02") == "2020-03-01 12:05:00.250000+00"
+    for value in ("2020-03-01 14:05", "9000-01-01T00:00Z", "0001-01-01T00:00+05", "", "today"):
+        with pytest.raises(CliError, match="-to"):
+            options.restore_time(value)
+
+
+def test_any_image_name_stays_text_in_the_job():
+    choose = random.Random(1).choices
+    for _ in range(10):
+        image = "".join(choose(['"', "\\", "\n", "${a}", "%{", "@id", "x"], k=6))
+        assert (
+            parsed(database(image=image))["TaskGroups"][0]["Tasks"][0]["Config"]["image"] == image
+        )

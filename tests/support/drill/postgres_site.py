@@ -1,0 +1,96 @@
+"""A team that runs the tutorial's application and its database on the production drill's hosts."""
+
+import itertools
+import json
+import shlex
+import subprocess
+import time
+
+from jepsen_style.fixtures.postgres import base_image_archive
+
+from nomadpy.demo.client import ApiError
+from tests.support.docs.doc_blocks import ROOT
+from tests.support.drill.drill_load import Stream
+from tests.support.drill.drill_manual import wait
+from tests.support.drill.production_checks import ledger_errors
+
+_NOTICE = 'Using context "team"'
+
+
+class Team:
+    """Works in the namespace `shop` with a deployer's token."""
+
+    def __init__(self, site, environment):
+        self.site = site
+        self._environment = shlex.join(f"{key}={value}" for key, value in environment.items())
+        site.console.run(f"docker import {base_image_archive()} debian:trixie-slim")
+        site.console.run(f"cp -r {ROOT}/docs/examples/visits .")
+        site.nomadpy("namespace apply shop")
+        site.nomadpy("context share -namespace shop -role deployer team > ../team.context")
+        site.console.run("nomadpy context import -name team - < team.context")
+
+    def script(self, text):
+        return f"export {self._environment} NOMADPY_CONTEXT=team; cd visits; {text}"
+
+    def run(self, arguments, *, fails=False):
+        command = self.script(f"nomadpy {arguments}")
+        return self.site.type_in(self.site.console, command, fails=fails)
+
+    def sql(self, statement, database="db"):
+        command = f"nomadpy postgres psql {database} -qAtc {shlex.quote(statement)}"
+        return self.site.console.run(self.script(command)).removeprefix(_NOTICE).strip()
+
+    def member(self, role):
+        """Return the status row of a member of `db`."""
+
+        def find():
+            status = json.loads(
+                self.site.console.run(self.script("nomadpy postgres status -json db"))
+            )
+            return next((row for row in status["Members"] if row["Role"] == role), None)
+
+        return wait(find, f"a {role}")
+
+    def primary(self):
+        name = self.member("primary")["Node"]
+        return next(host for host in self.site.hosts if host.name == name)
+
+    def wait_for_health(self, state="healthy", reason=""):
+        seen = set()
+
+        def matches():
+            health = self.site.get("/v1/job/db/health", namespace="shop")
+            if (line := f"{health['State']}: {health['Reason']}") not in seen:
+                seen.add(line)
+                print(time.strftime("%X"), line)
+            return health["State"] == state and reason in health["Reason"]
+
+        wait(matches, f"the database to be {state} {reason}")
+
+    def start_visits(self):
+        self.visits = Stream(self._visit, lambda: [self.site.console], 0.2)
+        self.visits.wait_until_steady()
+
+    def _visit(self, host, number):
+        name = "visits.example.org"
+        command = ["curl", "-fsS", "--max-time", "3", "--noproxy", "*"]
+        command += ["--cacert", host.config / "nomad-agent-ca.pem"]
+        command += ["--resolve", f"{name}:443:{host.address}", f"https://{name}/{number}"]
+        done = subprocess.run(command, capture_output=True, text=True)
+        if done.returncode:
+            raise ApiError(done.stderr)
+
+    def outage_s(self, name, action):
+        """Return the longest gap between writes around an action, and check that none was lost."""
+        self.visits.wait_until_steady()
+        started = time.time() - 1
+        action()
+        self.visits.wait_until_steady()
+        acknowledged = [visit for visit in self.visits.requests if not visit.error]
+        stored = list(map(int, self.sql("SELECT substr(path, 2) FROM visits").split()))
+        assert not ledger_errors([visit.number for visit in acknowledged], stored)
+        gap_s = max(
+            b.ended - a.ended for a, b in itertools.pairwise(acknowledged) if b.ended > started
+        )
+        print(f"{name}: writes paused for {gap_s:.1f}s; all {len(acknowledged)} are stored")
+        return gap_s
