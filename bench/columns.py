@@ -1,14 +1,13 @@
-"""What NumPy columns would save the scheduler: for one large job, and for jobs that all ask for something else.
+"""Measure how much time NumPy columns would save the scheduler.
 
-    pip install --target FOLDER numpy          (it is no dependency)
-    PYTHONPATH=FOLDER ./run bench columns [--nodes 1000,5000,10000] [--count 10000]
+Usage (NumPy is not a dependency):
+pip install --target FOLDER numpy
+PYTHONPATH=FOLDER ./run bench columns [--nodes 1000,5000,10000] [--count 10000]
 
-The first table chooses nodes for --count equal tasks in two ways that choose the same: the score of every node, then a
-heap of those. The scores are made with columns, or one by one from lists. Beside them stands what the scheduler itself
-takes for such a job, everything included: reconciling, ids, allocations with the scores that they tell. The second
-table is jobs of ten tasks: the scheduler's whole decision when all ask for the same and when each of 200 in turn asks
-for something else, so that it keeps the order of nodes for none; and one pass of scores with columns. CPU time of one
-thread, the best of some runs; decisions on a table that has seen a job before.
+The first table places --count identical tasks by scoring every node and building a heap, with columns and with lists.
+Both choose the same nodes. It also shows the real scheduler's total time, including reconciliation, IDs and allocation
+metrics. The second table uses ten-task jobs: identical ones, 200 different ones that defeat the node ranking cache, and
+one scoring pass with columns. Results are one thread's CPU time, best of several runs, on a warm node table.
 """
 
 from __future__ import annotations
@@ -54,12 +53,14 @@ class Timed(NamedTuple):
 
 
 def by_lists(nodes: list[Sizes], count: int) -> Timed:
-    """Scores one by one."""
+    """Score the nodes one at a time."""
     began = time.thread_time()
     heap = [
-        (-pack_score(ASK.cpu, ASK.memory_mb, have.cpu, have.memory_mb), place)
-        for place, have in enumerate(nodes)
-        if ASK.cpu <= have.cpu and ASK.memory_mb <= have.memory_mb and ASK.disk_mb <= have.disk_mb
+        (-pack_score(ASK.cpu, ASK.memory_mb, capacity.cpu, capacity.memory_mb), index)
+        for index, capacity in enumerate(nodes)
+        if ASK.cpu <= capacity.cpu
+        and ASK.memory_mb <= capacity.memory_mb
+        and ASK.disk_mb <= capacity.disk_mb
     ]
     scored = time.thread_time()
     chosen = fill(heap, nodes, count)
@@ -67,19 +68,19 @@ def by_lists(nodes: list[Sizes], count: int) -> Timed:
 
 
 def by_columns(np: Any, columns: Any, count: int) -> Timed:
-    """Scores of all nodes at once; columns: totals of cpu, memory and disk, each a float64 array."""
+    """Score all nodes in one pass. columns: float64 arrays of total CPU, memory and disk."""
     began = time.thread_time()
     scores = score_columns(np, columns)
     able = np.flatnonzero(scores > -np.inf)
     heap = list(zip((-scores[able]).tolist(), able.tolist(), strict=True))
-    nodes = [Sizes(*sizes) for sizes in zip(*(one.tolist() for one in columns), strict=True)]
+    nodes = [Sizes(*sizes) for sizes in zip(*(column.tolist() for column in columns), strict=True)]
     scored = time.thread_time()
     chosen = fill(heap, nodes, count)
     return Timed(scored - began, time.thread_time() - scored, chosen)
 
 
 def score_columns(np: Any, columns: Any) -> Any:
-    """As `pack_score` of each node; minus infinity where the task does not fit."""
+    """Return each node's `pack_score`, or negative infinity if the task does not fit."""
     cpu, memory, disk = columns
     free_cpu, free_memory = 1 - ASK.cpu / cpu, 1 - ASK.memory_mb / memory
     scores = 20.0 - np.exp(free_cpu * math.log(10)) - np.exp(free_memory * math.log(10))
@@ -90,20 +91,24 @@ def score_columns(np: Any, columns: Any) -> Any:
 
 
 def fill(heap: list[tuple[float, int]], nodes: list[Sizes], count: int) -> list[int]:
-    """Take the best node, score it anew with the job's own tasks against it, `count` times."""
+    """Pick the best node and rescore it with job anti-affinity, `count` times."""
     heapq.heapify(heap)
     chosen: list[int] = []
     taken: dict[int, int] = {}
     while heap and len(chosen) < count:
         place = heap[0][1]
         chosen.append(place)
-        have = nodes[place]
+        capacity = nodes[place]
         number = taken[place] = taken.get(place, 0) + 1
         cpu, memory = ASK.cpu * (number + 1), ASK.memory_mb * (number + 1)
-        if cpu > have.cpu or memory > have.memory_mb or ASK.disk_mb * (number + 1) > have.disk_mb:
+        if (
+            cpu > capacity.cpu
+            or memory > capacity.memory_mb
+            or ASK.disk_mb * (number + 1) > capacity.disk_mb
+        ):
             heapq.heappop(heap)
             continue
-        packing = pack_score(cpu, memory, have.cpu, have.memory_mb)
+        packing = pack_score(cpu, memory, capacity.cpu, capacity.memory_mb)
         heapq.heapreplace(heap, (-(packing + anti_affinity(number, count)) / 2, place))
     return chosen
 
@@ -114,16 +119,16 @@ def best(runs: list[Timed]) -> Timed:
 
 
 def decided_s(cluster: Cluster, job: Job) -> float:
-    """CPU seconds of the scheduler's decision about a job; it is not applied."""
+    """Return the CPU seconds needed to schedule a job, without applying the plan."""
     cluster.register(job)
     evaluation, snapshot = cluster.evaluation(job), cluster.store.snapshot()
     began = time.thread_time()
     decision = schedule(
         evaluation, snapshot, now_ns=START_NS, entropy=cluster.entropy, table=cluster.table
     )
-    taken = time.thread_time() - began
+    elapsed_s = time.thread_time() - began
     assert decision.plan is not None
-    return taken
+    return elapsed_s
 
 
 def warm(members: list[Node]) -> Cluster:
@@ -149,21 +154,21 @@ def main() -> None:
     for number in map(int, options.nodes.split(",")):
         members = simulated("big", number, datacenter="dc1", entropy=SeededEntropy(1))
         nodes = [_sizes(node) for node in members]
-        columns = [np.array(one, dtype=np.float64) for one in zip(*nodes, strict=True)]
+        columns = [np.array(column, dtype=np.float64) for column in zip(*nodes, strict=True)]
         lists = best([by_lists(nodes, options.count) for _ in range(RUNS)])
         arrays = best([by_columns(np, columns, options.count) for _ in range(RUNS)])
         if sorted(lists.chosen) != sorted(arrays.chosen):
             print(f"{number} nodes: the two ways do not choose the same")
         cluster = warm(members)
-        whole = min(
+        scheduler_s = min(
             decided_s(cluster, one_group(f"large-{n}", options.count, ASK.cpu, ASK.memory_mb))
             for n in range(3)
         )
         large.append(
             f"| {number:,} | {_ms(arrays.scores_s)} + {_ms(arrays.heap_s)} | {_ms(lists.scores_s)} +"
-            f" {_ms(lists.heap_s)} | {_ms(whole)} |"
+            f" {_ms(lists.heap_s)} | {_ms(scheduler_s)} |"
         )
-        alike, apart = (
+        identical, distinct = (
             sum(
                 decided_s(warmed, one_group(f"small-{n}", 10, 10 + n % kinds, ASK.memory_mb))
                 for n in range(SMALL_JOBS)
@@ -175,7 +180,7 @@ def main() -> None:
         for _ in range(KINDS):
             score_columns(np, columns).argmax()
         a_pass = (time.thread_time() - began) / KINDS
-        small.append(f"| {number:,} | {_ms(alike)} | {_ms(apart)} | {_ms(a_pass)} |")
+        small.append(f"| {number:,} | {_ms(identical)} | {_ms(distinct)} | {_ms(a_pass)} |")
     print(f"{options.count:,} tasks that ask for the same, ms of CPU; NumPy {np.__version__}\n")
     print("| nodes | scores + heap, columns | scores + heap, lists | whole decision |")
     print("|---|---|---|---|\n" + "\n".join(large))
@@ -187,9 +192,9 @@ def main() -> None:
 
 
 def _sizes(node: Node) -> Sizes:
-    have = node.node_resources
-    assert have is not None
-    return Sizes(have.cpu.cpu_shares, have.memory.memory_mb, have.disk.disk_mb)
+    resources = node.node_resources
+    assert resources is not None
+    return Sizes(resources.cpu.cpu_shares, resources.memory.memory_mb, resources.disk.disk_mb)
 
 
 def _ms(seconds: float) -> str:

@@ -37,8 +37,10 @@ def table(other_name: str, other: Iterable[Measurement], ours: Iterable[Measurem
 
 def _by_row(measurements: Iterable[Measurement]) -> dict[tuple[str, str, Better], list[float]]:
     rows: dict[tuple[str, str, Better], list[float]] = {}
-    for one in measurements:
-        rows.setdefault((one.work, one.unit, one.better), []).append(one.value)
+    for measurement in measurements:
+        rows.setdefault((measurement.work, measurement.unit, measurement.better), []).append(
+            measurement.value
+        )
     return rows
 
 

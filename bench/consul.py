@@ -264,8 +264,8 @@ def main() -> None:
     options = parser.parse_args()
     if options.consul is None:
         parser.error("put consul on PATH, or pass --consul")
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-consul-") as folder,
         nomadpy(Path(folder)) as ours,

@@ -1,9 +1,8 @@
-"""A graph of jobs with failures and retries, and a queue of dispatches, as real processes: exact, and how long it takes.
+"""Verify and time a job graph with failures and retries, and a dispatch queue, using real processes.
 
-    python -m bench.dependencies [--jobs 50] [--dispatches 1000] [--at-once 5] [--seed 1]
+python -m bench.dependencies [--jobs 50] [--dispatches 1000] [--at-once 5] [--seed 1]
 
-Every task writes a line to one journal when it begins and when it ends, so what is checked is what ran, in the order in
-which it ran, and not what the servers say of it.
+Every task logs its start and exit to a shared journal, so the checks do not rely on what the servers report.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class Step(msgspec.Struct, frozen=True):
 
     @property
     def gives_up(self) -> bool:
-        """Whether it fails for good."""
+        """Whether the job fails permanently."""
         return self.failures > self.attempts
 
 
@@ -49,19 +48,19 @@ class Journal:
         path.touch()
 
     def lines(self) -> list[list[str]]:
-        """The words of each line, in the order of their writing."""
+        """Return the words of each line, in write order."""
         return [line.split() for line in self.path.read_text().splitlines()]
 
 
 def plan_graph(jobs: int, seed: int) -> list[Step]:
-    """Each job waits for up to three earlier ones; a quarter needs retries, and one in sixteen fails for good."""
-    chance = random.Random(seed)
+    """Each job depends on up to three earlier ones. A quarter need retries, and one in sixteen fails permanently."""
+    rng = random.Random(seed)
     steps: list[Step] = []
     for number in range(jobs):
         earlier = [step.job_id for step in steps[-10:]]
-        needs = chance.sample(earlier, min(len(earlier), chance.choice((0, 1, 1, 2, 3))))
-        lot = chance.random()
-        failures, attempts = (9, 1) if lot < 1 / 16 else (chance.choice((1, 2)), 2)
+        needs = rng.sample(earlier, min(len(earlier), rng.choice((0, 1, 1, 2, 3))))
+        lot = rng.random()
+        failures, attempts = (9, 1) if lot < 1 / 16 else (rng.choice((1, 2)), 2)
         if lot > 1 / 16 + 1 / 4:
             failures = 0
         steps.append(Step(f"step-{number:03}", tuple(sorted(needs)), failures, attempts))
@@ -69,30 +68,30 @@ def plan_graph(jobs: int, seed: int) -> list[Step]:
 
 
 def run_graph(api: ApiClient, journal: Journal, steps: list[Step]) -> float:
-    """Register the graph, the last job first, and wait for its end; returns the seconds. Raises AssertionError."""
+    """Register the jobs in reverse order, and return the seconds until all finish. Raises AssertionError."""
     began = time.monotonic()
     for step in reversed(steps):
         api.put("/v1/jobs", {"Job": _step_job(step, journal.path)})
     names = {step.job_id for step in steps}
 
     def over() -> bool:
-        stubs = [one for one in api.get("/v1/jobs") if one["ID"] in names]
-        return len(stubs) == len(names) and all(one["Status"] == "dead" for one in stubs)
+        stubs = [stub for stub in api.get("/v1/jobs") if stub["ID"] in names]
+        return len(stubs) == len(names) and all(stub["Status"] == "dead" for stub in stubs)
 
     until(over, seconds=WAIT_S, what="the end of the graph", every_s=0.5)
-    took = time.monotonic() - began
+    elapsed_s = time.monotonic() - began
     check_graph(journal, steps)
-    return took
+    return elapsed_s
 
 
 def check_graph(journal: Journal, steps: list[Step]) -> None:
-    """What ran is what could, after what it waited for, and as often as it had to. Raises AssertionError."""
+    """Assert that exactly the runnable jobs ran, after their dependencies and with the expected retries."""
     ended: set[str] = set()
     runs: dict[str, int] = {}
     needs = {step.job_id: step.needs for step in steps}
     for word, job_id in journal.lines():
         if word == "begin":
-            early = [one for one in needs[job_id] if one not in ended]
+            early = [dependency for dependency in needs[job_id] if dependency not in ended]
             assert not early, f"{job_id} began before the end of {early}"
             runs[job_id] = runs.get(job_id, 0) + 1
         elif word == "end":
@@ -124,28 +123,30 @@ def run_dispatches(api: ApiClient, journal: Journal, count: int, at_once: int) -
         return bool(children["Dead"] == count)
 
     until(over, seconds=WAIT_S, what="the end of the dispatches", every_s=0.5)
-    took = time.monotonic() - began
+    elapsed_s = time.monotonic() - began
     check_queue(journal, count, at_once)
-    return took
+    return elapsed_s
 
 
 def check_queue(journal: Journal, count: int, at_once: int) -> None:
-    """Each ran once, never more than `at_once` together, and about in order. Raises AssertionError."""
+    """Assert that each dispatch ran once, roughly in order, with a concurrency of at most `at_once`."""
     running: set[int] = set()
-    begun: list[int] = []
+    start_order: list[int] = []
     for word, text in journal.lines():
         number = int(text)
         if word == "begin":
             running.add(number)
-            begun.append(number)
+            start_order.append(number)
             assert len(running) <= at_once, f"{sorted(running)} ran together"
         else:
             running.remove(number)
-    assert sorted(begun) == list(range(count)), f"{len(begun)} runs of {count} dispatches"
+    assert sorted(start_order) == list(range(count)), (
+        f"{len(start_order)} runs of {count} dispatches"
+    )
     assert not running
-    # Those that have a place start beside each other.
-    late = max(abs(place - number) for place, number in enumerate(begun))
-    assert late < at_once, f"a dispatch ran {late} places from its own"
+    # Admitted dispatches start concurrently.
+    max_displacement = max(abs(position - number) for position, number in enumerate(start_order))
+    assert max_displacement < at_once, f"a dispatch ran {max_displacement} places from its own"
 
 
 def _step_job(step: Step, journal: Path) -> dict[str, Any]:
@@ -185,7 +186,7 @@ def _job(name: str, script: str) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Run both on a development agent of their own."""
+    """Run both workloads on a new dev agent."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--jobs", type=int, default=50)
     parser.add_argument("--dispatches", type=int, default=1000)
@@ -197,21 +198,21 @@ def main() -> None:
         agent = DevAgent(folder, dict(os.environ))
         try:
             agent.seconds_until(
-                "/v1/nodes", lambda nodes: any(one["Status"] == "ready" for one in nodes or ())
+                "/v1/nodes", lambda nodes: any(node["Status"] == "ready" for node in nodes or ())
             )
             api = ApiClient(agent.address)
             steps = plan_graph(options.jobs, options.seed)
-            took = run_graph(api, Journal(folder / "graph"), steps)
-            retried = sum(0 < one.failures <= one.attempts for one in steps)
-            failed = sum(one.gives_up for one in steps)
+            elapsed_s = run_graph(api, Journal(folder / "graph"), steps)
+            retried = sum(0 < step.failures <= step.attempts for step in steps)
+            failed = sum(step.gives_up for step in steps)
             print(
-                f"graph of {len(steps)} jobs, {retried} with retries and {failed} that fail for good: exact, {took:.1f} s"
+                f"graph of {len(steps)} jobs, {retried} with retries and {failed} that fail for good: exact, {elapsed_s:.1f} s"
             )
-            took = run_dispatches(
+            elapsed_s = run_dispatches(
                 api, Journal(folder / "queue"), options.dispatches, options.at_once
             )
             print(
-                f"{options.dispatches} dispatches, {options.at_once} at once: exact, {took:.1f} s"
+                f"{options.dispatches} dispatches, {options.at_once} at once: exact, {elapsed_s:.1f} s"
             )
         finally:
             agent.stop()

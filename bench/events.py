@@ -1,11 +1,10 @@
-"""Events: a thousand readers of one server, some of whom do not read, while the cluster changes.
+"""Measure one server's event stream with a thousand subscribers, some of them stalled.
 
-    ./run bench events [--readers 1000] [--stalled 100] [--rate 50] [--seconds 20] [--size 1000]
+./run bench events [--readers 1000] [--stalled 100] [--rate 50] [--seconds 20] [--size 1000]
 
-One server over plain HTTP. --rate node pools with metadata of --size characters are written each second, each an event
-for every reader; first without readers and then with them. --stalled of them send their request and then take nothing of
-the answer. Printed are how long writes took, how long events took to all the others, the memory and the processor time of
-the server, and how many readers missed something; the right number is 0.
+Writes --rate node pools per second with --size characters of metadata over plain HTTP, without and then with
+subscribers. --stalled subscribers never read the response. Prints write and delivery latency, the server's memory and
+CPU time, and the number of subscribers that missed events, which must be 0.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ from bench.placement import Api, Target, servers
 FRAME_END = b"]}\n"
 PATIENCE_S = 60.0
 SMALL_BUFFER = 4096
-"""Of a reader that does not read, so that what it leaves has to wait at the server."""
+"""A stalled reader's receive buffer, small so that events back up on the server."""
 
 
 class Reader(asyncio.Protocol):
-    """Counts frames, and notes when each had come."""
+    """Counts frames and records their arrival times."""
 
     def __init__(self, request: bytes) -> None:
         self._request = request
@@ -41,19 +40,19 @@ class Reader(asyncio.Protocol):
         self.times: list[float] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Ask."""
+        """Send the request."""
         assert isinstance(transport, asyncio.Transport)
         transport.write(self._request)
 
     def data_received(self, data: bytes) -> None:
-        """Count."""
+        """Count the received frames."""
         self._fresh.set()
         data = self._tail + data
         self.times += [time.monotonic()] * data.count(FRAME_END)
         self._tail = data[-2:]
 
     async def has(self, frames: int) -> None:
-        """Return when something has come, and so many frames."""
+        """Wait for the response to start and for `frames` frames."""
         while not self._fresh.is_set() or len(self.times) < frames:
             self._fresh.clear()
             await self._fresh.wait()
@@ -62,8 +61,8 @@ class Reader(asyncio.Protocol):
 async def write(
     api: Api, options: argparse.Namespace, name: str
 ) -> tuple[list[float], list[float]]:
-    """Change a node pool again and again. Returns how long each write took, and when it was answered."""
-    took, done = [], []
+    """Update a node pool repeatedly. Return each write's latency and completion time."""
+    latencies, done = [], []
     began = time.monotonic()
     for number in range(int(options.rate * options.seconds)):
         await asyncio.sleep(began + number / options.rate - time.monotonic())
@@ -71,18 +70,18 @@ async def write(
         text = f"{number:06}".ljust(options.size, "x")
         await api.ask("PUT", "/v1/node/pools", {"Name": name, "Meta": {"text": text}})
         done.append(time.monotonic())
-        took.append(done[-1] - sent)
-    return took, done
+        latencies.append(done[-1] - sent)
+    return latencies, done
 
 
 def _milliseconds(name: str, values: list[float]) -> str:
     ordered = sorted(values)
-    middle, most = statistics.median(ordered), ordered[int(len(ordered) * 0.99)]
-    return f"{name}: median {middle * 1e3:.1f} ms, 99 % {most * 1e3:.1f} ms, longest {ordered[-1] * 1e3:.1f} ms"
+    median, p99 = statistics.median(ordered), ordered[int(len(ordered) * 0.99)]
+    return f"{name}: median {median * 1e3:.1f} ms, 99 % {p99 * 1e3:.1f} ms, longest {ordered[-1] * 1e3:.1f} ms"
 
 
 async def stall(address: tuple[str, int], request: bytes) -> socket.socket:
-    """A connection that asks and takes nothing."""
+    """Open a connection that sends a request and never reads."""
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SMALL_BUFFER)
     sock.setblocking(False)
@@ -93,7 +92,7 @@ async def stall(address: tuple[str, int], request: bytes) -> socket.socket:
 
 
 async def measure(target: Target, options: argparse.Namespace) -> None:
-    """Write alone, and then with readers."""
+    """Measure writes without and with readers."""
     parts = urlsplit(target.base)
     address = (str(parts.hostname), int(parts.port or 0))
     async with aiohttp.ClientSession() as session:
@@ -101,9 +100,9 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
 
         async def round_(name: str) -> list[float]:
             cpu_s, began = target.cpu_s(), time.monotonic()
-            took, done = await write(api, options, name)
+            latencies, done = await write(api, options, name)
             used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - began)
-            print(_milliseconds("  a write", took))
+            print(_milliseconds("  a write", latencies))
             print(f"  server: {used:.2f} processors, {target.rss_mb() or 0:.0f} MiB", flush=True)
             return done
 
@@ -124,12 +123,12 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             async with asyncio.timeout(PATIENCE_S):
                 for reader in readers:
                     await reader.has(len(done))
-        late = [
-            max(0.0, came - written)
+        delays = [
+            max(0.0, arrived - written)
             for reader in readers
-            for came, written in zip(reader.times, done, strict=False)
+            for arrived, written in zip(reader.times, done, strict=False)
         ]
-        print(_milliseconds("  from a write to a reader", late))
+        print(_milliseconds("  from a write to a reader", delays))
         missed = sum(len(reader.times) != len(done) for reader in readers)
         print(f"  readers that missed or repeated something: {missed} of {len(readers)}")
         for sock in stalled:

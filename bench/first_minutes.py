@@ -1,9 +1,9 @@
-"""What a newcomer waits for: the installation, the first cluster, the first job.
+"""Time a new user's installation, first cluster and first job.
 
-    ./run bench first_minutes
+./run bench first_minutes
 
-Builds the wheel with its web interface, installs it into a new environment from the package cache, runs `nomadpy demo` until
-its web interface and its service answer, and then the example of `nomadpy job init` on a development agent.
+Builds the wheel with the web UI, installs it into a new environment from the package cache, runs `nomadpy demo` until
+the UI and the service respond, and then runs the `nomadpy job init` example on a dev agent.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ def installed(folder: Path) -> tuple[Path, float, float]:
 
 
 def demo(command: Path) -> float:
-    """Seconds until the service answers and the web interface is open."""
+    """Return the seconds until the service and the web UI respond."""
     began = time.monotonic()
     process = subprocess.Popen([command, "demo"], stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
     try:
         for line in process.stdout:
-            if found := re.search(r"Web UI +(http://\S+/ui/)", line):
-                with urllib.request.urlopen(found[1]) as answer:
-                    assert b"<script" in answer.read()
+            if match := re.search(r"Web UI +(http://\S+/ui/)", line):
+                with urllib.request.urlopen(match[1]) as response:
+                    assert b"<script" in response.read()
                 return time.monotonic() - began
         raise SystemExit("the demo ended by itself")
     finally:
@@ -88,7 +88,6 @@ def first_job(command: Path, folder: Path) -> float:
 
 
 def main() -> None:
-    """The command line."""
     interrupt.orderly()
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-bench-"))
     try:

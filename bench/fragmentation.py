@@ -30,9 +30,9 @@ from nomadpy.simulator.trace_files import read_rows
 NODES = "openb_node_list_gpu_node.csv"
 JOBS = "openb_pod_list_default.csv"
 MARKS = (0.8, 0.9, 1.0, 1.1, 1.2, 1.3)
-"""GPUs that have been asked for, as a share of those that there are."""
+"""Requested GPUs, as a fraction of cluster capacity."""
 SEEDS = "1-10"
-"""Of the table in docs/reference/benchmarks.md. What was tuned was tuned on seeds from 101."""
+"""The seeds used in docs/reference/benchmarks.md. Tuning used seeds from 101 up."""
 
 
 class Ask(NamedTuple):
@@ -45,7 +45,7 @@ class Ask(NamedTuple):
     models: str
 
     def devices(self) -> list[RequestedDevice] | None:
-        """What it asks for, as a job says it."""
+        """Return the job's device requests."""
         if not self.gpus:
             return None
         constraints = (
@@ -66,7 +66,7 @@ class Ask(NamedTuple):
 
 
 class Run(NamedTuple):
-    """GPUs in use at each mark, as a share of all; jobs that came and that were placed."""
+    """GPU utilization at each mark, and the numbers of submitted and placed jobs."""
 
     allocated: dict[float, float]
     arrived: int
@@ -90,10 +90,10 @@ def read_jobs(path: Path) -> list[Ask]:
 
 def arrivals(asks: list[Ask], seed: int) -> Iterator[Ask]:
     """The jobs in random order, over and over."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     while True:
         order = list(asks)
-        chance.shuffle(order)
+        rng.shuffle(order)
         yield from order
 
 
@@ -109,17 +109,17 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
     cluster = Cluster(members, algorithm)
     began = time.perf_counter()
     marks, allocated = list(MARKS), {}
-    asked = used = placed = 0
+    requested = used = placed = 0
     for number, ask in enumerate(arrivals(read_jobs(trace / jobs), seed)):
         wanted = ask.gpus * ask.milli
         job = one_group(
             f"job-{number:05}", 1, ask.cpu, ask.memory_mb, kind="batch", devices=ask.devices()
         )
-        asked += wanted
+        requested += wanted
         if not cluster.run(job).failed_tg_allocs:
             used += wanted
             placed += 1
-        while marks and asked >= marks[0] * total:
+        while marks and requested >= marks[0] * total:
             allocated[marks.pop(0)] = used / total
         if not marks:
             break
@@ -129,11 +129,11 @@ def fill(algorithm: str, trace: Path, jobs: str, seed: int) -> Run:
 
 def parse_seeds(text: str) -> list[int]:
     """`1-3,7` as numbers."""
-    found: list[int] = []
+    seeds: list[int] = []
     for part in text.split(","):
         low, _, high = part.partition("-")
-        found.extend(range(int(low), int(high or low) + 1))
-    return found
+        seeds.extend(range(int(low), int(high or low) + 1))
+    return seeds
 
 
 def main() -> None:
@@ -170,12 +170,12 @@ def main() -> None:
                 )
             )
             means = [sum(run.allocated[mark] for run in runs) / len(runs) for mark in MARKS]
-            whole = [run.allocated[1.0] for run in runs]
+            at_full_demand = [run.allocated[1.0] for run in runs]
             seconds = sum(run.seconds for run in runs)
             rate = sum(run.arrived for run in runs) / seconds
             cells = " | ".join(f"{mean:.2%}" for mean in means)
             print(
-                f"| {algorithm} | {cells} | {min(whole):.2%}-{max(whole):.2%} |"
+                f"| {algorithm} | {cells} | {min(at_full_demand):.2%}-{max(at_full_demand):.2%} |"
                 f" {seconds / len(runs):.0f} | {rate:.0f} |",
                 flush=True,
             )

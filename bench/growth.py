@@ -1,11 +1,10 @@
-"""Growth: what a server needs for its work at two sizes, and how long others wait meanwhile.
+"""Measure how server operations scale with state size, and how long they block other requests.
 
-    ./run bench growth [--sizes 10000,100000] [--nodes 1000] [--only TEXT]
+./run bench growth [--sizes 10000,100000] [--nodes 1000] [--only TEXT]
 
-For each size a fresh server over plain HTTP with simulated nodes is filled with jobs of ten allocations. Then each step
-runs once while another process asks /v1/status/leader a hundred times a second; the longest wait of such a request
-stands beside the step's own time. The last column is the growth from the first size to the last. What should stay equal
-may grow by 1.5, what is proportional to the size by 12 for ten times the allocations.
+For each size, a new plain HTTP server with simulated nodes is filled with ten-allocation jobs. Each step runs once
+while another process polls /v1/status/leader 100 times per second and records the maximum latency. The last column is
+the growth from the first size to the last. For 10x the allocations, constant costs may grow 1.5x and linear costs 12x.
 """
 
 from __future__ import annotations
@@ -46,14 +45,14 @@ PER_PAGE = 100
 
 
 class Measured(msgspec.Struct, frozen=True):
-    """One step. unit: of `value`. waited_ms: the longest wait of another request, 0 where none can be answered."""
+    """A step's result. waited_ms: the maximum latency of concurrent requests, or 0 if none can be served."""
 
     value: float
     unit: str
     waited_ms: float = 0.0
 
 
-def _ask_often(base: str, pipe: Pipe) -> None:
+def _poll_leader(base: str, pipe: Pipe) -> None:
     connection, longest = Connection(base), 0.0
     while True:
         if pipe.poll():
@@ -68,20 +67,22 @@ def _ask_often(base: str, pipe: Pipe) -> None:
 
 
 class OtherReader:
-    """Another process that asks all the time, so that its waits are the server's and not this process's."""
+    """Polls from a separate process, so that this process does not affect the latencies."""
 
     def __init__(self, base: str) -> None:
-        self._pipe, theirs = multiprocessing.Pipe()
-        self._process = multiprocessing.Process(target=_ask_often, args=(base, theirs), daemon=True)
+        self._pipe, child_pipe = multiprocessing.Pipe()
+        self._process = multiprocessing.Process(
+            target=_poll_leader, args=(base, child_pipe), daemon=True
+        )
         self._process.start()
 
     def longest_ms(self) -> float:
-        """The longest wait since this was called last."""
+        """Return the maximum latency since the last call."""
         self._pipe.send("tell")
         return float(self._pipe.recv()) * 1000
 
     def end(self) -> None:
-        """Stop asking."""
+        """Stop polling."""
         self._pipe.send("end")
         self._process.join()
 
@@ -96,7 +97,7 @@ class Bench:
         self.snapshot = daemon.folder / "saved.snap"
 
     def target(self) -> Target:
-        """The server as the placement bench wants it."""
+        """The server as a target for the placement benchmark."""
         return Target("nomadpy", self.base, [self.daemon.pid], None)
 
     def run(self, only: str) -> Iterator[tuple[str, Measured]]:
@@ -125,7 +126,7 @@ class Bench:
                 self._save(Connection(self.base))
             yield "memory before a restore", Measured(self.target().rss_mb() or 0.0, "MB")
             yield "restore a snapshot", self._measured(self._restore)
-            # The old state is held on for a while, by what was reading it.
+            # Readers keep the old state alive for a while.
             time.sleep(sum(free_memory.PAUSES_S) + 5)
             yield "memory after a restore", Measured(self.target().rss_mb() or 0.0, "MB")
 
@@ -197,8 +198,8 @@ class Bench:
 
     def _readable(self) -> bool:
         try:
-            with urllib.request.urlopen(f"{self.base}/v1/job/growth-00000", timeout=60) as answer:
-                return bool(answer.read())
+            with urllib.request.urlopen(f"{self.base}/v1/job/growth-00000", timeout=60) as response:
+                return bool(response.read())
         except urllib.error.HTTPError:
             # The leader has not yet applied what an earlier one wrote.
             return False
@@ -221,12 +222,12 @@ def measure(options: argparse.Namespace, size: int) -> dict[str, Measured]:
                 await many_small(Api(session, target), target, "growth-", jobs, COUNT, 16)
 
         asyncio.run(fill())
-        found: dict[str, Measured] = {}
+        results: dict[str, Measured] = {}
         for name, measured in bench.run(options.only):
-            found[name] = measured
+            results[name] = measured
             waited = f", others waited {measured.waited_ms:,.0f} ms" if measured.waited_ms else ""
             print(f"{size:,}: {name}: {measured.value:,.0f} {measured.unit}{waited}", flush=True)
-        return found
+        return results
 
 
 def table(columns: dict[int, dict[str, Measured]]) -> str:
@@ -238,8 +239,8 @@ def table(columns: dict[int, dict[str, Measured]]) -> str:
     for name, first in columns[sizes[0]].items():
         cells = []
         for size in sizes:
-            one = columns[size][name]
-            cells.append(f"{one.value:,.0f} {one.unit} | {one.waited_ms:,.0f}")
+            result = columns[size][name]
+            cells.append(f"{result.value:,.0f} {result.unit} | {result.waited_ms:,.0f}")
         growth = columns[sizes[-1]][name].value / max(first.value, 0.001)
         lines.append(f"| {name} | " + " | ".join(cells) + f" | {growth:.1f} |")
     return "\n".join(lines)
@@ -256,7 +257,7 @@ def main() -> None:
     options = parser.parse_args()
     columns: dict[int, dict[str, Measured]] = {}
     with contextlib.suppress(KeyboardInterrupt):
-        for size in (int(one) for one in options.sizes.split(",")):
+        for size in (int(text) for text in options.sizes.split(",")):
             columns[size] = measure(options, size)
     print()
     print(table(columns))

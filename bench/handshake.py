@@ -1,9 +1,9 @@
-"""What one mutual TLS handshake between two nodes costs each of them, in processor time.
+"""Measure the CPU time of a mutual TLS handshake on each side.
 
-    ./run bench handshake [--times 200]
+./run bench handshake [--times 200]
 
-Both ends are in this process and talk through memory. The host's OpenSSL configuration chooses the key exchange;
-with OPENSSL_CONF=/dev/null the library's own default is measured.
+Both sides run in this process over memory buffers. The host's OpenSSL configuration selects the key exchange. Set
+OPENSSL_CONF=/dev/null to measure the library's default.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from nomadpy.runtime.clock import SystemClock
 
 
 def step_ms(end: ssl.SSLObject) -> float:
-    """Let one end read what has come, and answer."""
+    """Advance one side of the handshake."""
     began_s = time.process_time()
     with contextlib.suppress(ssl.SSLWantReadError):
         end.do_handshake()
@@ -31,10 +31,10 @@ def step_ms(end: ssl.SSLObject) -> float:
 
 
 def handshake_ms(calling: ssl.SSLContext, called: ssl.SSLContext) -> tuple[float, float]:
-    """The time of the caller, and of the one who is called."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = calling.wrap_bio(back, there, server_hostname=common_name("server", "global"))
-    server = called.wrap_bio(there, back, server_side=True)
+    """Return the client's and the server's time."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = calling.wrap_bio(to_client, to_server, server_hostname=common_name("server", "global"))
+    server = called.wrap_bio(to_server, to_client, server_side=True)
     client_ms = server_ms = 0.0
     while server.version() is None:
         client_ms += step_ms(client)
@@ -51,9 +51,9 @@ def main() -> None:
         parser.error("--times must be at least 1")
     now_ns = SystemClock().now_ns()
     with tempfile.TemporaryDirectory() as name:
-        authority = write_ca(Path(name), now_ns=now_ns)
-        files = write_certificate(Path(name), *authority, "server", now_ns=now_ns)
-        material = load_material(authority[0], *files)
+        ca_files = write_ca(Path(name), now_ns=now_ns)
+        files = write_certificate(Path(name), *ca_files, "server", now_ns=now_ns)
+        material = load_material(ca_files[0], *files)
         contexts = rpc_client_context(material), rpc_server_context(material)
     clients, servers = zip(*(handshake_ms(*contexts) for _ in range(options.times)), strict=True)
     print(

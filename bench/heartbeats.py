@@ -1,6 +1,6 @@
-"""One more node that sends fifty heartbeats a second from a process of its own, and keeps their latencies.
+"""An extra node, in a separate process, that sends 50 heartbeats per second and records their latencies.
 
-The longest of them is an upper bound of the longest stall of the server's event loop, less the pause between two.
+The maximum latency plus the heartbeat interval bounds the server's longest event loop stall.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ async def _beat(address: str, flags: list[str], pipe: Connection) -> None:
 
 @contextlib.contextmanager
 def heartbeats(address: str, flags: list[str]) -> Iterator[Callable[[], Figures]]:
-    """Yield a function that returns the figures since its last call. address, flags: as `placement.servers` gives them."""
-    pipe, theirs = multiprocessing.Pipe()
+    """Yield a function that returns the results since its last call. `address` and `flags` come from `placement.servers`."""
+    pipe, child_pipe = multiprocessing.Pipe()
     process = multiprocessing.get_context("fork").Process(
-        target=lambda: asyncio.run(_beat(address, flags, theirs)), daemon=True
+        target=lambda: asyncio.run(_beat(address, flags, child_pipe)), daemon=True
     )
     process.start()
-    theirs.close()
+    child_pipe.close()
 
     def figures() -> Figures:
         pipe.send(None)

@@ -1,6 +1,6 @@
-"""The longest hold of servers that are processes of their own: what an event loop computes between two looks at its sockets.
+"""Measure event loop holds in server processes. A hold is the work between two socket polls.
 
-It is processor time of the loop's thread, so it changes little when other processes share the cores.
+Holds are measured in thread CPU time, so other processes have little effect on them.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def record(path: str) -> None:
 
 @contextlib.contextmanager
 def holds(folder: Path) -> Iterator[Callable[[], dict[str, float]]]:
-    """Measure the nodes that are started in the block. Yields a function that returns the figures since its last call."""
+    """Measure the agents started in the block. Yields a function that returns the results since its last call."""
     path = folder / "holds"
     path.touch()
     (folder / "sitecustomize.py").write_text(

@@ -111,7 +111,7 @@ class Cluster:
         return decision
 
     def check(self) -> None:
-        """Every node can hold what is on it; AssertionError else."""
+        """Assert that no node is overcommitted."""
         snapshot = self.store.snapshot()
         for node in snapshot.nodes():
             result = allocs_fit(node, snapshot.allocs_by_node(node.id))

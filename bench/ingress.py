@@ -87,10 +87,10 @@ def load(proxy: Proxy, *, secure: bool, seconds: int) -> tuple[float, float]:
     process = psutil.Process(proxy.pid)
     before_s = sum(process.cpu_times()[:2])
     report = subprocess.check_output([*command, f"http{'s' * secure}://{NAME}/"], text=True)
-    found = re.search(r"status codes: (\d+) 2xx, 0 3xx, 0 4xx, 0 5xx", report)
-    if found is None or not int(found[1]):
+    match = re.search(r"status codes: (\d+) 2xx, 0 3xx, 0 4xx, 0 5xx", report)
+    if match is None or not int(match[1]):
         raise RuntimeError(f"requests failed:\n{report}")
-    count = int(found[1])
+    count = int(match[1])
     return count / seconds, (sum(process.cpu_times()[:2]) - before_s) / count * 1e6
 
 
@@ -148,8 +148,16 @@ def measure(
         rounds = []
         for number in range(options.rounds):
             order = (ingress, by_hand) if number % 2 else (by_hand, ingress)
-            found = {one: load(one, secure=secure, seconds=options.seconds) for one in order}
-            rounds.append((*found[ingress], *found[by_hand], found[ingress][0] / found[by_hand][0]))
+            by_proxy = {
+                proxy: load(proxy, secure=secure, seconds=options.seconds) for proxy in order
+            }
+            rounds.append(
+                (
+                    *by_proxy[ingress],
+                    *by_proxy[by_hand],
+                    by_proxy[ingress][0] / by_proxy[by_hand][0],
+                )
+            )
         rate, cpu, hand_rate, hand_cpu, ratio = map(statistics.median, zip(*rounds, strict=True))
         print(
             f"| {title} | {rate:,.0f} | {hand_rate:,.0f} | {ratio:.0%} | {cpu:.1f} | {hand_cpu:.1f} |",
@@ -184,7 +192,6 @@ def compare(options: argparse.Namespace, folder: Path, program: Program) -> None
 
 
 def main() -> None:
-    """See the module."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=1)
     parser.add_argument("--rounds", type=int, default=15)

@@ -1,4 +1,4 @@
-"""End a benchmark in an orderly way: what it started is stopped, whoever asks it to end."""
+"""Clean up a benchmark's processes when it is interrupted."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import signal
 
 
 def orderly() -> None:
-    """Have SIGTERM and SIGINT raise KeyboardInterrupt, so that every `with` block is left. Call it first in `main`.
+    """Make SIGTERM and SIGINT raise KeyboardInterrupt, so that `with` blocks unwind. Call it first in `main`.
 
-    A shell that starts a program in the background has it ignore SIGINT, and SIGTERM would end it on the spot.
+    Shells start background programs with SIGINT ignored, and SIGTERM skips cleanup by default.
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, signal.default_int_handler)

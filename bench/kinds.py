@@ -1,13 +1,15 @@
-"""Kinds: what each kind of object costs a server at its usual number and at ten times that.
+"""Measure the server's cost for each object kind, at a typical count and at 10x that.
 
-    ./run bench kinds [--only TEXT]
+./run bench kinds [--only TEXT]
 
-Each kind gets a fresh server. One object is written, and copies of its row are loaded as a restored snapshot is. All
-figures are milliseconds of the server's processor time; short steps are the median of five.
+Each kind gets a new server. One object is written, and copies of its row are loaded like a restored snapshot. Results
+are milliseconds of server CPU time; short steps are the median of five.
 
 node sync: what one client fetches after the write, for its proxy, DNS server and cluster network.
-search: a prefix search, and the list with a prefix and a namespace, that all find nothing. duties: the leader takes up its
-duties on that state and looks for garbage once. The longest hold of the event loop is that of all steps at the larger size.
+search: a prefix search and lists by prefix and namespace, all without matches.
+duties: starting the leader duties and one garbage collection pass.
+
+The longest event loop hold covers all steps at the larger size.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ def _take_over(server: TimedServer, state: Snapshot) -> None:
     server.call(lambda: server.server.core.store.replace(state))
     time.sleep(0.1)
     until(lambda: server.server.duties.active, seconds=60, what="the duties")
-    # Duties take up jobs in steps, one in each iteration of the event loop.
+    # Duties load jobs in batches, one per event loop iteration.
     for _ in range(len(state.rows(JOBS)) // IN_ONE_STEP):
         server.call(lambda: None)
     server.wait(server.server.duties.garbage.sweep(force=False))
@@ -83,7 +85,7 @@ def costs_at(
     state = filled(server.state, kind, kind.copy, model, size) if kind.copy else server.state
     http, node = server.reconnect(), NodeSync(server, kinds_table.NODE)
     gc.collect()
-    found = {"duties": server.cost(lambda: _take_over(server, state))}
+    costs = {"duties": server.cost(lambda: _take_over(server, state))}
     query = kind.many + ("&" if "?" in kind.many else "?")
     short: dict[str, Callable[[], object]] = {
         "write": lambda: kind.write(server, next(numbers)),
@@ -93,8 +95,8 @@ def costs_at(
     }
     # Interleaved: without a write between them, the server would send the same page again.
     rounds = [{name: server.cost(step) for name, step in short.items()} for _ in range(REPEATS)]
-    found |= {name: _median([one[name] for one in rounds]) for name in short}
-    found["whole list"] = server.cost(lambda: http.get(kind.many))
+    costs |= {name: _median([sample[name] for sample in rounds]) for name in short}
+    costs["whole list"] = server.cost(lambda: http.get(kind.many))
 
     def search() -> None:
         http.send("PUT", "/v1/search", {"Prefix": "ffffffff", "Context": "all"})
@@ -102,7 +104,7 @@ def costs_at(
             http.get(f"{query}prefix=ffffffff&namespace=*")
             http.get(f"{query}per_page=100&namespace=other")
 
-    return {**found, "search": server.cost(search)}
+    return {**costs, "search": server.cost(search)}
 
 
 def print_kind(name: str) -> None:

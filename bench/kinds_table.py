@@ -49,21 +49,21 @@ def prepare(server: TimedServer) -> None:
     server.http.send("PUT", "/v1/acl/policy/read", {"Name": "read", **RULES})
     parent = job("parent", 0, "batch", "mock_driver")
     parent["Job"]["ParameterizedJob"] = {"Payload": "optional"}
-    for one in (parent, service_job("web", 1)):
-        server.http.send("PUT", "/v1/jobs", one)
+    for registration in (parent, service_job("web", 1)):
+        server.http.send("PUT", "/v1/jobs", registration)
     until(lambda: list(server.state.allocs()), seconds=60, what="an allocation")
 
 
 def service_job(job_id: str, count: int, **group: Any) -> dict[str, Any]:
-    made = job(job_id, count, "service", "mock_driver")
-    made["Job"]["TaskGroups"][0].update(group)
-    return made
+    registration = job(job_id, count, "service", "mock_driver")
+    registration["Job"]["TaskGroups"][0].update(group)
+    return registration
 
 
 def _periodic(job_id: str) -> dict[str, Any]:
-    made = job(job_id, 0, "batch", "mock_driver")
-    made["Job"]["Periodic"] = {"Spec": "@yearly"}
-    return made
+    registration = job(job_id, 0, "batch", "mock_driver")
+    registration["Job"]["Periodic"] = {"Spec": "@yearly"}
+    return registration
 
 
 def put_body(path: str, body: Callable[[str], object]) -> Write:
@@ -93,8 +93,8 @@ def copy_row(
 
     def copy(row: Any, number: int) -> tuple[Any, Any]:
         fields = {name: _chance.uuid() for name in (key, *unique)}
-        made = replace(row, **fields, **dict.fromkeys(by_ten, f"shared-{number // 10}"))
-        return ((row.namespace, fields[key]) if namespaced else fields[key]), made
+        duplicate = replace(row, **fields, **dict.fromkeys(by_ten, f"shared-{number // 10}"))
+        return ((row.namespace, fields[key]) if namespaced else fields[key]), duplicate
 
     return copy
 
@@ -106,7 +106,7 @@ def _copy_scaled(row: Any, number: int) -> tuple[Any, Any]:
 
 
 def _copy_version(row: Job, number: int) -> tuple[Any, Any]:
-    """Only tagged versions are kept in numbers."""
+    """Only tagged versions accumulate."""
     version = 1000 + number
     tagged = replace(row, version=version, version_tag=JobVersionTag(name=f"v{number}"))
     return (row.namespace, row.id, version), tagged

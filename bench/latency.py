@@ -1,9 +1,9 @@
-"""How long a user waits for a task: from sending the job until the API says that it runs.
+"""Measure the time from job submission until the API reports a running task.
 
-    ./run bench latency [--drivers raw_exec,exec,docker] [--runs 20] [--burst 50]
+./run bench latency [--drivers raw_exec,exec,docker] [--runs 20] [--burst 50]
 
-A development agent runs --runs jobs one after another, and then --burst jobs that are sent at once. For `docker` a daemon is
-started if none answers, and beside it stands what `docker run` needs for the same container without an orchestrator.
+A dev agent runs --runs jobs sequentially, and then --burst jobs concurrently. For `docker`, a daemon is started if
+needed, and plain `docker run` of the same container is the baseline.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ def job(job_id: str, driver: str, image: str) -> dict[str, Any]:
 
 
 def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
-    """Send the job, and wait until its task runs.
+    """Submit the job, and wait until its task runs.
 
-    It uses blocking queries: 50 clients that poll take the processors from the tasks that they wait for.
+    Uses blocking queries, because 50 polling clients would compete with the tasks for CPU.
     """
     began = time.monotonic()
     body = json.dumps({"Job": wanted}).encode()
@@ -50,26 +50,26 @@ def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
     index = "0"
     while time.monotonic() < began + PATIENCE_S:
         query = f"http://{agent.address}{path}?index={index}&wait=10s"
-        with urllib.request.urlopen(query) as answer:
-            found, index = json.load(answer), answer.headers["X-Nomad-Index"]
-        if found and found[0]["ClientStatus"] == "running":
+        with urllib.request.urlopen(query) as response:
+            allocs, index = json.load(response), response.headers["X-Nomad-Index"]
+        if allocs and allocs[0]["ClientStatus"] == "running":
             return time.monotonic() - began
-        if found and found[0]["ClientStatus"] == "failed":
+        if allocs and allocs[0]["ClientStatus"] == "failed":
             break
     raise SystemExit(f"{wanted['ID']} does not run: {agent.get(path)}")
 
 
 def docker_alone(docker: Docker, image: str, runs: int) -> list[float]:
     """`docker run` of the same container until it returns, which is when it runs."""
-    found = []
+    durations = []
     for _ in range(runs):
         began = time.monotonic()
         line = ["docker", "-H", docker.endpoint, "run", "-d", image, "sleep", "600"]
         container = subprocess.run(line, capture_output=True, check=True, text=True).stdout.strip()
-        found.append(time.monotonic() - began)
+        durations.append(time.monotonic() - began)
         remove = ["docker", "-H", docker.endpoint, "rm", "-f", container]
         subprocess.run(remove, capture_output=True, check=True)
-    return found
+    return durations
 
 
 def row(name: str, seconds: list[float]) -> str:
@@ -81,13 +81,13 @@ def row(name: str, seconds: list[float]) -> str:
 def measure(agent: DevAgent, driver: str, options: argparse.Namespace, image: str) -> None:
     """Print both lines of one driver."""
     jobs = [job(f"one-{driver}-{number}", driver, image) for number in range(options.runs)]
-    print(row(f"{driver}, one job", [seconds_to_run(agent, one) for one in jobs]), flush=True)
-    many = [job(f"many-{driver}-{number}", driver, image) for number in range(options.burst)]
-    with ThreadPoolExecutor(len(many)) as pool:
-        took = list(pool.map(lambda one: seconds_to_run(agent, one), many))
-    print(row(f"{driver}, {options.burst} jobs at once", took), flush=True)
-    for one in (*jobs, *many):
-        url = f"http://{agent.address}/v1/job/{one['ID']}?purge=true"
+    print(row(f"{driver}, one job", [seconds_to_run(agent, spec) for spec in jobs]), flush=True)
+    burst_jobs = [job(f"many-{driver}-{number}", driver, image) for number in range(options.burst)]
+    with ThreadPoolExecutor(len(burst_jobs)) as pool:
+        durations = list(pool.map(lambda spec: seconds_to_run(agent, spec), burst_jobs))
+    print(row(f"{driver}, {options.burst} jobs at once", durations), flush=True)
+    for spec in (*jobs, *burst_jobs):
+        url = f"http://{agent.address}/v1/job/{spec['ID']}?purge=true"
         urllib.request.urlopen(urllib.request.Request(url, method="DELETE")).read()
     while any(a["ClientStatus"] == "running" for a in agent.get("/v1/allocations") or []):
         time.sleep(0.2)

@@ -127,12 +127,12 @@ class Cluster:
 
     def processes(self, name: str) -> list[psutil.Process]:
         """Return a client's agent and supervisors."""
-        found = [psutil.Process(self.agents[name].pid)]
+        processes = [psutil.Process(self.agents[name].pid)]
         for process in psutil.process_iter(["cwd"]):
             cwd = Path(process.info["cwd"] or "/")
             if cwd.name == ".nomadpy" and cwd.is_relative_to(self.folder / name):
-                found.append(process)
-        return found
+                processes.append(process)
+        return processes
 
     def close(self) -> None:
         """Stop everything, and delete all files."""

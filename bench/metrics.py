@@ -1,9 +1,9 @@
-"""Reading /v1/metrics on a leader whose jobs have gauges of their own, by the number of task groups.
+"""Measure /v1/metrics on a leader with per-job gauges, by number of task groups.
 
-    python -m bench.metrics [--groups 1000,10000] [--times 9]
+python -m bench.metrics [--groups 1000,10000] [--times 9]
 
-The first reading takes over every group; before each of the others 1 percent of the groups changes. Times are processor
-time of the event loop, which answers nothing else meanwhile.
+The first scrape loads every group, and 1% of the groups change before each later one. Results are CPU time during which
+the event loop is blocked.
 """
 
 from __future__ import annotations

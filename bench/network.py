@@ -43,7 +43,7 @@ def allocations(hosts: list[Host]) -> list[End]:
         server.cli("network", "enable", "-allow-unencrypted")
     api = server.api()
     wait(
-        lambda: sum(bool(one["Backend"]) for one in api.get("/v1/network/status")["Nodes"]) == 2,
+        lambda: sum(bool(node["Backend"]) for node in api.get("/v1/network/status")["Nodes"]) == 2,
         "both nodes to join",
     )
     ends = []
@@ -138,7 +138,7 @@ def main() -> None:
         line = f"{name:22}"
         for column, width in ((0, 8), (1, 12)):
             shares = [a[column] / b[column] for a, b in zip(results[OURS], rounds, strict=True)]
-            median = statistics.median(one[column] for one in rounds)
+            median = statistics.median(sample[column] for sample in rounds)
             line += f"{median:{width}.2f}{statistics.median(shares):7.0%}"
         print(line)
 

@@ -1,9 +1,9 @@
-"""Offers: how many a second frameworks receive and answer, and how many tasks they launch.
+"""Measure offer throughput and task launch rate.
 
-    ./run bench offers [--nodes 200] [--frameworks 4] [--seconds 5] [--servers 1]
+./run bench offers [--nodes 200] [--frameworks 4] [--seconds 5] [--servers 1]
 
-Real servers, simulated nodes, frameworks over HTTP. An offer counts when its answer has succeeded. First each offer is
-declined by a request of its own, then all that arrived together by one request; last, each is accepted with one task.
+Uses real servers, simulated nodes and HTTP frameworks. An offer counts once it is declined or accepted. Offers are
+first declined individually, then in batches, and finally accepted with one task each.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from bench import interrupt
 from bench.placement import Api, Target, servers, simulated_nodes
 
 REQUESTS_AT_ONCE = 8
-"""Of each framework."""
+"""Per framework."""
 SIZE = {"CPU": 50, "MemoryMB": 32, "DiskMB": 110}
 
 Offers = asyncio.Queue[str]
@@ -56,7 +56,7 @@ async def accept_one(api: Api, path: str, offers: Offers) -> int:
 async def rate(
     session: aiohttp.ClientSession, target: Target, paths: list[str], answer: Answer, seconds: float
 ) -> float:
-    """Subscribe, answer offers for a time, and return how many that were a second."""
+    """Subscribe, respond to offers, and return the offers handled per second."""
     api, answered = Api(session, target), []
 
     async def read(path: str, offers: Offers) -> None:
@@ -98,10 +98,11 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             ("accepted with one task", accept_one),
         ):
             cpu_s = target.cpu_s()
-            found = await rate(session, target, paths, answer, options.seconds)
+            offers_per_s = await rate(session, target, paths, answer, options.seconds)
             used = (target.cpu_since(cpu_s) or 0.0) / options.seconds
             print(
-                f"{title}: {found:,.0f} offers a second; servers: {used:.2f} processors", flush=True
+                f"{title}: {offers_per_s:,.0f} offers a second; servers: {used:.2f} processors",
+                flush=True,
             )
 
 

@@ -1,11 +1,11 @@
-"""How full a cluster gets before the first allocation finds no room, and how few nodes it needs on the way.
+"""Measure cluster utilization at the first placement failure, and the nodes used until then.
 
-Nodes of four shapes, and a fixed mix of jobs of one to eight tasks until one does not fit; the figures stand beside a lower
-bound: the fewest nodes that could hold what was placed, the largest first. In-process on the real scheduler; with
-`--against` the same jobs go over plain HTTP to another server of the same API, with fields that Nomad knows only.
+A fixed mix of jobs with one to eight tasks fills nodes of four shapes. The lower bound is the fewest nodes that could
+hold the placed work, largest first. The real scheduler runs in-process. `--against` sends the same jobs to another
+server over plain HTTP, using only fields that Nomad supports.
 
-    ./run bench packing
-    ./run bench packing --algorithms binpack,balanced --seeds 11,21,22 --against http://127.0.0.1:4646
+./run bench packing
+./run bench packing --algorithms binpack,balanced --seeds 11,21,22 --against http://127.0.0.1:4646
 """
 
 from __future__ import annotations
@@ -45,18 +45,18 @@ MIX = (
     (3500, 7168, 4),
     (6000, 24576, 3),
 )
-"""MHz, MiB, weight: tasks that want CPU and memory in the proportion of the nodes, in all."""
+"""MHz, MiB and weight. The overall CPU-to-memory ratio matches that of the nodes."""
 MAX_TASKS = 8
 MARKS = (0.3, 0.5, 0.7, 0.8)
 SEEDS = (11, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30)
-"""Of the tables in docs/reference/benchmarks.md. What was tuned was tuned on seeds from 101."""
+"""The seeds used in docs/reference/benchmarks.md. Tuning used seeds from 101 up."""
 
 Used = dict[str, tuple[int, int]]
 """By node: MHz and MiB that allocations take."""
 
 
 class Figures(NamedTuple):
-    """Shares of the whole at the first failure, and (nodes used, lower bound) at each mark that was reached."""
+    """Utilization at the first failure, and (nodes used, lower bound) at each mark reached."""
 
     cpu: float
     memory: float
@@ -65,12 +65,12 @@ class Figures(NamedTuple):
 
 
 def asks(seed: int) -> Iterator[tuple[int, int, int]]:
-    """MHz, MiB and number of tasks of one job after the other, for ever."""
-    chance = random.Random(seed)
+    """Yield the MHz, MiB and task count of an endless series of jobs."""
+    rng = random.Random(seed)
     shapes, weights = [(cpu, memory) for cpu, memory, _ in MIX], [weight for *_, weight in MIX]
     while True:
-        cpu, memory = chance.choices(shapes, weights)[0]
-        yield cpu, memory, chance.randint(1, MAX_TASKS)
+        cpu, memory = rng.choices(shapes, weights)[0]
+        yield cpu, memory, rng.randint(1, MAX_TASKS)
 
 
 def fill(
@@ -93,17 +93,17 @@ def fill(
 
 
 def lower_bound(capacity: Used, wanted: list[int]) -> int:
-    """The fewest nodes that have as much in all, for the dimension that needs more of them."""
-    most = 0
+    """Return the fewest nodes with enough total capacity in the limiting dimension."""
+    bound = 0
     for dimension, need in enumerate(wanted):
         covered = nodes = 0
-        for size in sorted((one[dimension] for one in capacity.values()), reverse=True):
+        for size in sorted((sizes[dimension] for sizes in capacity.values()), reverse=True):
             if covered >= need:
                 break
             covered += size
             nodes += 1
-        most = max(most, nodes)
-    return most
+        bound = max(bound, nodes)
+    return bound
 
 
 def in_process(algorithm: str, seed: int, number: int, kind: str) -> Figures:
@@ -133,9 +133,9 @@ def ask(base: str, method: str, path: str, body: object = None) -> Any:
     """One HTTP request."""
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"{base}{path}", data, method=method)
-    with urllib.request.urlopen(request, timeout=120) as answer:
-        text = answer.read()
-    # Some answers of Nomad have no body.
+    with urllib.request.urlopen(request, timeout=120) as response:
+        text = response.read()
+    # Some Nomad responses have no body.
     return json.loads(text) if text else None
 
 
@@ -145,8 +145,8 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
     for node in ask(base, "GET", "/v1/nodes?resources=true"):
         if node["Status"] != "ready":
             continue
-        have = node["NodeResources"]
-        capacity[node["ID"]] = (have["Cpu"]["CpuShares"], have["Memory"]["MemoryMB"])
+        resources = node["NodeResources"]
+        capacity[node["ID"]] = (resources["Cpu"]["CpuShares"], resources["Memory"]["MemoryMB"])
     registered: list[str] = []
 
     def place(job_id: str, count: int, cpu: int, memory: int) -> bool:
@@ -162,9 +162,9 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
         evaluation = ask(base, "PUT", "/v1/jobs", {"Job": job})["EvalID"]
         registered.append(job_id)
         while True:
-            found = ask(base, "GET", f"/v1/evaluation/{evaluation}")
-            if found["Status"] in ("complete", "failed", "canceled", "blocked"):
-                return not found.get("FailedTGAllocs")
+            result = ask(base, "GET", f"/v1/evaluation/{evaluation}")
+            if result["Status"] in ("complete", "failed", "canceled", "blocked"):
+                return not result.get("FailedTGAllocs")
             time.sleep(0.002)
 
     def used() -> Used:
@@ -185,7 +185,7 @@ def over_http(base: str, seed: int, kind: str, driver: str) -> Figures:
         for job_id in registered:
             ask(base, "DELETE", f"/v1/job/{job_id}?purge=true")
         end = time.monotonic() + COLLECT_S
-        while any(one["JobID"] in registered for one in ask(base, "GET", "/v1/allocations")):
+        while any(alloc["JobID"] in registered for alloc in ask(base, "GET", "/v1/allocations")):
             if time.monotonic() > end:
                 raise RuntimeError(f"{base} still has allocations of jobs that were purged")
             ask(base, "PUT", "/v1/system/gc", {})
@@ -197,20 +197,20 @@ def row(name: str, runs: dict[int, Figures]) -> str:
     first, *others = runs.values()
     cells = [f"{first.cpu:.1%} / {first.memory:.1%}"]
     cells.append(
-        f"{sum(one.cpu for one in others) / len(others):.1%} / {sum(one.memory for one in others) / len(others):.1%}"
-        f" ({min(one.cpu for one in others):.1%}-{max(one.cpu for one in others):.1%})"
+        f"{sum(run.cpu for run in others) / len(others):.1%} / {sum(run.memory for run in others) / len(others):.1%}"
+        f" ({min(run.cpu for run in others):.1%}-{max(run.cpu for run in others):.1%})"
         if others
         else "-"
     )
     for mark in MARKS:
-        reached = [one.nodes[mark] for one in runs.values() if mark in one.nodes]
+        reached = [run.nodes[mark] for run in runs.values() if mark in run.nodes]
         at_first = first.nodes.get(mark)
         cells.append(
-            f"{at_first[0]} ({at_first[1]}); {sum(one[0] for one in reached) / len(reached):.0f}"
+            f"{at_first[0]} ({at_first[1]}); {sum(counts[0] for counts in reached) / len(reached):.0f}"
             if at_first
             else "-"
         )
-    cells.append(f"{sum(one.seconds for one in runs.values()) / len(runs):.1f}")
+    cells.append(f"{sum(run.seconds for run in runs.values()) / len(runs):.1f}")
     return f"| {name} | " + " | ".join(cells) + " |"
 
 
@@ -231,7 +231,7 @@ def main() -> None:
     if options.against and not options.against.startswith("http://"):
         parser.error("--against takes http://HOST:PORT")
 
-    seeds = [int(one) for one in options.seeds.split(",")]
+    seeds = [int(text) for text in options.seeds.split(",")]
     print(f"{options.nodes} nodes of shape hetero, {options.kind} jobs, seeds {options.seeds}\n")
     marks = " | ".join(f"nodes at {mark:.0%}" for mark in MARKS)
     print(

@@ -53,7 +53,7 @@ COLLECT_S = 120.0
 """How long the other server may take to forget a purged job."""
 
 Figures = dict[str, float | None]
-"""By name; None is what cannot be known."""
+"""Results by name. None means unavailable."""
 
 
 class Target:
@@ -70,7 +70,7 @@ class Target:
         ours: bool = True,
         token: str = "",
     ) -> None:
-        """driver: of the tasks. ours: it forgets a purged job by itself. token: what requests carry."""
+        """driver: the task driver. ours: whether purged jobs are collected automatically. token: the ACL token."""
         self.name = name
         self.base = base
         self.pids = pids
@@ -81,7 +81,7 @@ class Target:
 
     @property
     def headers(self) -> dict[str, str]:
-        """Of every request."""
+        """The headers for every request."""
         return {"X-Nomad-Token": self.token} if self.token else {}
 
     def cpu_s(self) -> float | None:
@@ -102,8 +102,11 @@ class Target:
         return sum(process.memory_info().rss for process in self._processes()) / 2**20
 
     def _processes(self) -> list[psutil.Process]:
-        found = [psutil.Process(pid) for pid in self.pids]
-        return [*found, *(child for one in found for child in one.children(recursive=True))]
+        parents = [psutil.Process(pid) for pid in self.pids]
+        return [
+            *parents,
+            *(child for parent in parents for child in parent.children(recursive=True)),
+        ]
 
 
 class Api:
@@ -114,24 +117,24 @@ class Api:
         self._target = target
 
     async def ask(self, method: str, path: str, body: object = None) -> Any:
-        """One request; RuntimeError when it is refused."""
+        """Send a request. Raises RuntimeError if it is rejected."""
         options: dict[str, Any] = {"ssl": self._target.tls} if self._target.tls else {}
         url = f"{self._target.base}{path}"
         options["headers"] = self._target.headers
-        async with self._session.request(method, url, json=body, **options) as answer:
-            text = await answer.text()
-            if answer.status != 200:
-                raise RuntimeError(f"{method} {url}: {answer.status} {text[:300]}")
-            # Some answers of Nomad have no body.
+        async with self._session.request(method, url, json=body, **options) as response:
+            text = await response.text()
+            if response.status != 200:
+                raise RuntimeError(f"{method} {url}: {response.status} {text[:300]}")
+            # Some Nomad responses have no body.
             return json.loads(text) if text else None
 
     async def size(self, path: str) -> int:
         """The length of a GET's body, which is not decoded."""
         options: dict[str, Any] = {"ssl": self._target.tls} if self._target.tls else {}
-        async with self._session.get(f"{self._target.base}{path}", **options) as answer:
-            body = await answer.read()
-            if answer.status != 200:
-                raise RuntimeError(f"GET {path}: {answer.status} {body[:300]!r}")
+        async with self._session.get(f"{self._target.base}{path}", **options) as response:
+            body = await response.read()
+            if response.status != 200:
+                raise RuntimeError(f"GET {path}: {response.status} {body[:300]!r}")
             return len(body)
 
     async def term(self) -> int:
@@ -202,23 +205,23 @@ async def many_small(
 
     async def client() -> None:
         for number in numbers:
-            asked = time.perf_counter()
+            sent_at = time.perf_counter()
             wanted = job(f"{prefix}{number:05}", count, "service", target.driver)
             await api.ask("PUT", "/v1/jobs", wanted)
-            latencies.append(time.perf_counter() - asked)
+            latencies.append(time.perf_counter() - sent_at)
 
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
             group.create_task(client())
     while True:
-        asked = time.perf_counter()
+        polled_at = time.perf_counter()
         stubs = await api.ask("GET", f"/v1/jobs?prefix={prefix}")
         if sum(placed_count(stub["JobSummary"]["Summary"]) for stub in stubs) >= jobs * count:
             break
         if time.perf_counter() - began > PLACE_S:
             raise RuntimeError(f"not all of {jobs} jobs placed in {PLACE_S:.0f} s")
-        # A long list is asked for seldom, so that asking is not what is measured.
-        await asyncio.sleep(max(0.05, 5 * (time.perf_counter() - asked)))
+        # Poll long lists less often, so that polling does not skew the result.
+        await asyncio.sleep(max(0.05, 5 * (time.perf_counter() - polled_at)))
     elapsed = time.perf_counter() - began
     return _figures(target, jobs * count, elapsed, cpu_s, latencies)
 
@@ -237,7 +240,7 @@ def _figures(
 
 
 async def measure(target: Target, options: argparse.Namespace) -> dict[str, list[Figures]]:
-    """All workloads on one server; each workload's figures, run by run."""
+    """Run all workloads on one server, and return the results of each run."""
     results: dict[str, list[Figures]] = {}
     connector = aiohttp.TCPConnector(limit=options.clients + 2)
     timeout = aiohttp.ClientTimeout(total=PLACE_S)
@@ -247,18 +250,18 @@ async def measure(target: Target, options: argparse.Namespace) -> dict[str, list
         if options.idle:
             results[f"{options.nodes:,} nodes, no work"] = [await idle(target, options.idle)]
         for run in range(options.runs):
-            own = f"placement-{os.getpid()}-{run}"
+            prefix = f"placement-{os.getpid()}-{run}"
             for kind in ("batch", "service"):
                 name = f"1 {kind} job x {options.big:,}"
-                found = await one_large(api, target, f"{own}-{kind}", options.big, kind)
-                results.setdefault(name, []).append(found)
-                await _purge(api, target, [f"{own}-{kind}"])
+                result = await one_large(api, target, f"{prefix}-{kind}", options.big, kind)
+                results.setdefault(name, []).append(result)
+                await _purge(api, target, [f"{prefix}-{kind}"])
             name = f"{options.jobs:,} jobs x {options.count}, {options.clients} clients"
-            found = await many_small(
-                api, target, f"{own}-small-", options.jobs, options.count, options.clients
+            result = await many_small(
+                api, target, f"{prefix}-small-", options.jobs, options.count, options.clients
             )
-            results.setdefault(name, []).append(found)
-            small = [f"{own}-small-{number:05}" for number in range(options.jobs)]
+            results.setdefault(name, []).append(result)
+            small = [f"{prefix}-small-{number:05}" for number in range(options.jobs)]
             await _purge(api, target, small)
     return results
 
@@ -292,10 +295,10 @@ async def _purge(api: Api, target: Target, job_ids: list[str]) -> None:
         )
 
 
-def _answers(url: str) -> bool:
+def _responds(url: str) -> bool:
     try:
-        with urllib.request.urlopen(url, timeout=2) as answer:
-            return len(answer.read()) > len('""')
+        with urllib.request.urlopen(url, timeout=2) as response:
+            return len(response.read()) > len('""')
     except OSError:
         return False
 
@@ -324,7 +327,7 @@ def one_server(folder: Path, *, more: str = "") -> Iterator[Daemon]:
 def wait_leader(daemon: Daemon) -> None:
     """Wait until a server that has just been started leads."""
     until(
-        lambda: _answers(f"http://{daemon.http}/v1/status/leader"),
+        lambda: _responds(f"http://{daemon.http}/v1/status/leader"),
         seconds=START_S,
         what="a leader",
     )
@@ -334,7 +337,7 @@ def wait_leader(daemon: Daemon) -> None:
 def servers(
     folder: Path, number: int, *, more: str = ""
 ) -> Iterator[tuple[Target, list[str], list[str]]]:
-    """Running servers: the one to ask, their rpc addresses, and the flags of whoever dials them."""
+    """Start servers. Yield the target, their RPC addresses and the flags needed to connect."""
     if number == 1:
         with one_server(folder, more=more) as daemon:
             target = Target("nomadpy", f"http://{daemon.http}", [daemon.pid], None)
@@ -362,7 +365,7 @@ def servers(
 def simulated_nodes(
     options: argparse.Namespace, addresses: list[str], flags: list[str]
 ) -> Iterator[subprocess.Popen[str]]:
-    """Nodes of their own process; they are registered when the block begins."""
+    """Run simulated nodes in a separate process, and yield once they are registered."""
     line = [sys.executable, "-m", "nomadpy", "simulate", "nodes", f"-count={options.nodes}"]
     line += [f"-shape={options.shape}", f"-mode={options.mode}", *flags]
     line += [f"-address={address}" for address in addresses]
@@ -377,23 +380,23 @@ def simulated_nodes(
 
 
 def table(columns: dict[str, dict[str, list[Figures]]]) -> str:
-    """The figures, a median over runs each, one row for each workload and figure; `-` for what is not known."""
+    """Format the median of each workload and metric, with `-` for unavailable values."""
     names = list(columns)
     lines = ["| workload | figure | " + " | ".join(names) + " |", "|---|---|" + "---|" * len(names)]
     first = columns[names[0]]
     for workload, runs in first.items():
-        for figure in runs[0]:
+        for metric in runs[0]:
             cells = []
             for results in columns.values():
                 values = sorted(
-                    value for run in results[workload] if (value := run[figure]) is not None
+                    value for run in results[workload] if (value := run[metric]) is not None
                 )
                 if not values:
                     cells.append("-")
                     continue
                 middle = values[len(values) // 2]
                 cells.append(f"{middle:,.0f}" if middle >= 100 else f"{middle:.2f}")
-            lines.append(f"| {workload} | {figure} | " + " | ".join(cells) + " |")
+            lines.append(f"| {workload} | {metric} | " + " | ".join(cells) + " |")
     return "\n".join(lines)
 
 

@@ -1,12 +1,11 @@
-"""Pressure: large requests in a loop beside ordinary readers, and what these notice of it.
+"""Measure how expensive requests affect ordinary readers.
 
-    ./run bench pressure [--servers 3] [--size 100000] [--nodes 1000] [--readers 50] [--seconds 300]
+./run bench pressure [--servers 3] [--size 100000] [--nodes 1000] [--readers 50] [--seconds 300]
 
-The servers are filled with jobs of a thousand allocations. Then one process sends the most expensive requests one after
-another: a plan, an explanation, the simulated loss of a node, whole lists, a filter, jobs beyond the limits, and a write that
-wakes many queries, each on a new connection. Other clients, each with a connection of its own, read one job, one node or the
-leader's address once a second. Printed are the latencies of the readers, the nodes that were marked down at any time, and the
-elections; the right number of both is 0.
+The servers are filled with 1,000-allocation jobs. One process loops over the most expensive requests: a plan, an
+explanation, a simulated node loss, full lists, a filter, oversized jobs, and a write that wakes many queries, each on a
+new connection. Other clients read a job, a node or the leader's address once per second on separate connections. Prints
+their latencies, and the numbers of nodes marked down and of elections, which must both be 0.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ IN_ONE_JOB = 1000
 WAITING = 100
 """Queries that wait for one list."""
 CONNECT_S = 2.0
-"""The time that a crowd of clients is given to connect."""
+"""The time allowed for a burst of clients to connect."""
 
 
 class Span(NamedTuple):
@@ -69,7 +68,7 @@ async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span
     wanted = job("pressure-0", IN_ONE_JOB + 1, "service", "raw_exec")
     nodes = await api.ask("GET", "/v1/nodes?per_page=1")
     pattern = quote('ID matches "^(a+)+$"')
-    took: dict[str, list[Span]] = {}
+    spans: dict[str, list[Span]] = {}
     wide = job("wide", 1, "batch", "raw_exec")
     (group,) = wide["Job"]["TaskGroups"]
     wide["Job"]["TaskGroups"] = [{**group, "Name": f"g{number}"} for number in range(100_000)]
@@ -89,8 +88,8 @@ async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span
         for name, step in steps.items():
             began = time.monotonic()
             await step()
-            took.setdefault(name, []).append(Span(began, time.monotonic() - began))
-    return took
+            spans.setdefault(name, []).append(Span(began, time.monotonic() - began))
+    return spans
 
 
 def press(target: Target, end: float, pipe: Connection) -> None:
@@ -107,20 +106,20 @@ def press(target: Target, end: float, pipe: Connection) -> None:
 
 async def reader(target: Target, path: str, end: float, delay: float) -> list[Span]:
     """Read once a second until `end`; the latencies."""
-    found: list[Span] = []
+    spans: list[Span] = []
     await asyncio.sleep(delay)
     async with aiohttp.ClientSession() as session:
         api = Api(session, target)
         while time.monotonic() < end:
             began = time.monotonic()
             await api.size(path)
-            found.append(Span(began, time.monotonic() - began))
-            await asyncio.sleep(max(0.0, 1 - found[-1].took_s))
-    return found
+            spans.append(Span(began, time.monotonic() - began))
+            await asyncio.sleep(max(0.0, 1 - spans[-1].took_s))
+    return spans
 
 
 async def measure(target: Target, options: argparse.Namespace) -> None:
-    """Fill the servers, press, print."""
+    """Fill the servers, apply the load and print the results."""
     timeout = aiohttp.ClientTimeout(total=300)
     connector = aiohttp.TCPConnector(limit=0)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
@@ -133,10 +132,10 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         term = await api.term()
         before = {node["ID"]: node["ModifyIndex"] for node in nodes}
         end = time.monotonic() + CONNECT_S + options.seconds
-        # A process of its own: what it does with large answers must not delay the readers.
-        pipe, theirs = multiprocessing.Pipe()
+        # Use a separate process, so that handling large responses does not delay the readers.
+        pipe, child_pipe = multiprocessing.Pipe()
         pressing = multiprocessing.get_context("fork").Process(
-            target=press, args=(target, end, theirs), daemon=True
+            target=press, args=(target, end, child_pipe), daemon=True
         )
         pressing.start()
         async with asyncio.TaskGroup() as group:
@@ -150,14 +149,16 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         elections = await api.term() - term
     pressed: dict[str, list[Span]] = pipe.recv()
     pressing.join()
-    reads = [one for task in reading for one in task.result()]
+    reads = [span for task in reading for span in task.result()]
     print(
         "\n| expensive request | times | longest, s | slowest read beside it, ms |\n|---|---|---|---|"
     )
     for name, spans in pressed.items():
-        beside = (read.took_s for read in reads if any(map(read.overlaps, spans)))
+        overlapping = (read.took_s for read in reads if any(map(read.overlaps, spans)))
         longest_s = max(span.took_s for span in spans)
-        print(f"| {name} | {len(spans)} | {longest_s:.1f} | {max(beside, default=0) * 1000:,.0f} |")
+        print(
+            f"| {name} | {len(spans)} | {longest_s:.1f} | {max(overlapping, default=0) * 1000:,.0f} |"
+        )
     latencies = sorted(read.took_s for read in reads)
     print(f"\n| {options.readers} readers, {len(latencies):,} reads | |\n|---|---|")
     for name, value in (

@@ -15,12 +15,12 @@ _VOLUNTARY_SWITCHES = re.compile(r"^voluntary_ctxt_switches:\s+(\d+)", re.MULTIL
 
 def without(processes: Iterable[psutil.Process], *, name: str) -> list[psutil.Process]:
     """Return the processes that are running a program other than `name`."""
-    found = []
+    remaining = []
     for process in processes:
         with contextlib.suppress(psutil.NoSuchProcess):
             if process.name() != name:
-                found.append(process)
-    return found
+                remaining.append(process)
+    return remaining
 
 
 def cpu_s(processes: Iterable[psutil.Process]) -> float:
@@ -49,10 +49,10 @@ def pss_mb(processes: Iterable[psutil.Process]) -> float:
 
 def wakeups_by_thread(processes: Iterable[psutil.Process]) -> dict[str, int]:
     """Return how often each thread has gone to sleep."""
-    found = {}
+    wakeups = {}
     for process in processes:
         for thread in Path(f"/proc/{process.pid}/task").glob("*"):
             with contextlib.suppress(OSError):
                 if match := _VOLUNTARY_SWITCHES.search((thread / "status").read_text()):
-                    found[thread.name] = int(match[1])
-    return found
+                    wakeups[thread.name] = int(match[1])
+    return wakeups

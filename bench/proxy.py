@@ -1,11 +1,11 @@
-"""What the service proxy adds to a request, beside HAProxy in front of the same backends.
+"""Compare the service proxy's overhead with HAProxy's.
 
-    ./run bench proxy [--seconds 3] [--rounds 3] [--connections 1,64]
+./run bench proxy [--seconds 3] [--rounds 3] [--connections 1,64]
 
-`wrk` asks two small HTTP backends directly, through HAProxy in TCP mode with one thread, through the node's proxy, and through the
-plainest relay that asyncio's protocols allow; then through two proxies that speak mutual TLS with each other, as those of two nodes do.
-Each round measures all of them, and the medians of the rounds are shown. Added latency is what a way takes longer than the direct one.
-CPU is that of the proxies' processes for one request. The last table is one connection that only receives.
+`wrk` calls two small HTTP backends directly, and through single-threaded HAProxy in TCP mode, the node's proxy, a
+minimal asyncio relay, and a pair of proxies with mutual TLS. Results are medians over the rounds. Added latency is
+relative to the direct route, and CPU is the proxies' time per request. The last table shows one connection's download
+throughput.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class Figures(NamedTuple):
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Processor time of processes with one thread each."""
+    """Return the CPU time of single-threaded processes."""
     texts = (Path(f"/proc/{pid}/schedstat").read_text("ascii") for pid in pids)
     return sum(int(text.split()[0]) for text in texts) / 1e9
 
@@ -148,14 +148,14 @@ def ask(way: Way, connections: int, seconds: int) -> Figures:
         [*line, f"http://{HOST}:{way.port}/"], capture_output=True, text=True, check=True
     )
     used = cpu_s(way.pids) - before
-    found = {
-        words[0]: words[1] for one in done.stdout.splitlines() if len(words := one.split()) > 1
+    fields = {
+        words[0]: words[1] for line in done.stdout.splitlines() if len(words := line.split()) > 1
     }
     count = int(re.findall(r"(\d+) requests in", done.stdout)[0])
     return Figures(
-        _microseconds(found["50%"]),
-        _microseconds(found["99%"]),
-        float(found["Requests/sec:"]),
+        _microseconds(fields["50%"]),
+        _microseconds(fields["99%"]),
+        float(fields["Requests/sec:"]),
         used / count * 1e6,
     )
 
@@ -166,20 +166,20 @@ def _microseconds(text: str) -> float:
 
 
 def receive(port: int) -> float:
-    """Gigabytes a second that one connection brings."""
-    count, room = 0, bytearray(1 << 20)
+    """Return one connection's throughput in GB/s."""
+    count, buffer = 0, bytearray(1 << 20)
     with socket.create_connection((HOST, port)) as connection:
         began = time.monotonic()
         while time.monotonic() < began + RECEIVE_S:
             # Its bytes are dropped in the kernel, so that the reader is not what is measured.
-            count += connection.recv_into(room, 0, socket.MSG_TRUNC)
+            count += connection.recv_into(buffer, 0, socket.MSG_TRUNC)
         return count / (time.monotonic() - began) / 1e9
 
 
 @contextlib.contextmanager
 def started(*line: str) -> Iterator[int]:
-    """A process that ends with the block; its id."""
-    # As the node's proxy: a kernel with autogroups shares the processor among sessions.
+    """Run a process for the duration of the block, and yield its PID."""
+    # Match the node's proxy: with autogroups, the kernel divides CPU time among sessions.
     process = subprocess.Popen(line, stdout=subprocess.DEVNULL, start_new_session=True)
     try:
         yield process.pid
@@ -193,13 +193,18 @@ def _listens(port: int) -> bool:
         return sock.connect_ex((HOST, port)) == 0
 
 
-async def _own(folder: Path, small: int, large: int, backends: list[int], sender: int) -> int:
+async def _start_proxy(
+    folder: Path, small: int, large: int, backends: list[int], sender: int
+) -> int:
     """Start the node's proxy in front of the backends; its id."""
     client = ProxyClient(str(folder / "proxy"))
     status = await client.ensure()
 
     def service(name: str, port: int, ports: list[int]) -> ProxiedService:
-        instances = [ProxiedInstance(id=str(one), address=HOST, port=one) for one in ports]
+        instances = [
+            ProxiedInstance(id=str(backend_port), address=HOST, port=backend_port)
+            for backend_port in ports
+        ]
         return ProxiedService(namespace="default", name=name, port=port, instances=instances)
 
     services = [service("small", small, backends), service("large", large, [sender])]
@@ -231,7 +236,7 @@ class Identities:
         return Resident(alloc_id=job, identity=identity, inside="", secrets=[str(home)])
 
 
-async def _own_mutual(folder: Path, port: int, far: int, backend: int) -> tuple[int, int]:
+async def _start_mtls_proxies(folder: Path, port: int, far: int, backend: int) -> tuple[int, int]:
     """Start the proxies of two nodes, with the caller on one and the instance on the other; their ids."""
     people = Identities(folder)
     caller = msgspec.structs.replace(people.caller, addresses=[HOST])
@@ -265,29 +270,28 @@ def measure(options: argparse.Namespace, ways: list[Way], large: dict[str, int])
     print("| connections | way | added p50, µs | added p99, µs | requests/s | CPU µs a request |")
     print("|---|---|---|---|---|---|")
     for connections in map(int, options.connections.split(",")):
-        found: dict[str, list[Figures]] = {way.name: [] for way in ways}
+        results: dict[str, list[Figures]] = {way.name: [] for way in ways}
         for _ in range(options.rounds):
             for way in ways:
-                found[way.name].append(ask(way, connections, options.seconds))
+                results[way.name].append(ask(way, connections, options.seconds))
         middle = {
             name: Figures(*map(statistics.median, zip(*rows, strict=True)))
-            for name, rows in found.items()
+            for name, rows in results.items()
         }
         direct = middle["direct"]
-        for name, one in middle.items():
-            added = f"{one.median - direct.median:,.0f} | {one.late - direct.late:,.0f}"
+        for name, result in middle.items():
+            added = f"{result.median - direct.median:,.0f} | {result.late - direct.late:,.0f}"
             if name == "direct":
-                added = f"({one.median:,.0f}) | ({one.late:,.0f})"
-            cpu = f"{one.cpu:.0f}" if one.cpu else ""
-            print(f"| {connections} | {name} | {added} | {one.rate:,.0f} | {cpu} |", flush=True)
+                added = f"({result.median:,.0f}) | ({result.late:,.0f})"
+            cpu = f"{result.cpu:.0f}" if result.cpu else ""
+            print(f"| {connections} | {name} | {added} | {result.rate:,.0f} | {cpu} |", flush=True)
     print("\n| receiving | GB/s |\n|---|---|")
     rounds = [{name: receive(port) for name, port in large.items()} for _ in range(options.rounds)]
     for name in large:
-        print(f"| {name} | {statistics.median(one[name] for one in rounds):.2f} |")
+        print(f"| {name} | {statistics.median(sample[name] for sample in rounds):.2f} |")
 
 
 def main() -> None:
-    """See the module."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=3)
@@ -317,7 +321,7 @@ def main() -> None:
     (folder / "near.cfg").write_text(_MUTUAL.format(**mutual), "ascii")
     (folder / "far.cfg").write_text(_MUTUAL_FAR.format(**mutual), "ascii")
     try:
-        own_pids = asyncio.run(_own_mutual(folder, own_near, own_far, first))
+        own_pids = asyncio.run(_start_mtls_proxies(folder, own_near, own_far, first))
         with (
             started("haproxy", "-db", "-f", str(folder / "backends.cfg")),
             started("haproxy", "-db", "-f", str(folder / "far.cfg")) as far_pid,
@@ -326,7 +330,7 @@ def main() -> None:
             started(sys.executable, "-c", _SENDER, str(sender)),
             started(sys.executable, "-c", _ASYNCIO, str(plain), str(first)) as plain_pid,
         ):
-            own_pid = asyncio.run(_own(folder, own, own_large, backends, sender))
+            own_pid = asyncio.run(_start_proxy(folder, own, own_large, backends, sender))
             for port in (first, second, sender, ha, own, plain, ha_near, own_near):
                 until(lambda port=port: _listens(port), seconds=20, what=f"port {port}")
             ways = [
@@ -339,7 +343,7 @@ def main() -> None:
             ]
             measure(options, ways, {"direct": sender, "HAProxy": ha_large, "nomadpy": own_large})
     finally:
-        # The node's proxy ends with its folder.
+        # The node's proxy exits when its directory is removed.
         shutil.rmtree(folder)
 
 

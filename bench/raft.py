@@ -97,28 +97,28 @@ async def serve(number: int, ports: list[int], folder: Path, *, fsync: bool) -> 
             tasks.create_task(node.run())
             if not node.initialized:
                 await node.bootstrap(peers)
-            await _obey(node)
+            await _serve_commands(node)
     finally:
         await listening.close()
 
 
-async def _obey(node: RaftNode) -> None:
+async def _serve_commands(node: RaftNode) -> None:
     """Read one JSON request a line, answer with one line."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     while line := await reader.readline():
         request = json.loads(line)
-        answer: dict[str, Any]
+        response: dict[str, Any]
         if request["do"] == "status":
-            answer = {"leader": node.is_leader, "applied": node.applied_index, **node.stats()}
+            response = {"leader": node.is_leader, "applied": node.applied_index, **node.stats()}
         elif request["do"] == "write":
-            answer = await _load(node, request, _write_once)
+            response = await _load(node, request, _write_once)
         elif request["do"] == "read":
-            answer = await _load(node, request, _read_once)
+            response = await _load(node, request, _read_once)
         else:
-            answer = await _one_write(node)
-        print(json.dumps(answer), flush=True)
+            response = await _one_write(node)
+        print(json.dumps(response), flush=True)
 
 
 async def _write_once(node: RaftNode, payload: bytes) -> None:
@@ -218,8 +218,8 @@ class Server:
         assert self.process.stdout is not None
         self.process.stdin.write(json.dumps(request) + "\n")
         self.process.stdin.flush()
-        answer: dict[str, Any] = json.loads(self.process.stdout.readline())
-        return answer
+        response: dict[str, Any] = json.loads(self.process.stdout.readline())
+        return response
 
     def cpu_s(self) -> float:
         times = self.usage.cpu_times()
@@ -263,24 +263,24 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
         print(f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} processors")
         header = "what    proposers      per s   p50 ms   p99 ms  CPU us leader/follower  batch  loop lag p99 ms  errors"
         print(header)
-        for what in ("write", "read"):
+        for operation in ("write", "read"):
             for proposers in map(int, arguments.proposers.split(",")):
                 before = leader.cpu_s(), follower.cpu_s()
-                found = leader.ask(
-                    do=what,
+                result = leader.ask(
+                    do=operation,
                     proposers=proposers,
                     seconds=arguments.seconds,
                     size=arguments.size,
                 )
-                count = max(1, found["count"])
+                count = max(1, result["count"])
                 cpu = [
                     1e6 * (now - then) / count
                     for now, then in zip((leader.cpu_s(), follower.cpu_s()), before, strict=True)
                 ]
                 print(
-                    f"{what:6} {proposers:10} {found['rate']:10.0f} {found['p50_ms']:8.2f} {found['p99_ms']:8.2f}"
-                    f" {cpu[0]:10.0f} / {cpu[1]:<9.0f} {count / max(1, found['syncs']):6.1f}"
-                    f" {found['lag_p99_ms']:15.1f} {found['errors']:8}"
+                    f"{operation:6} {proposers:10} {result['rate']:10.0f} {result['p50_ms']:8.2f} {result['p99_ms']:8.2f}"
+                    f" {cpu[0]:10.0f} / {cpu[1]:<9.0f} {count / max(1, result['syncs']):6.1f}"
+                    f" {result['lag_p99_ms']:15.1f} {result['errors']:8}"
                 )
         before = leader.cpu_s(), follower.cpu_s()
         time.sleep(5)

@@ -42,7 +42,7 @@ class Connection:
         self._http = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=120)
 
     def get(self, path: str) -> bytes:
-        """The body of a GET. Raises RuntimeError when it is refused, as the others do."""
+        """Return a GET's body. Like the other methods, raises RuntimeError if the request is rejected."""
         return self._send("GET", path, None)[0]
 
     def page(self, path: str) -> tuple[bytes, str]:
@@ -56,11 +56,11 @@ class Connection:
 
     def _send(self, method: str, path: str, data: bytes | None) -> tuple[bytes, str]:
         self._http.request(method, path, data, self._headers)
-        answer = self._http.getresponse()
-        body = answer.read()
-        if answer.status != 200:
-            raise RuntimeError(f"{method} {path}: {answer.status} {body[:200]!r}")
-        return body, answer.headers.get("X-Nomad-NextToken", "")
+        response = self._http.getresponse()
+        body = response.read()
+        if response.status != 200:
+            raise RuntimeError(f"{method} {path}: {response.status} {body[:200]!r}")
+        return body, response.headers.get("X-Nomad-NextToken", "")
 
 
 def paths_of(connection: Connection, job_id: str) -> list[str]:
@@ -79,20 +79,20 @@ def paths_of(connection: Connection, job_id: str) -> list[str]:
 
 
 def ask_for(target: Target, path: str, seconds: float, idle_cores: float) -> tuple[int, float]:
-    """How many requests were answered, and the seconds of the server's processor time that they took."""
+    """Return the number of requests served and the server's CPU seconds."""
     connection = Connection(target.base, target.headers)
     connection.get(path)
-    asked, cpu_s, began = 0, target.cpu_s(), time.perf_counter()
-    while time.perf_counter() - began < seconds or asked < 3:
+    requests, cpu_s, began = 0, target.cpu_s(), time.perf_counter()
+    while time.perf_counter() - began < seconds or requests < 3:
         connection.get(path)
-        asked += 1
+        requests += 1
     elapsed = time.perf_counter() - began
     used_s = target.cpu_since(cpu_s)
-    return asked, elapsed if used_s is None else max(0.01, used_s - idle_cores * elapsed)
+    return requests, elapsed if used_s is None else max(0.01, used_s - idle_cores * elapsed)
 
 
 def idle_cores(target: Target) -> float:
-    """Processors that the server uses while nobody asks."""
+    """Return the cores that the idle server uses."""
     cpu_s = target.cpu_s()
     time.sleep(IDLE_S)
     return (target.cpu_since(cpu_s) or 0.0) / IDLE_S
@@ -109,21 +109,21 @@ def measure(targets: list[Target], options: argparse.Namespace) -> dict[str, dic
     job_id = f"reads-{0:05}"
     paths = [paths_of(Connection(target.base, target.headers), job_id) for target in targets]
     idle = [idle_cores(target) for target in targets]
-    found: dict[str, dict[str, float]] = {target.name: {} for target in targets}
+    rates: dict[str, dict[str, float]] = {target.name: {} for target in targets}
     for same in zip(*paths, strict=True):
         name = "/".join("ID" if len(p) == 36 or p == job_id else p for p in same[0].split("/"))
         if options.only not in name:
             continue
-        asked, used_s = dict.fromkeys(found, 0), dict.fromkeys(found, 0.0)
-        # In turns, so that what else the machine does is the same for all.
+        requests, used_s = dict.fromkeys(rates, 0), dict.fromkeys(rates, 0.0)
+        # Alternate, so that background load affects all targets equally.
         for _ in range(options.turns):
             for target, path, cores in zip(targets, same, idle, strict=True):
                 count, cpu_s = ask_for(target, path, options.seconds / options.turns, cores)
-                asked[target.name] += count
+                requests[target.name] += count
                 used_s[target.name] += cpu_s
         for target in targets:
-            found[target.name][name] = asked[target.name] / used_s[target.name]
-    return found
+            rates[target.name][name] = requests[target.name] / used_s[target.name]
+    return rates
 
 
 @contextlib.contextmanager
@@ -136,10 +136,10 @@ def with_access_control(folder: Path, options: argparse.Namespace) -> Iterator[T
         rules = 'namespace "default" { policy = "read" }\nnode { policy = "read" }'
         operator = Connection(base, target.headers)
         operator.send("PUT", "/v1/acl/policy/reader", {"Name": "reader", "Rules": rules})
-        made = operator.send("PUT", "/v1/acl/token", {"Type": "client", "Policies": ["reader"]})
+        created = operator.send("PUT", "/v1/acl/token", {"Type": "client", "Policies": ["reader"]})
         with simulated_nodes(options, [f"{HOST}:{daemon.rpc_port}"], []):
             asyncio.run(place(target, options))
-            target.token = json.loads(made)["SecretID"]
+            target.token = json.loads(created)["SecretID"]
             yield target
 
 
@@ -182,7 +182,7 @@ def main() -> None:
     print("| GET | " + " | ".join(columns) + " |")
     print("|---|" + "---|" * len(columns))
     for path in next(iter(columns.values())):
-        cells = [f"{found[path]:,.{0 if found[path] >= 10 else 1}f}" for found in columns.values()]
+        cells = [f"{rates[path]:,.{0 if rates[path] >= 10 else 1}f}" for rates in columns.values()]
         print(f"| {path} | " + " | ".join(cells) + " |")
 
 

@@ -61,9 +61,9 @@ class Bench:
         delays: Callable[[], Figures],
         add_nodes: Callable[[int], subprocess.Popen[str]],
     ) -> None:
-        """delays: returns the figures of heartbeats and holds since its last call.
+        """delays: returns heartbeat latencies and holds since its last call.
 
-        add_nodes: starts so many simulated nodes in one process, and returns when they are registered.
+        add_nodes: starts that many simulated nodes in one process, and waits until they are registered.
         """
         self.api = api
         self.target = target
@@ -129,20 +129,20 @@ class Bench:
             await self.until(f"/v1/{path}&per_page=1", lambda got: not got)
 
     async def until(self, path: str, done: Callable[[Any], bool]) -> None:
-        """Read until `done`; so seldom that reading is not what is measured."""
+        """Poll until `done`, rarely enough not to skew the result."""
         while True:
-            asked = time.perf_counter()
+            polled_at = time.perf_counter()
             if done(await self.api.ask("GET", path)):
                 return
-            await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - asked)))
+            await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - polled_at)))
 
 
 async def _each(ids: Iterable[str], do: Callable[[str], Awaitable[object]], clients: int) -> None:
     left = iter(ids)
 
     async def client() -> None:
-        for one in left:
-            await do(one)
+        for item_id in left:
+            await do(item_id)
 
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
@@ -162,7 +162,7 @@ def _size_mb(folder: Path) -> float:
 
 
 def _ids(prefix: str, number: int) -> list[str]:
-    return [f"{prefix}-{one:05}" for one in range(number)]
+    return [f"{prefix}-{index:05}" for index in range(number)]
 
 
 async def _run_services(bench: Bench, options: argparse.Namespace) -> list[str]:
@@ -191,12 +191,12 @@ async def million(bench: Bench, options: argparse.Namespace) -> None:
     status = "Running" if options.mode == "live" else "Starting"
     step = max(1, options.jobs // STEPS)
     for at in range(0, options.jobs, step):
-        some = ids[at : at + step]
-        async with bench.phase(f"up to {(at + len(some)) * options.count:,} allocations"):
-            await bench.run_jobs(some, options.count, "batch")
-            await bench.wait_jobs(some, options.count, status)
+        batch = ids[at : at + step]
+        async with bench.phase(f"up to {(at + len(batch)) * options.count:,} allocations"):
+            await bench.run_jobs(batch, options.count, "batch")
+            await bench.wait_jobs(batch, options.count, status)
     async with bench.phase("all jobs stop"):
-        await _each(ids, lambda one: bench.api.ask("DELETE", f"/v1/job/{one}"), CLIENTS)
+        await _each(ids, lambda job_id: bench.api.ask("DELETE", f"/v1/job/{job_id}"), CLIENTS)
         await bench.wait_calm()
         await bench.wait_jobs(ids, 0, "Running")
     async with bench.phase("garbage collection"):
@@ -268,12 +268,14 @@ def _options() -> argparse.Namespace:
         (million, "static", {"servers": 3, "nodes": 5000, "jobs": 1000, "count": 1000}),
         (storms, "live", {"servers": 3, "nodes": 2000, "jobs": 200, "count": 100, **bursts}),
     ):
-        one = scenarios.add_parser(scenario.__name__)
-        one.set_defaults(scenario=scenario, mode=mode)
+        subparser = scenarios.add_parser(scenario.__name__)
+        subparser.set_defaults(scenario=scenario, mode=mode)
         for name, default in sizes.items():
-            one.add_argument(f"--{name}", type=int, default=default, help=f"default: {default}")
+            subparser.add_argument(
+                f"--{name}", type=int, default=default, help=f"default: {default}"
+            )
         if scenario is million:
-            one.add_argument("--mode", choices=("static", "live"))
+            subparser.add_argument("--mode", choices=("static", "live"))
     return parser.parse_args()
 
 
@@ -289,12 +291,12 @@ def main() -> None:
         holds(Path(folder)) as held,
         servers(Path(folder), options.servers, more=more) as (target, addresses, flags),
         heartbeats(addresses[0], flags) as beats,
-        contextlib.ExitStack() as crowds,
+        contextlib.ExitStack() as node_processes,
     ):
 
         def add_nodes(number: int) -> subprocess.Popen[str]:
-            crowd = argparse.Namespace(nodes=number, shape="big", mode=options.mode)
-            return crowds.enter_context(simulated_nodes(crowd, addresses, flags))
+            node_options = argparse.Namespace(nodes=number, shape="big", mode=options.mode)
+            return node_processes.enter_context(simulated_nodes(node_options, addresses, flags))
 
         async def run() -> None:
             async with aiohttp.ClientSession(

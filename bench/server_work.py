@@ -62,26 +62,26 @@ class Meter:
 
 def measure(product: Product, parts: Collection[str], sizes: Sizes) -> list[Measurement]:
     """Run the parts on one cluster. Reads and the large job always follow the small jobs, which fill it."""
-    found: list[Measurement] = []
+    results: list[Measurement] = []
     with products.servers(product, sizes.servers) as servers:
         time.sleep(SETTLE_S)
         if "writes" in parts:
             for clients in (1, 64):
-                found += asyncio.run(_variable_writes(servers, clients, sizes.seconds))
+                results += asyncio.run(_variable_writes(servers, clients, sizes.seconds))
         if set(parts) == {"writes"}:
-            return found
+            return results
         with products.simulated_nodes(product, servers[0], sizes.nodes):
-            found += asyncio.run(_small_jobs(servers, sizes.jobs))
-            memory_mb = process_usage.pss_mb(p for one in servers for p in one.processes())
-            found.append(Measurement("After the small jobs", "server PSS, MiB", memory_mb))
+            results += asyncio.run(_small_jobs(servers, sizes.jobs))
+            memory_mb = process_usage.pss_mb(p for server in servers for p in server.processes())
+            results.append(Measurement("After the small jobs", "server PSS, MiB", memory_mb))
             if "reads" in parts:
-                found += asyncio.run(_reads(servers, sizes.seconds * 0.75))
+                results += asyncio.run(_reads(servers, sizes.seconds * 0.75))
             if "large-job" in parts:
                 share, runs = (_NOMAD_LARGE_JOB_SHARE, 1) if product.is_nomad else (1, 3)
                 count = max(1, round(sizes.large_job * share))
                 attempts = [asyncio.run(_large_job(servers, run, count)) for run in range(runs)]
-                found += sorted(attempts, key=lambda rows: rows[0].value)[runs // 2]
-    return found
+                results += sorted(attempts, key=lambda rows: rows[0].value)[runs // 2]
+    return results
 
 
 async def _variable_writes(servers: list[Agent], clients: int, seconds: float) -> list[Measurement]:
@@ -102,13 +102,13 @@ async def _reads(servers: list[Agent], seconds: float) -> list[Measurement]:
         "all jobs": "/v1/jobs",
         "100 allocations": "/v1/allocations?per_page=100",
     }
-    found = []
+    results = []
     for name, path in paths.items():
         meter = Meter(servers)
         count = await _repeat(servers[0], "GET", [path] * READ_CLIENTS, seconds)
         rate = count / meter.server_cpu_s()
-        found.append(Measurement(f"Read {name}", "reads per CPU second", rate, Better.HIGHER))
-    return found
+        results.append(Measurement(f"Read {name}", "reads per CPU second", rate, Better.HIGHER))
+    return results
 
 
 async def _repeat(
@@ -165,12 +165,12 @@ async def _large_job(servers: list[Agent], run: int, count: int) -> list[Measure
         while (placed := await api.placed(job_id)) < count:
             _check_timeout(meter, placed)
             await asyncio.sleep(0.02 if meter.elapsed_s() < 2 else 0.1)
-        found = meter.rates("One large job", "placement", placed)
+        results = meter.rates("One large job", "placement", placed)
         await api.ask("DELETE", f"/v1/job/{job_id}?purge=true")
     pending = "/v1/evaluations?status=pending&per_page=1"
     servers[0].wait_for("pending evaluations", lambda: not servers[0].api.get(pending))
     await asyncio.sleep(1)
-    return found
+    return results
 
 
 def _check_timeout(meter: Meter, placed: int) -> None:

@@ -36,12 +36,12 @@ Work = Callable[[Product], Iterable[Measurement]]
 
 def compare(work: Work, other: Product, ours: Product, rounds: int) -> str:
     """Return the table. The products alternate going first, so that a drift in load affects both alike."""
-    found: dict[Product, list[Measurement]] = {other: [], ours: []}
+    results: dict[Product, list[Measurement]] = {other: [], ours: []}
     for number in range(rounds):
         for product in (other, ours) if number % 2 else (ours, other):
             print(f"Round {number + 1} of {rounds}: {product.name}", file=sys.stderr)
-            found[product] += work(product)
-    return comparison.table(other.name, found[other], found[ours])
+            results[product] += work(product)
+    return comparison.table(other.name, results[other], results[ours])
 
 
 def _sections(options: argparse.Namespace) -> dict[str, Work]:
@@ -65,8 +65,8 @@ def _sections(options: argparse.Namespace) -> dict[str, Work]:
 
 
 def _executable(path: str) -> str:
-    if found := shutil.which(path):
-        return os.path.abspath(found)
+    if resolved := shutil.which(path):
+        return os.path.abspath(resolved)
     raise argparse.ArgumentTypeError(f"{path} is not an executable file")
 
 

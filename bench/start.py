@@ -1,9 +1,9 @@
-"""What a development agent costs: to start, while it idles, and to be asked once.
+"""Measure a dev agent's startup, its idle usage and one CLI query.
 
-    python -m bench.start [--runs 5] [--idle 20]
+python -m bench.start [--runs 5] [--idle 20]
 
-Every run starts `nomadpy agent -dev` anew on free ports. Wall times depend on what else the machine does, so processor
-seconds stand beside them. Bytecode is kept in a directory of its own and made in a first run that does not count.
+Every run starts a new `nomadpy agent -dev` on free ports. Wall times depend on machine load, so CPU time is also shown.
+A warm-up run compiles bytecode into a separate directory.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ MB = 1 << 20
 
 
 class Start(msgspec.Struct):
-    """One start. Seconds since the spawn, by the wall and of the processor (the whole process tree)."""
+    """Wall-clock and CPU seconds since the spawn, for the whole process tree."""
 
     leader_s: float
     ready_s: float
@@ -44,7 +44,7 @@ class Start(msgspec.Struct):
 
 
 class Idle(msgspec.Struct):
-    """A running agent that nobody asks anything. Bytes of the process tree; cpu_percent of one core."""
+    """An idle agent's usage: the process tree's memory in bytes, and CPU as a percentage of one core."""
 
     rss: int
     pss: int
@@ -97,7 +97,7 @@ class DevAgent:
         return [self.tree, *self.tree.children(recursive=True)]
 
     def cpu_s(self) -> float:
-        """Processor seconds of the process tree so far, ended children included."""
+        """Return the process tree's CPU seconds, including exited children."""
         total = 0.0
         for process in self.processes():
             with contextlib.suppress(psutil.NoSuchProcess):
@@ -105,7 +105,7 @@ class DevAgent:
         return total
 
     def stop(self) -> None:
-        """End it and wait."""
+        """Stop the agent and wait for it to exit."""
         self.process.send_signal(signal.SIGTERM)
         try:
             self.process.wait(20)
@@ -145,7 +145,7 @@ def idle(agent: DevAgent, seconds: float) -> Idle:
 
 
 def ask(agent: DevAgent, environment: dict[str, str]) -> float:
-    """Processor seconds of one `nomadpy job status`."""
+    """Return the CPU seconds of one `nomadpy job status`."""
     child = subprocess.Popen(
         [nomadpy(), "job", "status"],
         stdout=subprocess.DEVNULL,
@@ -176,11 +176,11 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
         agent = DevAgent(folder, environment)
         try:
             measured = start(agent)
-            asked = ask(agent, environment)
+            query_cpu_s = ask(agent, environment)
             if number == 0:
                 continue
             starts.append(measured)
-            asks.append(asked)
+            asks.append(query_cpu_s)
             if number == runs:
                 idles.append(idle(agent, idle_s))
                 asks += [ask(agent, environment) for _ in range(runs)]
@@ -201,7 +201,6 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
 
 
 def main() -> None:
-    """The command line."""
     interrupt.orderly()
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=5)

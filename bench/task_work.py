@@ -147,7 +147,7 @@ def _wait_until_running(server: Agent, job_id: str, count: int) -> None:
         summary = server.api.get(f"/v1/job/{job_id}/summary")["Summary"]["g"]
         if summary["Failed"]:
             allocations = server.api.get(f"/v1/job/{job_id}/allocations")
-            failed = next(one for one in allocations if one["ClientStatus"] == "failed")
+            failed = next(alloc for alloc in allocations if alloc["ClientStatus"] == "failed")
             raise RuntimeError(f"a task of {job_id} failed: {failed['TaskStates']}")
         return bool(summary["Running"] == count)
 

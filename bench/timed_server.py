@@ -1,6 +1,6 @@
-"""A real server in a thread of this process, whose work is measured in processor time.
+"""Run a real server in a thread and measure its CPU time.
 
-Processor time changes little on a busy machine. A hold is what the event loop computes between two looks at its sockets.
+CPU time changes little on a busy machine. A hold is the event loop's work between two socket polls.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ START_S = 60.0
 
 
 class Cost(NamedTuple):
-    """Processor time of all threads of the server, and the longest hold."""
+    """The CPU time of all server threads, and the longest hold."""
 
     cpu_ms: float
     hold_ms: float
 
 
 class _TimedSelector(FairSelector):
-    """Keeps the longest processor time between two calls."""
+    """Records the maximum CPU time between two calls."""
 
     longest_s = 0.0
     _returned_s = 0.0

@@ -1,10 +1,9 @@
-"""The topology page of the web interface: how long its scripts keep the browser busy in one frame.
+"""Measure the script time per frame of the web UI's topology page.
 
-    ./run bench topology [--nodes 500] [--allocations 5000] [--seconds 5]
+./run bench topology [--nodes 500] [--allocations 5000] [--seconds 5]
 
-Chromium opens the built page. Its requests are answered here with a generated cluster, so no agent runs. The picture is then
-scrolled and pointed at in every frame. What counts is the processor time of scripts on the page's main thread between two frames, as
-the browser's trace has it: how busy the machine is otherwise does not matter much.
+Chromium opens the built page with a mocked API, and scrolls and hovers in every frame. The result is main-thread script
+CPU time from the browser's trace, which depends little on machine load.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ TRACED = ["devtools.timeline", "disabled-by-default-devtools.timeline"]
 
 def cluster(nodes: int, allocations: int) -> dict[str, list[Json]]:
     """Rows as the API has them, the same each time."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     node_rows = [
         {
             "ID": f"node-{number}",
@@ -79,15 +78,15 @@ def cluster(nodes: int, allocations: int) -> dict[str, list[Json]]:
             "Name": f"job-{number // 10}.web[{number % 10}]",
             "Namespace": "default",
             "JobID": f"job-{number // 10}",
-            "NodeID": f"node-{chance.randrange(nodes)}",
+            "NodeID": f"node-{rng.randrange(nodes)}",
             "NodeName": "",
             "DesiredStatus": "run",
             "ClientStatus": "running",
             "AllocatedResources": {
                 "Tasks": {
                     "main": {
-                        "Cpu": {"CpuShares": chance.randrange(100, 9000)},
-                        "Memory": {"MemoryMB": chance.randrange(64, 16_000)},
+                        "Cpu": {"CpuShares": rng.randrange(100, 9000)},
+                        "Memory": {"MemoryMB": rng.randrange(64, 16_000)},
                     }
                 },
                 "TaskLifecycles": {"main": None},
@@ -100,7 +99,7 @@ def cluster(nodes: int, allocations: int) -> dict[str, list[Json]]:
 
 
 def answer(route: Route, rows: dict[str, list[Json]]) -> None:
-    """A file of the interface, or what the API would say."""
+    """Serve a UI file or a mock API response."""
     url = urlsplit(route.request.url)
     if url.path.startswith("/ui"):
         file = BUILT / url.path.removeprefix("/ui/")
@@ -111,34 +110,34 @@ def answer(route: Route, rows: dict[str, list[Json]]) -> None:
     elif url.path == "/v1/allocations":
         query = parse_qs(url.query)
         begin, size = int(query.get("next_token", ["0"])[0]), int(query["per_page"][0])
-        found = rows[url.path]
-        more = {"X-Nomad-Nexttoken": str(begin + size)} if begin + size < len(found) else {}
-        route.fulfill(body=json.dumps(found[begin : begin + size]), headers=more)
+        items = rows[url.path]
+        more = {"X-Nomad-Nexttoken": str(begin + size)} if begin + size < len(items) else {}
+        route.fulfill(body=json.dumps(items[begin : begin + size]), headers=more)
     else:
         route.fulfill(body=json.dumps(rows.get(url.path, {} if "operator" in url.path else [])))
 
 
 def main() -> int:
-    """Print the median, the 99th part of a hundred, and the longest."""
+    """Print the median, 99th percentile and maximum."""
     options = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     options.add_argument("--nodes", type=int, default=500)
     options.add_argument("--allocations", type=int, default=5000)
     options.add_argument("--seconds", type=float, default=5)
-    asked = options.parse_args()
+    arguments = options.parse_args()
     if not (BUILT / "index.html").is_file():
         print("There is no built interface. Build it first: ./run ui", file=sys.stderr)
         return 1
-    rows = cluster(asked.nodes, asked.allocations)
+    rows = cluster(arguments.nodes, arguments.allocations)
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         page = browser.new_page(viewport={"width": 1400, "height": 900})
         page.route("**/*", lambda route: answer(route, rows))
         page.goto(f"{ADDRESS}/ui/topology")
-        summary = page.get_by_text(f"{asked.allocations:,} allocations on")
+        summary = page.get_by_text(f"{arguments.allocations:,} allocations on")
         summary.wait_for(timeout=60_000)
         page.wait_for_timeout(500)
         browser.start_tracing(page=page, categories=TRACED)
-        page.evaluate(MOVE, asked.seconds)
+        page.evaluate(MOVE, arguments.seconds)
         show("scroll and point", frames_of(browser.stop_tracing()))
         page.goto(f"{ADDRESS}/ui/jobs")
         page.get_by_role("heading", name="Jobs", exact=True).wait_for()
@@ -153,28 +152,28 @@ def main() -> int:
 
 def frames_of(trace: bytes) -> list[float]:
     """Milliseconds of script in each frame."""
-    events = [one for one in json.loads(trace)["traceEvents"] if "ts" in one]
-    threads = {(one["pid"], one["tid"]) for one in events if one["name"] == "Commit"}
+    events = [event for event in json.loads(trace)["traceEvents"] if "ts" in event]
+    threads = {(event["pid"], event["tid"]) for event in events if event["name"] == "Commit"}
     frames, spent_us, until_us = [], 0, 0
-    for one in sorted(events, key=lambda event: event["ts"]):
-        if (one["pid"], one["tid"]) not in threads:
+    for entry in sorted(events, key=lambda event: event["ts"]):
+        if (entry["pid"], entry["tid"]) not in threads:
             continue
-        if one["name"] == "Commit":
+        if entry["name"] == "Commit":
             frames.append(spent_us / 1000)
             spent_us = 0
-        elif one["name"] in SCRIPT and one["ts"] >= until_us:
+        elif entry["name"] in SCRIPT and entry["ts"] >= until_us:
             # What it calls is within it.
-            until_us = one["ts"] + one.get("dur", 0)
-            spent_us += one.get("tdur", one.get("dur", 0))
+            until_us = entry["ts"] + entry.get("dur", 0)
+            spent_us += entry.get("tdur", entry.get("dur", 0))
     return [*frames, spent_us / 1000]
 
 
 def show(what: str, frames: list[float]) -> None:
     """One line for one kind of work."""
     ordered = sorted(frames)
-    middle, most = ordered[len(ordered) // 2], ordered[int(len(ordered) * 0.99)]
+    median, p99 = ordered[len(ordered) // 2], ordered[int(len(ordered) * 0.99)]
     print(
-        f"{what:24} frames {len(ordered):5}  p50 {middle:5.2f} ms  p99 {most:5.2f} ms  max {ordered[-1]:5.2f} ms"
+        f"{what:24} frames {len(ordered):5}  p50 {median:5.2f} ms  p99 {p99:5.2f} ms  max {ordered[-1]:5.2f} ms"
     )
 
 

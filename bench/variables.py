@@ -1,12 +1,11 @@
-"""Variables over HTTP: check-and-set on keys of their own, by one client and by many.
+"""Measure check-and-set variable writes over HTTP, with one key per client.
 
-    python -m bench.variables [--seconds 10] [--clients 1,64] [--where dev,cluster] [--json]
+python -m bench.variables [--seconds 10] [--clients 1,64] [--where dev,cluster] [--json]
 
-Where: a development agent (one server, nothing is synced to disk) and three servers with mutual TLS on loopback, each
-its own process, every write synced by two of them. Clients keep a connection each; in the cluster they are spread over
-the servers, so two thirds of the writes are forwarded. Every write names the index that the one before gave; one that
-is refused counts as an error. The clients share one process, whose own share of the processor is shown: where it is
-near 1, the clients are what is measured.
+`dev` is one server without fsync. `cluster` is three server processes with mutual TLS on loopback, two of which sync
+each write. Clients keep one connection each and are spread over the servers, so two thirds of the writes are forwarded.
+Each write uses the previous one's index, and a rejection counts as an error. The clients share one process; if its CPU
+share is near 1, it is the bottleneck.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ WARM_S = 1.0
 
 
 class Target(msgspec.Struct):
-    """Something to write to. processes: whose processor time is counted, the leader first."""
+    """A write target. processes: those whose CPU time is counted, leader first."""
 
     name: str
     addresses: list[str]
@@ -47,7 +46,7 @@ class Target(msgspec.Struct):
 
 
 class Result(msgspec.Struct):
-    """Times in milliseconds. cpu_us: of all servers for one answer; client_share: of one processor."""
+    """Times in milliseconds. cpu_us: total server CPU time per response. client_share: a fraction of one core."""
 
     where: str
     clients: int
@@ -62,7 +61,7 @@ class Result(msgspec.Struct):
 
 async def measure(target: Target, clients: int, seconds: float) -> Result:
     """Write with `clients` clients for a while, after a warm-up."""
-    took: list[float] = []
+    latencies: list[float] = []
     errors = 0
     begin = 0.0
     end = 0.0
@@ -72,8 +71,8 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
         address = target.addresses[number % len(target.addresses)]
         path = f"{address}/v1/var/bench/{target.name}/{clients}/{number}"
         async with session.get(path) as response:
-            found = await response.json(content_type=None) if response.status == 200 else {}
-        index = found.get("ModifyIndex", 0)
+            existing = await response.json(content_type=None) if response.status == 200 else {}
+        index = existing.get("ModifyIndex", 0)
         count = 0
         while (now := time.perf_counter()) < end:
             count += 1
@@ -84,7 +83,7 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
                     errors += 1
                 index = answer["ModifyIndex"]
             if now >= begin:
-                took.append(time.perf_counter() - now)
+                latencies.append(time.perf_counter() - now)
 
     connector = aiohttp.TCPConnector(limit=0, ssl=target.tls or False)
     async with aiohttp.ClientSession(connector=connector) as session:
@@ -94,19 +93,19 @@ async def measure(target: Target, clients: int, seconds: float) -> Result:
             for number in range(clients):
                 group.create_task(work(session, number))
             await asyncio.sleep(WARM_S)
-            before, mine = _processor_s(target.processes), time.process_time()
+            before, client_cpu_s = _cpu_s(target.processes), time.process_time()
             await asyncio.sleep(seconds)
-            used = _processor_s(target.processes) - before
-            client_share = (time.process_time() - mine) / seconds
-    took.sort()
+            used = _cpu_s(target.processes) - before
+            client_share = (time.process_time() - client_cpu_s) / seconds
+    latencies.sort()
     return Result(
         where=target.name,
         clients=clients,
-        answers_s=len(took) / seconds,
-        p50_ms=took[len(took) // 2] * 1000,
-        p99_ms=took[int(len(took) * 0.99)] * 1000,
-        max_ms=took[-1] * 1000,
-        cpu_us=used / len(took) * 1e6,
+        answers_s=len(latencies) / seconds,
+        p50_ms=latencies[len(latencies) // 2] * 1000,
+        p99_ms=latencies[int(len(latencies) * 0.99)] * 1000,
+        max_ms=latencies[-1] * 1000,
+        cpu_us=used / len(latencies) * 1e6,
         client_share=client_share,
         errors=errors,
     )
@@ -139,15 +138,15 @@ def dev_agent(folder: Path) -> Iterator[Target]:
 @contextlib.contextmanager
 def cluster(folder: Path) -> Iterator[Target]:
     """Three servers with mutual TLS."""
-    with LocalCluster(folder, servers=3, clients=0) as made:
-        made.prepare()
-        made.start()
-        leader = made.wait_leader()
-        _await_writes(made.api(leader))
-        files = made.environment(leader)
+    with LocalCluster(folder, servers=3, clients=0) as local_cluster:
+        local_cluster.prepare()
+        local_cluster.start()
+        leader = local_cluster.wait_leader()
+        _await_writes(local_cluster.api(leader))
+        files = local_cluster.environment(leader)
         tls = ssl.create_default_context(cafile=files["NOMAD_CACERT"])
         tls.load_cert_chain(files["NOMAD_CLIENT_CERT"], files["NOMAD_CLIENT_KEY"])
-        servers = [leader, *(s for s in made.servers if s is not leader)]
+        servers = [leader, *(s for s in local_cluster.servers if s is not leader)]
         yield Target(
             "cluster", [f"https://{s.http}" for s in servers], [s.pid for s in servers], tls
         )
@@ -166,7 +165,7 @@ def _await_writes(api: ApiClient) -> None:
     until(look, seconds=30, what="the first write")
 
 
-def _processor_s(pids: list[int]) -> float:
+def _cpu_s(pids: list[int]) -> float:
     times = [psutil.Process(pid).cpu_times() for pid in pids]
     return sum(t.user + t.system for t in times)
 

@@ -21,28 +21,28 @@ VENDOR, TYPE, MODEL = "example", "file", "plain"
 
 
 class Plugin:
-    """Answers the agent's questions."""
+    """Handles the agent's requests."""
 
     def __init__(self):
         self.folder = Path("/nonexistent")
 
     def configure(self, params):
-        """Once, first: what the configuration says."""
+        """Apply the configuration. Called once, before any other method."""
         self.folder = Path(params["config"]["folder"])
         if not self.folder.is_dir():
             raise ValueError(f"{self.folder} is no folder")
         return {}
 
     def fingerprint(self, _params):
-        """Which devices are there, and how they are."""
+        """Report the devices and their health."""
         instances = []
         for path in self.files():
-            sick = "broken" in path.read_text()
+            unhealthy = "broken" in path.read_text()
             instances.append(
                 {
                     "id": path.name,
-                    "healthy": not sick,
-                    "health_description": "the file says so" if sick else "",
+                    "healthy": not unhealthy,
+                    "health_description": "the file says so" if unhealthy else "",
                 }
             )
         group = {
@@ -56,7 +56,7 @@ class Plugin:
 
     def reserve(self, params):
         """What a task needs to use the devices that it was given."""
-        ids = [one for device in params["devices"] for one in device["ids"]]
+        ids = [device_id for device in params["devices"] for device_id in device["ids"]]
         for name in ids:
             if not (self.folder / name).is_file():
                 raise ValueError(f"device {name} is gone")
@@ -66,7 +66,7 @@ class Plugin:
         return {"env": {"EXAMPLE_FILES": ",".join(ids)}, "mounts": mounts, "devices": []}
 
     def stats(self, _params):
-        """What the devices do."""
+        """Report device statistics."""
         instances = {}
         for path in self.files():
             size = {"value": path.stat().st_size, "of": 4096, "unit": "B", "desc": "Bytes used"}
@@ -80,19 +80,19 @@ class Plugin:
 
 
 def main():
-    """Answer until the input ends, which it does with the agent."""
+    """Serve requests until stdin closes, which happens when the agent exits."""
     plugin = Plugin()
     methods = ("configure", "fingerprint", "reserve", "stats")
     for line in sys.stdin:
         request = json.loads(line)
-        answer = {"id": request["id"]}
+        response = {"id": request["id"]}
         try:
             if request["method"] not in methods:
                 raise ValueError(f"unknown method {request['method']}")
-            answer["result"] = getattr(plugin, request["method"])(request["params"])
+            response["result"] = getattr(plugin, request["method"])(request["params"])
         except (ValueError, KeyError, OSError) as error:
-            answer["error"] = str(error) or type(error).__name__
-        sys.stdout.write(json.dumps(answer) + "\n")
+            response["error"] = str(error) or type(error).__name__
+        sys.stdout.write(json.dumps(response) + "\n")
         sys.stdout.flush()
 
 
