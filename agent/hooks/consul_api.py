@@ -77,8 +77,8 @@ class ConsulApiHook(AllocHook):
             await listeners.close(subject.alloc.id)
 
     def _bind(self, record: Record) -> socket.socket:
-        inside = self._networks.namespace(record.container)
-        listening = socket_in(inside, socket.AF_INET, socket.SOCK_STREAM)
+        netns = self._networks.namespace(record.container)
+        listening = socket_in(netns, socket.AF_INET, socket.SOCK_STREAM)
         try:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listening.bind(("127.0.0.1", PORT))
@@ -90,7 +90,7 @@ class ConsulApiHook(AllocHook):
 
     def _redirect(self, record: Record) -> None:
         addresses = dict.fromkeys((self._node_address(), *gateways(record), DOCKER_GATEWAY))
-        ipv4 = [one for one in addresses if "." in one and not one.startswith("127.")]
+        ipv4 = [ip for ip in addresses if "." in ip and not ip.startswith("127.")]
         self._networks.redirect_to_loopback(record, ipv4, self._node_port, PORT)
 
 
@@ -98,9 +98,19 @@ def uses_port(alloc: Allocation, port: int) -> bool:
     """Return whether the group declares this port inside its network, for a task, a service or an upstream."""
     group = task_env.group_of(alloc)
     tasks = group.tasks or ()
-    services = [*(group.services or ()), *(one for task in tasks for one in task.services or ())]
+    services = [
+        *(group.services or ()),
+        *(service for task in tasks for service in task.services or ()),
+    ]
     return (
-        any((one.to if one.to > 0 else one.value) == port for one in task_env.ports_of(alloc, ""))
+        any(
+            (mapping.to if mapping.to > 0 else mapping.value) == port
+            for mapping in task_env.ports_of(alloc, "")
+        )
         or any(service.port_label == str(port) for service in services)
-        or any(one.local_bind_port == port for service in services for one in service.upstreams)
+        or any(
+            upstream.local_bind_port == port
+            for service in services
+            for upstream in service.upstreams
+        )
     )

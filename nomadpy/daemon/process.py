@@ -87,7 +87,7 @@ class Node:
     """All components of one agent. `run` serves until canceled."""
 
     def __init__(self, config: Config) -> None:
-        """Build the parts; nothing is started. Raises ConfigError and CorruptionError."""
+        """Build the components without starting them. Raises ConfigError and CorruptionError."""
         self._clock = SkewedClock()
         self._runtime = RuntimeGauges(self._clock)
         self._entropy = SystemEntropy()
@@ -307,7 +307,7 @@ class Node:
             response_headers=tuple(config.http_api_response_headers.items()),
             # If it listens on other addresses, callers use names that it cannot know.
             local_names_only=config.dev_mode
-            and all(one.startswith(("127.", "[::1]")) for one in self._listen["http"]),
+            and all(address.startswith(("127.", "[::1]")) for address in self._listen["http"]),
         )
 
     def _certificate_gauges(self, registry: Registry) -> None:
@@ -333,10 +333,10 @@ class Node:
             server = ServerGauges(self.server, summaries, BlockedGauges(metrics))
             metrics.collect_with(server.collect)
         if self.agent is not None:
-            shown = self._host if telemetry.publish_node_metrics else None
-            if shown is not None:
-                metrics.refresh_with(shown.refresh)
-            metrics.collect_with(ClientGauges(self.agent, shown).collect)
+            host_usage = self._host if telemetry.publish_node_metrics else None
+            if host_usage is not None:
+                metrics.refresh_with(host_usage.refresh)
+            metrics.collect_with(ClientGauges(self.agent, host_usage).collect)
             if self._task_logs is not None:
                 metrics.collect_with(self._task_logs.collect)
             if self.proxy is not None:
@@ -424,7 +424,7 @@ class Node:
         )
 
     async def leave(self) -> None:
-        """Take this node's server out of the configuration, before the process ends."""
+        """Remove this server from the Raft configuration before the process exits."""
         if self.server is None:
             return
         try:
@@ -452,8 +452,8 @@ class Node:
         return self._listen[service]
 
     def reload(self) -> None:
-        """SIGHUP: the certificates are all that can change while the node runs."""
-        with contextlib.suppress(ConfigError):  # it is in the log
+        """Handle SIGHUP. Only certificates can be reloaded at runtime."""
+        with contextlib.suppress(ConfigError):  # already logged
             self.read_certificates_again()
 
     def read_certificates_again(self) -> str:
@@ -492,7 +492,7 @@ def import_roles(*, server: bool, client: bool) -> None:
 
 
 def _metric_labels(config: Config) -> dict[str, str]:
-    """What every series of this node is labelled with."""
+    """Return the labels for every series of this node."""
     if config.telemetry.disable_hostname:
         return {}
     return {"host": config.name if config.telemetry.use_node_name else socket.gethostname()}

@@ -107,19 +107,19 @@ def check_network(status: Mapping[str, Any]) -> list[Finding]:
     """Report which tunnels the cluster network uses, and the nodes that do not take part."""
     if not status["Config"]["Enabled"]:
         return [Finding("network", "ok", "The cluster network is disabled")]
-    nodes = [one for one in status["Nodes"] if one["Status"] == "ready"]
-    encrypted = sum("wireguard" in one["Backend"] for one in nodes)
-    plain = [one["Name"] for one in nodes if one["Backend"] == "vxlan"]
+    nodes = [node for node in status["Nodes"] if node["Status"] == "ready"]
+    encrypted = sum("wireguard" in node["Backend"] for node in nodes)
+    unencrypted = [node["Name"] for node in nodes if node["Backend"] == "vxlan"]
     tunnels = [f"WireGuard on {encrypted} node{'s' * (encrypted != 1)}"] if encrypted else []
-    tunnels += [f"unencrypted VXLAN on {_names(plain)}"] if plain else []
+    tunnels += [f"unencrypted VXLAN on {_names(unencrypted)}"] if unencrypted else []
     findings = []
     if tunnels:
         findings.append(
             Finding("network", "ok", f"The cluster network uses {' and '.join(tunnels)}")
         )
-    if outside := [one for one in nodes if one["Problem"]]:
+    if outside := [node for node in nodes if node["Problem"]]:
         message = (
-            f"Nodes are outside the cluster network: {_names([one['Name'] for one in outside])}"
+            f"Nodes are outside the cluster network: {_names([node['Name'] for node in outside])}"
         )
         fix = f"On {outside[0]['Name']}, {outside[0]['Problem']}. See `nomadpy network status`."
         findings.append(Finding("network", "warn", message, fix))
@@ -186,5 +186,5 @@ def _json(response: Response) -> Any:
 
 
 def _names(names: Sequence[str]) -> str:
-    more = len(names) - _MAX_NAMES
-    return ", ".join(names[:_MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
+    omitted = len(names) - _MAX_NAMES
+    return ", ".join(names[:_MAX_NAMES]) + (f" and {omitted} more" if omitted > 0 else "")

@@ -71,7 +71,7 @@ DEFAULT_SCHEDULER_CONFIG = SchedulerConfiguration(
     scheduler_algorithm="binpack",
     preemption_config=PreemptionConfig(system_scheduler_enabled=True),
 )
-"""What holds until a leader has written the cluster's own; its indexes are 0."""
+"""The default until a leader writes the cluster's configuration. Its indexes are 0."""
 
 DEFAULT_AUTOPILOT = AutopilotConfiguration(
     cleanup_dead_servers=True,
@@ -91,7 +91,7 @@ class Reads:
         raise NotImplementedError
 
     def table_index(self, *tables: str) -> int:
-        """The highest index at which any of these tables was written; KeyError for a name that is no table."""
+        """The highest index at which any of these tables was written. Raises KeyError for an unknown table."""
         raise NotImplementedError
 
     # -- jobs -----------------------------------------------------------------------------------
@@ -106,13 +106,13 @@ class Reads:
         return values(rows) if namespace is None else under(rows, namespace)
 
     def jobs_by_prefix(self, namespace: str | None, prefix: str) -> Span[Job]:
-        """Jobs whose id begins with `prefix`; namespace None looks in all."""
+        """Jobs whose ID starts with `prefix`, in all namespaces if `namespace` is None."""
         if namespace is not None:
             return under(self.rows(schema.JOBS), namespace, prefix)
         return self.jobs().where(lambda job: job.id.startswith(prefix)) if prefix else self.jobs()
 
     def jobs_by_change(self) -> Span[Job]:
-        """All jobs, the change longest ago first."""
+        """All jobs, least recently modified first."""
         return ordered(self.rows(schema.JOBS), schema.JOBS, "changed")
 
     def jobs_by_pool(self, pool: str) -> list[Job]:
@@ -120,11 +120,11 @@ class Reads:
         return select(self.rows(schema.JOBS), "pool", pool)
 
     def jobs_by_parent(self, namespace: str, parent_id: str) -> list[Job]:
-        """What was dispatched from, or launched by, one job."""
+        """A job's dispatched and periodic children."""
         return select(self.rows(schema.JOBS), "parent", (namespace, parent_id))
 
     def job_policies(self, prefix: str = "") -> Span[SentinelPolicy]:
-        """The policies that jobs must meet, by name."""
+        """The admission policies, by name."""
         return prefixed(self.rows(schema.JOB_POLICIES), prefix)
 
     def recommendation_for(self, target: Target) -> Recommendation | None:
@@ -137,7 +137,7 @@ class Reads:
         return select(self.rows(schema.JOBS), "every_node", True)
 
     def jobs_with_dependencies(self) -> list[Job]:
-        """Jobs that wait for others before they are placed, or did."""
+        """Jobs that declare dependencies."""
         return select(self.rows(schema.JOBS), "depends", True)
 
     def scaling_policies(self) -> Iterator[tuple[Job, ScalingPolicy]]:
@@ -158,16 +158,16 @@ class Reads:
     def other_claimants(self, job: Job, claims: Iterable[ClaimKey]) -> list[Job]:
         """The jobs other than this one that hold any of these claims."""
         rows = self.rows(schema.JOBS)
-        found = {key for claim in set(claims) for key in rows.members("claims", claim)}
-        found.discard((job.namespace, job.id))
-        return [one for key in sorted(found) if (one := rows.get(key)) is not None]
+        job_keys = {key for claim in set(claims) for key in rows.members("claims", claim)}
+        job_keys.discard((job.namespace, job.id))
+        return [claimant for key in sorted(job_keys) if (claimant := rows.get(key)) is not None]
 
     def tagged_jobs(self) -> list[Job]:
         """The jobs that have services with tags for Traefik or Fabio, without stopped ones."""
         return select(self.rows(schema.JOBS), "tagged", True)
 
     def proxied_ports(self) -> frozenset[int]:
-        """Ports at which every node answers for a service."""
+        """The service ports that every node listens on."""
         return frozenset(
             service.proxy.port
             for job in select(self.rows(schema.JOBS), "claims", ANY_PROXY_PORT)
@@ -176,11 +176,11 @@ class Reads:
         )
 
     def job_versions(self, namespace: str, job_id: str) -> list[Job]:
-        """The kept versions, newest first."""
+        """The retained versions, newest first."""
         return select(self.rows(schema.JOB_VERSIONS), "job", (namespace, job_id))[::-1]
 
     def job_version(self, namespace: str, job_id: str, version: int) -> Job | None:
-        """One kept version."""
+        """One retained version."""
         return self.rows(schema.JOB_VERSIONS).get((namespace, job_id, version))
 
     def job_summary(self, namespace: str, job_id: str) -> JobSummary | None:
@@ -188,34 +188,34 @@ class Reads:
         return self.rows(schema.JOB_SUMMARIES).get((namespace, job_id))
 
     def job_submission(self, namespace: str, job_id: str, version: int) -> JobSubmission | None:
-        """The text that one version was made of."""
+        """The source that a job version was submitted with."""
         return self.rows(schema.JOB_SUBMISSIONS).get((namespace, job_id, version))
 
     def scaling_events(self, namespace: str, job_id: str) -> dict[str, list[ScalingEvent]]:
-        """Events by group, newest first; not to be changed."""
+        """Events by group, newest first. Callers must not modify them."""
         return self.rows(schema.SCALING_EVENTS).get((namespace, job_id)) or {}
 
     def last_launch(self, namespace: str, job_id: str) -> int:
-        """When a periodic job was launched last, or began (unix ns); 0 for any other."""
+        """When a periodic job was last launched or registered, in Unix nanoseconds. 0 for other jobs."""
         return self.rows(schema.PERIODIC_LAUNCHES).get((namespace, job_id)) or 0
 
     def queued_child(self, namespace: str, job_id: str) -> QueuedChild | None:
-        """Where a launched or dispatched job is in its parent's queue; None where that has none, or when it is over."""
+        """A child job's entry in its parent's queue, or None if there is no queue or the child has finished."""
         return self.rows(schema.QUEUED_CHILDREN).get((namespace, job_id))
 
     def queued_children(self, namespace: str, parent_id: str) -> list[QueuedChild]:
-        """All that are queued or run for one parent."""
+        """A parent's queued and running children."""
         return select(self.rows(schema.QUEUED_CHILDREN), "parent", (namespace, parent_id))
 
     def count_queued_children(self, namespace: str, parent_id: str) -> int:
-        """How many they are."""
+        """The number of a parent's queued and running children."""
         return self.rows(schema.QUEUED_CHILDREN).count("parent", (namespace, parent_id))
 
     def waiting_children(self, queue: schema.QueueKey) -> Span[QueuedChild]:
-        """Who waits in a queue, the next one first."""
+        """The children waiting in a queue, in order."""
         rows = self.rows(schema.QUEUED_CHILDREN)
-        places = ordered(rows, schema.QUEUED_CHILDREN, "turn")
-        return places.between((*queue, False), (*queue, True))
+        in_queue_order = ordered(rows, schema.QUEUED_CHILDREN, "turn")
+        return in_queue_order.between((*queue, False), (*queue, True))
 
     # -- nodes ----------------------------------------------------------------------------------
 
@@ -237,8 +237,8 @@ class Reads:
 
     def node_by_secret(self, secret_id: str) -> Node | None:
         """The node that has a secret."""
-        found = select(self.rows(schema.NODES), "secret", secret_id) if secret_id else []
-        return found[0] if found else None
+        matches = select(self.rows(schema.NODES), "secret", secret_id) if secret_id else []
+        return matches[0] if matches else None
 
     def nodes_by_pool(self, name: str) -> list[Node]:
         """The nodes of one pool; `all` has every node."""
@@ -277,11 +277,11 @@ class Reads:
         return prefixed(self.rows(schema.ALLOCS), prefix)
 
     def allocs_by_job(self, namespace: str, job_id: str) -> list[Allocation]:
-        """Allocations of a job, whatever the version, terminal ones included."""
+        """A job's allocations across all versions, including terminal ones."""
         return select(self.rows(schema.ALLOCS), "job", (namespace, job_id))
 
     def allocs_of_job(self, namespace: str, job_id: str) -> Span[Allocation]:
-        """The same, each read when its turn comes: a job may have very many."""
+        """Like `allocs_by_job`, but lazy, because a job can have very many allocations."""
         return selected(self.rows(schema.ALLOCS), "job", (namespace, job_id))
 
     def allocs_by_node(self, node_id: str) -> list[Allocation]:
@@ -336,13 +336,13 @@ class Reads:
 
     def deployments_by_job(self, namespace: str, job_id: str) -> list[Deployment]:
         """Deployments of a job, newest first."""
-        found = select(self.rows(schema.DEPLOYMENTS), "job", (namespace, job_id))
-        return sorted(found, key=lambda d: (d.create_index, d.id), reverse=True)
+        deployments = select(self.rows(schema.DEPLOYMENTS), "job", (namespace, job_id))
+        return sorted(deployments, key=lambda d: (d.create_index, d.id), reverse=True)
 
     def latest_deployment(self, namespace: str, job_id: str) -> Deployment | None:
         """The newest deployment of a job."""
-        found = select(self.rows(schema.DEPLOYMENTS), "job", (namespace, job_id))
-        return max(found, key=lambda d: (d.create_index, d.id), default=None)
+        deployments = select(self.rows(schema.DEPLOYMENTS), "job", (namespace, job_id))
+        return max(deployments, key=lambda d: (d.create_index, d.id), default=None)
 
     # -- variables ------------------------------------------------------------------------------
 
@@ -406,8 +406,8 @@ class Reads:
 
     def csi_volume_by_external_id(self, plugin_id: str, external_id: str) -> StoredVolume | None:
         """The volume, in any namespace, that the storage provider knows by this ID."""
-        found = select(self.rows(schema.CSI_VOLUMES), "external", (plugin_id, external_id))
-        return found[0] if found else None
+        matches = select(self.rows(schema.CSI_VOLUMES), "external", (plugin_id, external_id))
+        return matches[0] if matches else None
 
     def csi_attachment(self, key: AttachmentKey) -> Attachment | None:
         """The attachment of one CSI volume to one node."""
@@ -442,11 +442,11 @@ class Reads:
         return self.rows(schema.VOLUME_CLAIMS).get(claim_id)
 
     def volume_claims_by_job(self, namespace: str, job_id: str) -> list[TaskGroupHostVolumeClaim]:
-        """What the groups of a job hold."""
+        """The claims of a job's groups."""
         return select(self.rows(schema.VOLUME_CLAIMS), "job", (namespace, job_id))
 
     def volume_claims_by_volume(self, volume_id: str) -> list[TaskGroupHostVolumeClaim]:
-        """Who holds a volume."""
+        """The claims on a volume."""
         return select(self.rows(schema.VOLUME_CLAIMS), "volume", volume_id)
 
     # -- services -------------------------------------------------------------------------------
@@ -461,7 +461,7 @@ class Reads:
         return values(rows) if namespace is None else under(rows, namespace)
 
     def services_by_name(self, namespace: str, name: str) -> Span[ServiceRegistration]:
-        """Where one service is reached."""
+        """One service's registrations."""
         return selected(self.rows(schema.SERVICES), "name", (namespace, name))
 
     def services_by_alloc(self, alloc_id: str) -> list[ServiceRegistration]:
@@ -487,7 +487,7 @@ class Reads:
         return values(self.rows(schema.ACL_POLICIES))
 
     def acl_policies_by_job(self, namespace: str, job_id: str) -> list[Policy]:
-        """The policies that workloads have: those of the job, and with "" those of its whole namespace."""
+        """The workload policies bound to a job, or to the whole namespace if `job_id` is ""."""
         return select(self.rows(schema.ACL_POLICIES), "job", (namespace, job_id))
 
     def acl_token(self, accessor_id: str) -> Token | None:
@@ -496,8 +496,8 @@ class Reads:
 
     def acl_token_by_secret(self, secret_id: str) -> Token | None:
         """The token that a request carries, expired ones included."""
-        found = select(self.rows(schema.ACL_TOKENS), "secret", secret_id) if secret_id else []
-        return found[0] if found else None
+        matches = select(self.rows(schema.ACL_TOKENS), "secret", secret_id) if secret_id else []
+        return matches[0] if matches else None
 
     def acl_tokens(self) -> Span[Token]:
         """All tokens, by accessor."""
@@ -508,11 +508,11 @@ class Reads:
         return ordered(self.rows(schema.ACL_TOKENS), schema.ACL_TOKENS, "created")
 
     def acl_tokens_by_prefix(self, prefix: str) -> Span[Token]:
-        """The tokens whose accessor begins so."""
+        """The tokens whose accessor ID starts with `prefix`."""
         return prefixed(self.rows(schema.ACL_TOKENS), prefix)
 
     def acl_tokens_that_expire(self) -> list[Token]:
-        """The tokens that have an end."""
+        """The tokens that have an expiration time."""
         return select(self.rows(schema.ACL_TOKENS), "expires", True)
 
     def acl_role(self, role_id: str) -> Role | None:
@@ -521,8 +521,8 @@ class Reads:
 
     def acl_role_by_name(self, name: str) -> Role | None:
         """The role of this name."""
-        found = select(self.rows(schema.ACL_ROLES), "name", name)
-        return found[0] if found else None
+        matches = select(self.rows(schema.ACL_ROLES), "name", name)
+        return matches[0] if matches else None
 
     def acl_roles(self) -> Span[Role]:
         """All roles, by id."""
@@ -549,7 +549,7 @@ class Reads:
         return values(self.rows(schema.ACL_BINDING_RULES))
 
     def acl_binding_rules_by_method(self, name: str) -> list[BindingRule]:
-        """What logins by one auth method may get."""
+        """An auth method's binding rules."""
         return select(self.rows(schema.ACL_BINDING_RULES), "method", name)
 
     # -- frameworks -----------------------------------------------------------------------------
@@ -584,11 +584,11 @@ class Reads:
         return select(self.rows(schema.FRAMEWORK_TASKS), "framework", key)
 
     def unacknowledged_tasks(self, key: FrameworkKey) -> list[FrameworkTask]:
-        """Those of them that have unacknowledged updates."""
+        """A framework's tasks that have unacknowledged updates."""
         return select(self.rows(schema.FRAMEWORK_TASKS), "unacknowledged", key)
 
     def framework_tasks_of_alloc(self, alloc_id: str) -> list[FrameworkTask]:
-        """The task that an allocation stands for and those that run in it, unless they have ended."""
+        """The active tasks that an allocation represents or runs."""
         return select(self.rows(schema.FRAMEWORK_TASKS), "live_alloc", alloc_id)
 
     # -- the cluster ----------------------------------------------------------------------------
@@ -602,7 +602,7 @@ class Reads:
         return values(self.rows(schema.NAMESPACES))
 
     def use_of(self, namespace: str) -> dict[str, int]:
-        """What a namespace takes of its quota, by the names of models/quotas/usage.py."""
+        """A namespace's quota usage, keyed by the names in models/quotas/usage.py."""
         external = self.rows(schema.SERVICE_DETAILS).count("external", namespace)
         return usage.merged(
             (
@@ -625,16 +625,18 @@ class Reads:
 
     def quota_of(self, namespace: str) -> QuotaSpec | None:
         """The quota that a namespace has."""
-        found = self.namespace(namespace)
-        return self.quota(found.quota) if found is not None and found.quota else None
+        row = self.namespace(namespace)
+        return self.quota(row.quota) if row is not None and row.quota else None
 
     def namespaces_of_quota(self, name: str) -> list[Namespace]:
         """The namespaces that share a quota."""
         return select(self.rows(schema.NAMESPACES), "quota", name)
 
     def use_of_quota(self, name: str) -> dict[str, int]:
-        """What they take together, by the names of models/quotas/usage.py."""
-        return usage.merged(self.use_of(one.name) for one in self.namespaces_of_quota(name))
+        """The combined usage of a quota's namespaces, keyed by the names in models/quotas/usage.py."""
+        return usage.merged(
+            self.use_of(namespace.name) for namespace in self.namespaces_of_quota(name)
+        )
 
     def scheduler_config(self) -> SchedulerConfiguration:
         """The scheduler settings; the defaults with indexes 0 before any were written."""
@@ -653,13 +655,13 @@ class Reads:
         return self.rows(schema.ROOT_KEYS).get(key_id)
 
     def active_root_key(self) -> RootKey | None:
-        """The root key that signs; None before the first was made."""
+        """The root key used for signing, or None before the first is created."""
         rows = self.rows(schema.ROOT_KEYS)
         active = rows.members("active", True)
         return rows.get(active[0]) if active else None
 
     def node_authority(self) -> RootKey | None:
-        """What signs the certificates of nodes, wrapped as root keys are; None where operators do."""
+        """The cluster CA, wrapped like a root key, or None if operators issue certificates themselves."""
         return self.rows(schema.NODE_AUTHORITY).get(schema.ONLY)
 
     def join_token(self, token_id: str) -> JoinToken | None:
@@ -671,7 +673,7 @@ class Reads:
         return values(self.rows(schema.JOIN_TOKENS))
 
     def cluster_metadata(self) -> ClusterMetadata | None:
-        """Who the cluster is; None before its first leader said so."""
+        """The cluster's identity, or None until the first leader sets it."""
         return self.rows(schema.CLUSTER).get(schema.ONLY)
 
     def log_format(self) -> int:

@@ -115,7 +115,7 @@ TaskKey = tuple[str, str, str]
 """Namespace, framework id, task id."""
 
 SERVICES_FORMAT = 6
-"""The log format from which on there are registrations of services."""
+"""The first log format with service registrations."""
 
 ScalingEvents = dict[str, list[ScalingEvent]]
 """Events by group, newest first."""
@@ -124,7 +124,7 @@ ONLY = "only"
 """The key of a table that has one row."""
 
 RESTORED = "restored"
-"""Under this name the indexes of tables also say where the state was last replaced by a snapshot that an operator restored."""
+"""The pseudo-table whose index records the last snapshot restore by an operator."""
 
 DEFAULT_NAMESPACE = "default"
 BUILT_IN_POOLS = (ALL_POOL, DEFAULT_POOL)
@@ -173,7 +173,7 @@ def _job_of_policy(policy: Policy) -> JobKey | None:
 
 
 def _kind_of_alloc(alloc: Allocation) -> tuple[str, int, bool] | None:
-    """Allocations of one plan share the object that says what they take."""
+    """A plan's allocations share one resources object."""
     if alloc.client_status in CLIENT_TERMINAL:
         return None
     return (
@@ -216,7 +216,7 @@ def _job_of(place: tuple[int, str]) -> JobKey:
 
 
 _CHANGED = OrderSpec(place=lambda job: (job.modify_index, f"{job.namespace}.{job.id}"), key=_job_of)
-"""The change longest ago first."""
+"""Least recently modified first."""
 
 _RUNS = OrderSpec(
     place=lambda job: (
@@ -290,7 +290,7 @@ SCALING_EVENTS: TableSpec[JobKey, ScalingEvents] = TableSpec(
 PERIODIC_LAUNCHES: TableSpec[JobKey, int] = TableSpec(
     "periodic_launches", key_type=JobKey, row_type=int
 )
-"""When a periodic job was launched last, or began: nanoseconds since 1970."""
+"""When each periodic job was last launched or registered, in Unix nanoseconds."""
 QUEUED_CHILDREN: TableSpec[JobKey, QueuedChild] = TableSpec(
     "queued_children",
     key_type=JobKey,
@@ -778,9 +778,9 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
 
 FIRST_INDEXES: dict[str, int] = {
     **{spec.name: spec.first_index for spec in TABLES.values()},
-    # What the API can list although this state never holds any: an index of 1, as a fresh server answers.
+    # Tables that the API can list but that are always empty. Their index is 1, as on a new server.
     "scaling_policies": 1,
-    # No table either: the index of the entry that last replaced the whole state by an operator's snapshot.
+    # Not a table: the index of the last snapshot restore by an operator.
     RESTORED: 0,
 }
 

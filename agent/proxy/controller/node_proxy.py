@@ -113,8 +113,8 @@ class NodeProxy:
         self._changes = ChangeNotifier()
         self._fed = ChangeNotifier()
         self._problems: list[ListenerError] = []
-        self._names_at: list[str] = []
-        self._names_inside: list[str] = []
+        self._dns_addresses: list[str] = []
+        self._dns_namespaces: list[str] = []
         self._runs = False
         self._restoring = True
         self.figures: list[ServiceFigures] = []
@@ -147,7 +147,7 @@ class NodeProxy:
         """Fetch the latest stats."""
         if self._runs:
             try:
-                self._take(await self._client.ask(Request(op="status")))
+                self._apply_status(await self._client.ask(Request(op="status")))
             except ProxyError:
                 # `_feed` reports the error.
                 return
@@ -163,7 +163,7 @@ class NodeProxy:
         self._changes.beat()
 
     async def _follow(self) -> None:
-        """Ask servers for each new table."""
+        """Watch the servers for table changes."""
         await self._registered.wait()
         async for table in tables(
             proxies.TABLE, self._caller, self._proof, self._entropy, wait_s=WAIT_S
@@ -173,12 +173,12 @@ class NodeProxy:
                 self._changes.beat()
 
     async def _feed(self) -> NoReturn:
-        """Give the process each new table, and have a process while there are services."""
+        """Push each new table to the process, and keep it running while there are services."""
         backoff = Backoff(self._entropy, first_s=0.2, most_s=5.0)
         sent: tuple[int, Table] | None = None
         pulses = (self._changes, self._residents.changes, self._name_feed.changes)
         while True:
-            changes = [one.upcoming for one in pulses]
+            changes = [pulse.upcoming for pulse in pulses]
             try:
                 if self._known is not None and self._name_feed.is_ready:
                     sent = await self._send(self._known, sent)
@@ -187,12 +187,12 @@ class NodeProxy:
             except ProxyError as error:
                 log.error("service proxy is unavailable on this node", error=error.message)
                 pause_s = backoff.next_s()
-            await _any(changes, within_s=pause_s)
+            await _wait_for_any(changes, within_s=pause_s)
 
     async def _send(
         self, known: ProxyTable, sent: tuple[int, Table] | None
     ) -> tuple[int, Table] | None:
-        """Send the table unless the process has it; returns whose process has what."""
+        """Send the table unless the process already has it. Returns the process's PID and its table."""
         residents = self._residents.all()
         settings = msgspec.structs.replace(
             self._settings, lookups=known.lookups, partial=self._restoring
@@ -204,18 +204,22 @@ class NodeProxy:
         table = local_table(services, residents, self._region, settings)
         table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
         table = await self._name_feed.add_to(table)
-        here = (self._proof().node_id, self._in_cluster_network())
-        table = await self._with_published_ports(reachable_from(table, *here), residents)
+        location = (self._proof().node_id, self._in_cluster_network())
+        table = await self._with_published_ports(reachable_from(table, *location), residents)
         if self.ingress is not None:
-            routes = [reachable_route(one, *here) for one in known.routes]
-            self.ingress.set_role(known.floating_peers, is_drained=here[0] in known.drained_nodes)
+            routes = [reachable_route(route, *location) for route in known.routes]
+            self.ingress.set_role(
+                known.floating_peers, is_drained=location[0] in known.drained_nodes
+            )
             table = await self.ingress.take(routes, table)
             if routes and table.haproxy_sockets:
                 self._has_routes.set()
             else:
                 self._has_routes.clear()
-        wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
-        if not wanted and not self._runs and not await self._is_there():
+        wanted = bool(
+            table.services or table.dns or any(resident.upstreams for resident in residents)
+        )
+        if not wanted and not self._runs and not await self._is_process_running():
             await self._open_firewall(table)
             self._residents.served(residents, [])
             return None
@@ -223,11 +227,11 @@ class NodeProxy:
         self._runs = True
         if sent != (status.pid, table):
             status = await self._client.ask(Request(op="table", table=table))
-            self._take(status)
+            self._apply_status(status)
             self._fed.beat()
         await self._open_firewall(table)
         self._residents.served(
-            residents, self._names_at, self._names_inside, has_names=table.dns is not None
+            residents, self._dns_addresses, self._dns_namespaces, has_names=table.dns is not None
         )
         if not wanted:
             # The process exits on its own.
@@ -249,8 +253,8 @@ class NodeProxy:
         if self._firewall is not None:
             await self._firewall.allow(table, {problem.listener for problem in self._problems})
 
-    async def _is_there(self) -> bool:
-        """Whether a process of an earlier agent runs, which may have services that are gone."""
+    async def _is_process_running(self) -> bool:
+        """Whether an earlier agent's proxy process is running. It may still serve deleted services."""
         try:
             await self._client.ask(Request(op="status"))
         except ProxyError:
@@ -275,7 +279,7 @@ class NodeProxy:
                 await asyncio.sleep(1.0)
                 continue
             alarms = status.alarms
-            self._take(status)
+            self._apply_status(status)
             self._traffic.put(status.services, asyncio.get_running_loop().time())
 
     def _measured(self, counts: list[RouteCounts], rates: list[ServiceTraffic]) -> None:
@@ -283,10 +287,10 @@ class NodeProxy:
         self.ingress_totals.add(counts)
         self._traffic.put_ingress(rates)
 
-    def _take(self, status: Status) -> None:
+    def _apply_status(self, status: Status) -> None:
         self.figures = status.services
         self._on_stats(status.services)
-        self._names_at, self._names_inside = status.names_at, status.names_inside
+        self._dns_addresses, self._dns_namespaces = status.names_at, status.names_inside
         self._name_feed.take(status)
         if status.problems != self._problems:
             for problem in status.problems:
@@ -300,20 +304,20 @@ class NodeProxy:
             self._errors_changed(status.problems)
 
 
-async def _any(events: list[asyncio.Event], *, within_s: float) -> None:
+async def _wait_for_any(events: list[asyncio.Event], *, within_s: float) -> None:
     async with asyncio.TaskGroup() as group:
-        waiting = [group.create_task(one.wait(), name="proxy-change") for one in events]
+        waiting = [group.create_task(event.wait(), name="proxy-change") for event in events]
         await asyncio.wait(waiting, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
-        for one in waiting:
-            one.cancel()
+        for waiter in waiting:
+            waiter.cancel()
 
 
 def local_table(
     services: list[ProxiedService], residents: list[Resident], region: str, settings: Table
 ) -> Table:
-    """The servers' table as this node's process needs it: jobs are written as the certificates of their tasks name them."""
-    meshed = any(one.meshed for one in services)
-    if not meshed and not any(one.upstreams for one in residents):
+    """Adapt the servers' table for this node's process, identifying jobs by their certificate names."""
+    meshed = any(service.meshed for service in services)
+    if not meshed and not any(resident.upstreams for resident in residents):
         # Restricted lookups need the residents to tell who is calling.
         callers = residents if settings.lookups is not None else []
         return msgspec.structs.replace(settings, services=services, peers=None, residents=callers)
@@ -326,12 +330,13 @@ def local_table(
     return msgspec.structs.replace(
         settings,
         services=[
-            one
-            if one.allow is None
+            service
+            if service.allow is None
             else msgspec.structs.replace(
-                one, allow=[_identity(region, one.namespace, rule) for rule in one.allow]
+                service,
+                allow=[_identity(region, service.namespace, rule) for rule in service.allow],
             )
-            for one in services
+            for service in services
         ],
         residents=residents,
         identities=identities,
@@ -353,13 +358,13 @@ def reachable_from(table: Table, node_id: str, in_cluster_network: bool) -> Tabl
 
 
 def _identity(region: str, namespace: str, rule: str) -> str:
-    """`job` or `namespace/job`; a name of a job may have slashes itself, a namespace has none."""
+    """rule: `job` or `namespace/job`. A job name may contain slashes, but a namespace cannot."""
     before, slash, job = rule.partition("/")
     return job_identity(region, before, job) if slash else job_identity(region, namespace, rule)
 
 
 def attribute_of(problems: list[ListenerError]) -> dict[str, str]:
-    """What the node says of listeners that could not be opened; nothing without one."""
+    """Return the node attribute that reports listener errors, or {} if there are none."""
     if not problems:
         return {}
     summary = "; ".join(f"{problem.listener}: {problem.reason}" for problem in problems[:10])

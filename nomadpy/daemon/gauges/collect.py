@@ -44,7 +44,7 @@ class HostFigures:
         self.latest: HostStats | None = None
 
     async def fresh(self) -> HostStats:
-        """The host's use, at most HOST_MAX_AGE_S old."""
+        """Return the host's usage, at most HOST_MAX_AGE_S old."""
         async with self._lock:
             latest = self.latest
             if latest is None or self._clock.monotonic() - self._measured_s >= HOST_MAX_AGE_S:
@@ -67,16 +67,20 @@ class HostFigures:
             return
         registry.gauge("nomad.client.uptime", host.uptime, **labels)
         if (memory := host.memory) is not None:
-            for what in ("total", "available", "used", "free"):
-                registry.gauge(f"nomad.client.host.memory.{what}", getattr(memory, what), **labels)
+            for field in ("total", "available", "used", "free"):
+                registry.gauge(
+                    f"nomad.client.host.memory.{field}", getattr(memory, field), **labels
+                )
         for cpu in host.cpu or ():
-            mine = {**labels, "cpu": cpu.cpu}
-            registry.gauge("nomad.client.host.cpu.total", cpu.total_percent, **mine)
-            registry.total("nomad.client.host.cpu.total_ticks_count", self._ticks[cpu.cpu], **mine)
-            for what in ("total_percent", "total_ticks", "user", "system", "idle"):
-                registry.gauge(f"nomad.client.host.cpu.{what}", getattr(cpu, what), **mine)
+            cpu_labels = {**labels, "cpu": cpu.cpu}
+            registry.gauge("nomad.client.host.cpu.total", cpu.total_percent, **cpu_labels)
+            registry.total(
+                "nomad.client.host.cpu.total_ticks_count", self._ticks[cpu.cpu], **cpu_labels
+            )
+            for field in ("total_percent", "total_ticks", "user", "system", "idle"):
+                registry.gauge(f"nomad.client.host.cpu.{field}", getattr(cpu, field), **cpu_labels)
         for disk in host.disk_stats or ():
-            mine = {**labels, "disk": disk.device}
+            cpu_labels = {**labels, "disk": disk.device}
             for name, value in (
                 ("size", disk.size),
                 ("used", disk.used),
@@ -84,7 +88,7 @@ class HostFigures:
                 ("used_percent", disk.used_percent),
                 ("inodes_percent", disk.inodes_used_percent),
             ):
-                registry.gauge(f"nomad.client.host.disk.{name}", value, **mine)
+                registry.gauge(f"nomad.client.host.disk.{name}", value, **cpu_labels)
 
 
 def certificate_gauges(registry: Registry, material: TLSMaterial, now_ns: int) -> None:
@@ -99,10 +103,10 @@ class RuntimeGauges:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._pause_s = 0.0
-        self._began_s = 0.0
+        self._gc_started_s = 0.0
 
     def open(self) -> None:
-        """Measure collections from now on."""
+        """Start timing garbage collections."""
         gc.callbacks.append(self._collecting)
 
     def close(self) -> None:
@@ -122,9 +126,9 @@ class RuntimeGauges:
             return
         now_s = self._clock.monotonic()
         if phase == "start":
-            self._began_s = now_s
+            self._gc_started_s = now_s
         else:
-            self._pause_s += now_s - self._began_s
+            self._pause_s += now_s - self._gc_started_s
 
 
 class ServerGauges:
@@ -241,7 +245,7 @@ class ClientGauges:
     """Gauges for the client's allocations and allocated resources."""
 
     def __init__(self, agent: Agent, host: HostFigures | None) -> None:
-        """host: None when the host's use is not to be shown."""
+        """host: None disables host usage gauges."""
         self._agent = agent
         self._host = host
 
@@ -278,7 +282,7 @@ class ClientGauges:
 
     def _resources(self, registry: Registry, labels: dict[str, str]) -> None:
         node = self._agent.registration.node
-        have = fit.capacity(node)
+        capacity = fit.capacity(node)
         used, max_memory_mb = fit.Amount(), 0
         for runner in self._agent.sync.runners.values():
             resources = runner.alloc.allocated_resources
@@ -289,13 +293,13 @@ class ClientGauges:
                 max(task.memory.memory_max_mb, task.memory.memory_mb)
                 for task in (resources.tasks or {}).values()
             )
-        for name, taken, total in (
-            ("cpu", used.cpu, have.cpu),
-            ("memory", used.memory_mb, have.memory_mb),
-            ("disk", used.disk_mb, have.disk_mb),
+        for name, allocated, total in (
+            ("cpu", used.cpu, capacity.cpu),
+            ("memory", used.memory_mb, capacity.memory_mb),
+            ("disk", used.disk_mb, capacity.disk_mb),
         ):
-            registry.gauge(f"nomad.client.allocated.{name}", taken, **labels)
-            registry.gauge(f"nomad.client.unallocated.{name}", total - taken, **labels)
+            registry.gauge(f"nomad.client.allocated.{name}", allocated, **labels)
+            registry.gauge(f"nomad.client.unallocated.{name}", total - allocated, **labels)
         registry.gauge("nomad.client.allocated.max_memory", max_memory_mb, **labels)
         networks = node.node_resources.networks if node.node_resources is not None else None
         for network in networks or ():

@@ -25,21 +25,21 @@ class ProxyGauges:
         self._ingress = registry.table(*_INGRESS, totals=_INGRESS)
 
     def collect(self, _registry: Registry) -> None:
-        """Set those of all services."""
-        figures = {(one.namespace, one.name): one for one in self._proxy.figures}
+        """Set the gauges for all services."""
+        by_service = {(stats.namespace, stats.name): stats for stats in self._proxy.figures}
         routed = self._proxy.ingress_totals.services
         self._ingress.keep(routed)
         for key, total in routed.items():
             labels = {"namespace": total.namespace, "service": total.service}
             self._ingress.put(key, labels, [total.requests, total.errors, total.latency_ms / 1000])
-            proxied = figures.get(key) or ServiceFigures(
+            proxied = by_service.get(key) or ServiceFigures(
                 namespace=total.namespace, name=total.service
             )
-            figures[key] = replace(proxied, requests=proxied.requests + total.requests)
-        self._table.keep(figures)
-        for key, one in figures.items():
+            by_service[key] = replace(proxied, requests=proxied.requests + total.requests)
+        self._table.keep(by_service)
+        for key, stats in by_service.items():
             self._table.put(
                 key,
-                {"namespace": one.namespace, "service": one.name},
-                [getattr(one, name) for name in _NAMES],
+                {"namespace": stats.namespace, "service": stats.name},
+                [getattr(stats, name) for name in _NAMES],
             )

@@ -17,7 +17,7 @@ from nomadpy.state.tables import _alerts, images, web_certificates
 
 
 def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
-    """Insert or replace namespaces. Raises ValidationError for a quota that is not there."""
+    """Insert or replace namespaces. Raises ValidationError for an unknown quota."""
     for namespace in namespaces:
         if namespace.quota and tx.quota(namespace.quota) is None:
             raise ValidationError(
@@ -31,9 +31,10 @@ def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
 
 
 def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
-    """Remove namespaces, all of them or none. region: named in the error.
+    """Remove namespaces atomically. `region` appears in the error.
 
-    Raises InvalidRequestError (the default one), NotFoundError, ValidationError that names everything that is left in one.
+    Raises InvalidRequestError for the default namespace, NotFoundError, or ValidationError listing what a namespace
+    still contains.
     """
     problems: list[str] = []
     for name in names:
@@ -44,26 +45,26 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
         web_certificates.delete_namespace(tx, name)
         _alerts.delete_namespace(tx, name)
         images.delete_namespace(tx, name)
-        problems += [f'namespace "{name}" {what}: [{region}]' for what in left_in(tx, name)]
+        problems += [f'namespace "{name}" {reason}: [{region}]' for reason in left_in(tx, name)]
     if problems:
         raise ValidationError(format_errors(problems))
 
 
 def left_in(tx: Reads, name: str) -> list[str]:
-    """What keeps a namespace, in the words of Nomad."""
-    found: list[str] = []
+    """Return the reasons that a namespace cannot be deleted, in Nomad's wording."""
+    reasons: list[str] = []
     if any(job.status != "dead" for job in tx.jobs(name)):
-        found.append("has non-terminal jobs in regions")
+        reasons.append("has non-terminal jobs in regions")
     if tx.rows(schema.ALLOCS).total(name).get(PRESENT):
-        found.append("has non-terminal allocations in regions")
+        reasons.append("has non-terminal allocations in regions")
     if any(True for _ in tx.host_volumes(name)) or any(True for _ in tx.csi_volumes(name)):
-        found.append("has volumes associated with it in regions")
+        reasons.append("has volumes associated with it in regions")
     if any(True for _ in tx.variables(name)):
-        found.append("has variables associated with it in regions")
+        reasons.append("has variables associated with it in regions")
     if tx.rows(schema.KV).total(name):
-        found.append("has KV entries in regions")
+        reasons.append("has KV entries in regions")
     if tx.rows(schema.SERVICE_DETAILS).count("external", name):
-        found.append("has external services in regions")
+        reasons.append("has external services in regions")
     if any(True for _ in tx.frameworks(name)):
-        found.append("has frameworks in regions")
-    return found
+        reasons.append("has frameworks in regions")
+    return reasons
