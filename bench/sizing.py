@@ -25,8 +25,8 @@ from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.scheduler.explain.what_if import World
 from nomadpy.scheduler.node_pool_scaling.decide import decide
 from nomadpy.scheduler.node_pool_scaling.requests import Pool
+from nomadpy.server.autoscaling.recommender import Recommender
 from nomadpy.server.core import Core, Replication
-from nomadpy.server.leader.autoscaling.recommender import Recommender
 from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.simulator.cluster import make_node
 from nomadpy.state.engine.store import StateStore

@@ -51,11 +51,7 @@ FORMER = {
     "scheduler.dependencies": {"scheduler.dependencies": "Standing=DependencyStatus"},
     "scheduler.explain": {"scheduler.explain.obstacles": "drivers_of explain_job"},
     "scheduler.placement": {"scheduler.placement.group_placer": "Choice GroupPlacer"},
-    "server.endpoints.namespaces": {"server.endpoints.namespaces": "faults_of=errors_of"},
-    "server.endpoints.nodes": {"server.endpoints.node_agents": "NodeAgents"},
-    "server.endpoints.quotas": {"server.endpoints.quotas": "faults_of=errors_of"},
-    "server.endpoints.variables": {"server.endpoints.variables": "path_fault=path_error"},
-    "server.leader.duties": {"server.leader.nodes.missed_heartbeats": "status_when_silent"},
+    "server.leader.duties": {"server.liveness.missed_heartbeats": "status_when_silent"},
     "server.login.binding": {"server.login.binding": "selector_fault=selector_error"},
     "server.login.method_rules": {
         "server.login.method_rules": "method_faults=method_errors rule_faults=rule_errors"

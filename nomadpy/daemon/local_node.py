@@ -165,7 +165,7 @@ class LocalNode:
         """This server as a member; an empty one without a server."""
         if self._server is None:
             return AgentMember()
-        from nomadpy.server.endpoints.operator import agent_member
+        from nomadpy.server.operator_api.endpoints import agent_member
         from nomadpy.server.peers.members import Member
 
         return agent_member(Member(self._server.server.members.me(), 0.0))

@@ -196,7 +196,7 @@ class Node:
             gate=self._tls.gate,
         )
         if self._spans is not None:
-            from nomadpy.server.leader.tracer import Tracer
+            from nomadpy.server.scheduling.tracer import Tracer
 
             process.server.duties.add(Tracer(process.server.core, self._spans.emit))
         return process

@@ -15,7 +15,7 @@ from nomadpy.config.model import Config
 from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.raft.config import RaftConfig
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
-from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
+from nomadpy.server.liveness.eviction_throttle import EvictionPace
 from nomadpy.server.settings import (
     SCHEDULER_TYPES,
     ApmSettings,

@@ -14,7 +14,7 @@ from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.models.images import DEFAULT_LIMIT_MB
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
-from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
+from nomadpy.server.liveness.eviction_throttle import EvictionPace
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
 
@@ -96,7 +96,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     orders namespaces by weight (weighted), by cluster usage (dominant), or not at all
     (priority). `autoscaler` None disables scaling policies.
 
-    Keys: see leader/key_rotation.py for `root_key_*`; `root_key_rotation_s` 0 disables rotation
+    Keys: see keyring/key_rotation.py for `root_key_*`; `root_key_rotation_s` 0 disables rotation
     by age. `task_certificate_ttl_s` and `node_certificate_ttl_s` are X.509 certificate
     lifetimes. With `identity_ttl_s` 0, default identities last as long as their allocation.
 

@@ -13,7 +13,6 @@ LISTS_OF_PEERS = {
     "nomadpy.api.routes",
     "nomadpy.cli.commands",
     "nomadpy.rpc.methods",
-    "nomadpy.server.endpoints",
     "nomadpy.state.tables",
 }
 

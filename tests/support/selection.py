@@ -22,7 +22,7 @@ EXTENDED = {
     "e2e/test_images.py": "server/images/test_images.py",
     "agent/test_agent_survival.py": "e2e/test_agent_restart.py",
     "agent/consul/test_external_consul.py": "agent/consul/test_definitions.py",
-    "e2e/test_dependencies.py": "server/leader/evaluations/test_dependencies.py",
+    "e2e/test_dependencies.py": "server/evaluations/test_dependencies.py",
     "bench/test_against.py": "bench/test_holds.py",
     "agent/drivers/docker/test_docker_images.py": "agent/drivers/docker/test_docker_pulls.py",
     "e2e/test_installed_driver.py": "agent/drivers/test_third_party.py",
@@ -57,10 +57,10 @@ EXTENDED = {
     "jepsen/test_disk_runs.py": "faults/test_faultfs.py",
     "e2e/test_proxy.py": "agent/proxy/test_proxy_process.py",
     "ui/test_cluster_pages.py": "ui/test_interface.py",
-    "e2e/test_variables.py": "server/endpoints/test_variables.py",
+    "e2e/test_variables.py": "server/variables/test_variables.py",
     "e2e/test_health_webhook.py": "server/health/test_webhook.py",
-    "e2e/test_usage_and_traces.py": "server/endpoints/test_usage.py",
-    "e2e/test_scaling.py": "server/leader/autoscaling/test_autoscaler.py",
+    "e2e/test_usage_and_traces.py": "server/usage/test_usage.py",
+    "e2e/test_scaling.py": "server/autoscaling/test_autoscaler.py",
     "agent/host_firewall/test_real_firewalls.py": "agent/host_firewall/test_exceptions.py",
 }
 """Files whose real-process tests are too slow for the fixed set, each with a file in that set that covers the same feature.

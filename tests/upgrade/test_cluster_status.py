@@ -15,7 +15,7 @@ from nomadpy.models.cluster.cluster_status import (
     UpgradeStatus,
 )
 from nomadpy.rpc.methods import operator
-from nomadpy.server.endpoints.cluster_status import merge_backups
+from nomadpy.server.operator_api.cluster_status import merge_backups
 from nomadpy.server.peers.members import Members
 from nomadpy.server.settings import SnapshotSettings
 from tests.support.cli.faking import answering, run

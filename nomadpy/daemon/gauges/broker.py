@@ -9,7 +9,7 @@ from nomadpy.models.gotime import to_ns
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.reconcile.reschedule import fail_time, policy_of
-from nomadpy.server.leader.evaluations.eval_broker import EvalBroker
+from nomadpy.server.evaluations.eval_broker import EvalBroker
 from nomadpy.server.settings import SCHEDULER_TYPES
 from nomadpy.state.engine.snapshot import Snapshot
 

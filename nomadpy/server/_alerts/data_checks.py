@@ -18,7 +18,7 @@ from nomadpy.server._alerts.problems import (
     command,
     timestamp,
 )
-from nomadpy.server.host_volume_rules import backup_problem
+from nomadpy.server.host_volumes.rules import backup_problem
 from nomadpy.server.volume_operations.progress import CANCELED
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES

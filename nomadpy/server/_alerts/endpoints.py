@@ -29,7 +29,7 @@ from nomadpy.server._alerts.channel_rules import classify
 from nomadpy.server._alerts.messages import sample_notice
 from nomadpy.server._alerts.notifier import Notifier
 from nomadpy.server._alerts.problems import HOUR, MAX_TEXT, by_urgency, digest
-from nomadpy.server.endpoints.base import Services, commit, done, written
+from nomadpy.server.endpoint_base import Services, commit, done, written
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableSpec, values

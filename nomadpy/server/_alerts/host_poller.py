@@ -12,7 +12,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server._alerts.host_checks import responds
 from nomadpy.server._alerts.problems import SECOND, HostState
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.state.tables.node_subnets import node_subnet
 
 log = logs.get(__name__)

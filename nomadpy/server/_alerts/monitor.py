@@ -20,10 +20,10 @@ from nomadpy.server._alerts.host_poller import HostPoller
 from nomadpy.server._alerts.notices import notice_changes
 from nomadpy.server._alerts.problems import Facts, Problem, Results, ServerState, Unknown
 from nomadpy.server._alerts.tracker import Tracker
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.cluster_status import merge_backups
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.operator_api.cluster_status import merge_backups
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet

@@ -18,7 +18,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.server._alerts.channel_rules import reach_of
 from nomadpy.server._alerts.messages import delivery_for
 from nomadpy.server._cluster_settings.store import SettingsStore
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet

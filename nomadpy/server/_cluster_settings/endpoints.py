@@ -27,8 +27,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import _cluster_settings as methods
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server._cluster_settings.store import SettingsStore
-from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, commit
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values

@@ -16,9 +16,9 @@ from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.host_volumes import HostVolumes
-from nomadpy.server.endpoints.job_writes import JobWrites
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.host_volumes.endpoints import HostVolumes
+from nomadpy.server.jobs.writes import JobWrites
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 

@@ -24,11 +24,11 @@ from nomadpy.server.catalog import wire
 from nomadpy.server.catalog.reads import TABLES
 from nomadpy.server.catalog.servers import ServerList
 from nomadpy.server.catalog.view import Server, View
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.nodes import known_node
-from nomadpy.server.endpoints.service_names import is_good
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.server.services.service_names import is_good
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values

@@ -13,8 +13,8 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import catalog
 from nomadpy.server.catalog.requests import MAX_TEXT
-from nomadpy.server.endpoints.base import Services, done
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, done
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.state.catalog.external import find_check
 from nomadpy.state.engine.snapshot import Snapshot

@@ -27,7 +27,7 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.catalog import wire
 from nomadpy.server.catalog.servers import ServerList
 from nomadpy.server.catalog.view import Host, View
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.reads import filter_expression
 from nomadpy.server.reads.filter_values import SlowMatchError
 from nomadpy.server.reads.list_pacing import Steps

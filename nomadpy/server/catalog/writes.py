@@ -29,7 +29,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.catalog import requests
 from nomadpy.server.catalog.check_timers import CheckTimers
-from nomadpy.server.endpoints.base import Services, commit, done, written
+from nomadpy.server.endpoint_base import Services, commit, done, written
 from nomadpy.state.catalog import claims, external, nodes
 
 log = logs.get(__name__)

@@ -22,7 +22,7 @@ from nomadpy.server.csi import decide
 from nomadpy.server.csi.claims import grant_for
 from nomadpy.server.csi.controller import CALL_TIMEOUT_S, Controllers
 from nomadpy.server.csi.secrets import VolumeSecrets
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet

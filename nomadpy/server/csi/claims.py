@@ -32,8 +32,8 @@ from nomadpy.server.csi import decide
 from nomadpy.server.csi.controller import fs_type_of
 from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.csi.views import attachment_status, existing_volume
-from nomadpy.server.endpoints.base import Services, appears
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, appears
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CSI_ATTACHMENTS
 from nomadpy.state.tables._unchecked_plugins import is_unchecked

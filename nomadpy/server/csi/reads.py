@@ -15,11 +15,11 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import csi
 from nomadpy.server.csi import views
 from nomadpy.server.csi.decide import plugin_of
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.stubs import alloc_stub
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.reads import filter_expression
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.stubs import alloc_stub
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key

@@ -25,7 +25,7 @@ from nomadpy.server.core import Core
 from nomadpy.server.csi import controller, rules, views
 from nomadpy.server.csi.decide import plugin_of
 from nomadpy.server.csi.secrets import VolumeSecrets
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.reads.query import Found
 
 MAX_PAGE = 10_000

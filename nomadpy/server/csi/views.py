@@ -25,7 +25,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.node import CSIInfo
 from nomadpy.runtime.errors import ConflictError, NotFoundError
 from nomadpy.server.csi.decide import decide, node_name
-from nomadpy.server.endpoints.stubs import alloc_stub
+from nomadpy.server.reads.stubs import alloc_stub
 from nomadpy.state.engine.snapshot import Snapshot
 
 

@@ -38,7 +38,7 @@ from nomadpy.server.csi._quota import QuotaLocks, check_quota
 from nomadpy.server.csi.decide import plugin_of
 from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.csi.storage import check_snapshot_owner, unsupported
-from nomadpy.server.endpoints.base import Services, appears, commit, written
+from nomadpy.server.endpoint_base import Services, appears, commit, written
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CSI_ATTACHMENTS
 from nomadpy.state.tables.csi import check_unique

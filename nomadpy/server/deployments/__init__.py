@@ -1,1 +1,1 @@
-"""Pure deployment logic. leader/deployment_watcher.py acts on the results."""
+"""Deployments: their API, the leader's watcher, and the rules for progress and rollback."""

@@ -18,9 +18,9 @@ from nomadpy.models.csi.volume import VolumeSpec, spec_fields
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.server.endpoints.acl_token_validation import shown_token
-from nomadpy.server.endpoints.auth_methods import shown_method
-from nomadpy.server.endpoints.variables import variable_metadata
+from nomadpy.server.access_control.token_validation import shown_token
+from nomadpy.server.login.auth_methods import shown_method
+from nomadpy.server.variables.endpoints import variable_metadata
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot

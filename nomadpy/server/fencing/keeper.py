@@ -21,11 +21,11 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.fencing import rules
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES

@@ -1,1 +1,1 @@
-"""The leader's framework support: event streams, resource offers and request validation."""
+"""Mesos frameworks: their API, event streams and resource offers."""

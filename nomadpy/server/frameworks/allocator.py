@@ -22,11 +22,11 @@ from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.offers.launch import Launch, launch_plan
 from nomadpy.scheduler.offers.open_offers import Demand, OfferBook, OpenOffer
 from nomadpy.server.core import Core
+from nomadpy.server.evaluations.dominant_shares import Shares
+from nomadpy.server.evaluations.eval_queue import EvalQueue
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.evaluations.dominant_shares import Shares
-from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
-from nomadpy.server.leader.plans.plan_applier import PlanApplier
+from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.schema import ALLOCS, FRAMEWORK_ROLES, FRAMEWORK_TASKS, FRAMEWORKS, NODES
 from nomadpy.state.tables.plan_results import launch_refusal

@@ -14,11 +14,11 @@ from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.stubs import job_stub
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.health.assess import record_of
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.stubs import job_stub
 from nomadpy.state import schema
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot

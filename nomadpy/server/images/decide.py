@@ -13,7 +13,7 @@ from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.images import BACKUP_RENEWAL_NS, IMAGE_BACKUP_FORMAT, Image, ImageKey, images_of
 from nomadpy.models.nodes.node import CLUSTER_IMAGES, FEATURES_ATTRIBUTE, Node, pressure_of
-from nomadpy.server.host_volume_rules import backup_problem
+from nomadpy.server.host_volumes.rules import backup_problem
 from nomadpy.server.job_admission.namespace_rules import allows
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import IMAGES

@@ -42,10 +42,10 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     UnreachableError,
 )
-from nomadpy.server.endpoints.base import Services, commit, written
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, commit, written
 from nomadpy.server.images import decide
 from nomadpy.server.images.rules import check_manifest, not_pushed
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot

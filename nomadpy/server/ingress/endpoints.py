@@ -7,7 +7,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.network.ingress import IngressRoute, RouteInstance
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.ingress._named_middleware import Resolved, Resolver
 from nomadpy.server.ingress._node_roles import floating_problems
 from nomadpy.server.ingress.admission import missing_haproxy, node_problems

@@ -15,7 +15,7 @@ from nomadpy.models.calls import JobWrite
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.feasibility import has_driver, has_network
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.identity.workloads import bound_policies
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.catalog.claims import older_rival

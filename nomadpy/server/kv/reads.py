@@ -16,7 +16,7 @@ from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
 from nomadpy.runtime._response_budget import LARGE_BYTES
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.kv.validation import check_key
 from nomadpy.server.kv.values import Values
 from nomadpy.server.reads.list_pacing import Steps

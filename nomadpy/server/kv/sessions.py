@@ -15,7 +15,7 @@ from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
 from nomadpy.runtime.errors import NotFoundError
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.kv.validation import check_session_id, session_of
 from nomadpy.server.reads.query import Found
 from nomadpy.state import schema

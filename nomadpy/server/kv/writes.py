@@ -31,7 +31,7 @@ from nomadpy.runtime.errors import (
     ProposalTimeoutError,
     UnsupportedError,
 )
-from nomadpy.server.endpoints.base import Services, appears
+from nomadpy.server.endpoint_base import Services, appears
 from nomadpy.server.kv.validation import check_operation, check_transaction_size
 from nomadpy.server.kv.values import NO_KEY, Values
 from nomadpy.state import schema

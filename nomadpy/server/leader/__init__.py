@@ -1,1 +1,1 @@
-"""Leader-only duties, started on election and stopped when leadership is lost."""
+"""Start and stop the leader's loops, and initialize a new cluster. Each loop is in its feature's package."""

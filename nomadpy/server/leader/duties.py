@@ -12,29 +12,29 @@ import asyncio
 from nomadpy._compat import keep_former_attributes
 from nomadpy.models.cluster.operator import LeaderLoop
 from nomadpy.pki.keyring import Keyring
+from nomadpy.server.autoscaling.autoscaler import Autoscaler
+from nomadpy.server.autoscaling.traffic import Traffic
 from nomadpy.server.core import Core
+from nomadpy.server.deployments.template_deployments import TemplateDeployments
+from nomadpy.server.deployments.watcher import DeploymentWatcher
+from nomadpy.server.drains.drain_loop import Drainer
+from nomadpy.server.evaluations.eval_queue import EvalQueue
 from nomadpy.server.frameworks.allocator import Allocator
 from nomadpy.server.frameworks.sessions import Sessions
+from nomadpy.server.garbage_collection.collector import Garbage
 from nomadpy.server.health.cache import HealthCache
 from nomadpy.server.health.recorder import HealthRecorder
+from nomadpy.server.jobs.periodic import PeriodicJobs
+from nomadpy.server.keyring.key_rotation import KeyRotation, MakeKey
 from nomadpy.server.kv.session_timers import SessionTimers
-from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
-from nomadpy.server.leader.autoscaling.traffic import Traffic
-from nomadpy.server.leader.deployment_watcher import DeploymentWatcher
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
-from nomadpy.server.leader.garbage_collector import Garbage
-from nomadpy.server.leader.key_rotation import KeyRotation, MakeKey
 from nomadpy.server.leader.new_cluster import NewCluster
-from nomadpy.server.leader.nodes.drain_loop import Drainer
-from nomadpy.server.leader.nodes.missed_heartbeats import SilentNodes
-from nomadpy.server.leader.periodic import PeriodicJobs
-from nomadpy.server.leader.plans.plan_applier import PlanApplier
-from nomadpy.server.leader.plans.worker_pool import WorkerPool
-from nomadpy.server.leader.template_deployments import TemplateDeployments
-from nomadpy.server.leader.variable_locks import VariableLocks
+from nomadpy.server.liveness.missed_heartbeats import SilentNodes
 from nomadpy.server.peers.members import Outgoing
+from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.server.scheduling.worker_pool import WorkerPool
+from nomadpy.server.variables.locks import VariableLocks
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.listeners import Listeners
 

@@ -16,9 +16,9 @@ from nomadpy.models.network.overlay import SINCE_FORMAT, ClusterNetwork
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
+from nomadpy.server.keyring.key_rotation import KeyRotation
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.leader.key_rotation import KeyRotation
 from nomadpy.state.tables.node_subnets import cluster_network
 
 log = logs.get(__name__)

@@ -1,1 +1,1 @@
-"""Notice within seconds that a node has stopped responding."""
+"""Node liveness: heartbeats, suspicion, and marking nodes down."""

@@ -23,9 +23,9 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.runtime.event_loop.task_pacing import in_steps
-from nomadpy.server.endpoints.base import Services, evaluations_of, written
-from nomadpy.server.endpoints.nodes import node_event
+from nomadpy.server.endpoint_base import Services, evaluations_of, written
 from nomadpy.server.leader.duty import Duty
+from nomadpy.server.nodes.endpoints import node_event
 from nomadpy.server.reads.query import check_uuid
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.tables._suspicion import SINCE_FORMAT

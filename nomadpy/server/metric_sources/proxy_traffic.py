@@ -12,7 +12,7 @@ from nomadpy.scheduler.scaling.decide import Use
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import PER_REQUEST, Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
-from nomadpy.server.leader.autoscaling.traffic import REPORT_INTERVAL_S, Traffic, combined
+from nomadpy.server.autoscaling.traffic import REPORT_INTERVAL_S, Traffic, combined
 from nomadpy.server.metric_sources.source import Group, services_of
 
 

@@ -16,11 +16,11 @@ from nomadpy.models.network.policy import ClosedPorts
 from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import network_policy
-from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS, ClosedPortsCache
 from nomadpy.server.network.endpoint_views import Journal, watched
 from nomadpy.server.network.reachability import check
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOC_ENDPOINTS

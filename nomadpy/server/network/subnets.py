@@ -22,8 +22,8 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
-from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, commit
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot

@@ -1,1 +1,1 @@
-"""The other servers of this region: their addresses, log formats and checksums."""
+"""The servers of this region: Raft membership, autopilot, log formats and checksums."""

@@ -8,7 +8,7 @@ The cluster bootstraps when exactly `bootstrap_expect` servers all know each oth
 the same number. They then start Raft from the same peer list. This prevents two halves from
 forming separate clusters, and no cluster forms if there are more servers than expected. A
 server that starts later finds the others initialized and waits for the leader to add it
-(leader/autopilot.py), or to send it the log if it is already a peer.
+(peers/autopilot.py), or to send it the log if it is already a peer.
 """
 
 from __future__ import annotations

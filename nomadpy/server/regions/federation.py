@@ -8,7 +8,7 @@ from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.regions.forwarding import Forwarding
 from nomadpy.server.regions.job_watcher import MultiregionWatcher
 from nomadpy.server.regions.job_writes import MultiregionWrites

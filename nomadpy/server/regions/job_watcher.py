@@ -21,7 +21,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, ValidationError
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.deployments.rollback import has_auto_revert, rollback
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.regions.failover import Contact, failed_over, key_of

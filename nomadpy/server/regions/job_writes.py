@@ -33,7 +33,7 @@ from nomadpy.runtime.errors import (
     NomadError,
     ValidationError,
 )
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.job_admission.admission import admit, check_registration_enabled, region_errors
 from nomadpy.server.job_admission.preserved_fields import with_preserved_fields
 from nomadpy.server.regions.rollout import SETTLED, UNDER_WAY, rollout_status

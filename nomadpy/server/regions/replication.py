@@ -17,7 +17,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import regions
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, NoLeaderError, NomadError, PermissionDeniedError
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.reads.query import Found

@@ -18,7 +18,7 @@ from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method, Q
 from nomadpy.rpc.methods import acl, job_policies, logins, namespaces, node_pools, quotas
 from nomadpy.rpc.region_caller import RegionCaller
-from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoint_base import Services
 from nomadpy.server.regions.replication import Replication
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.regions import SHARED_TABLES, is_own

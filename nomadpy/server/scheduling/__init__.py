@@ -1,1 +1,1 @@
-"""Create evaluations, and run the scheduler on them."""
+"""Run the scheduler: workers, the plan applier, explanations and what-if runs."""

@@ -33,11 +33,11 @@ from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.schedule import UNDECIDABLE
 from nomadpy.server.core import Core
+from nomadpy.server.evaluations.eval_queue import EvalQueue
 from nomadpy.server.leader.duty_activity import Rounds
-from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
-from nomadpy.server.leader.plans.plan_applier import PlanApplier
-from nomadpy.server.leader.plans.planning_gate import PlanningGate
+from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.server.scheduling.planner import Decided, Decisions, Planner
+from nomadpy.server.scheduling.planning_gate import PlanningGate
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 

@@ -1,1 +1,1 @@
-"""Certificate revocation and CA rotation on the servers."""
+"""Agent certificates: joining with a token, renewal, revocation and CA rotation."""

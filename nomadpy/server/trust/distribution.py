@@ -28,8 +28,8 @@ from nomadpy.rpc.methods import trust as methods
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
-from nomadpy.server.endpoints.base import Services, done
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, done
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import TRUST

@@ -17,7 +17,7 @@ from nomadpy.rpc.methods import nodes
 from nomadpy.rpc.methods import trust as methods
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.trust import revocation_rules

@@ -18,8 +18,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import trust as methods
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
-from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.endpoints.job_reads import truth
+from nomadpy.server.endpoint_base import Services, written
+from nomadpy.server.jobs.reads import truth
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.reads.query import Found

@@ -15,9 +15,9 @@ from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.server.core import Core
-from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S
+from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.forward import Router
+from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet

@@ -7,7 +7,7 @@ from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.server.fencing.rules import fence_of
-from nomadpy.server.host_volume_rules import check_idle
+from nomadpy.server.host_volumes.rules import check_idle
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
 from nomadpy.state.tables.host_volumes import in_use, is_reachable, users_of, uses

@@ -18,7 +18,7 @@ from nomadpy.scheduler.placement.feasibility import (
     ready_nodes,
     requirements,
 )
-from nomadpy.server.host_volume_rules import place, why_not
+from nomadpy.server.host_volumes.rules import place, why_not
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import uses
 

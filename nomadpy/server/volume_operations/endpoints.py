@@ -14,10 +14,10 @@ from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.scheduler.placement.feasibility import failed_constraint
-from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S
-from nomadpy.server.endpoints.job_reads import truth
-from nomadpy.server.host_volume_rules import backup_problem, check_idle
+from nomadpy.server.endpoint_base import Services, written
+from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S
+from nomadpy.server.host_volumes.rules import backup_problem, check_idle
+from nomadpy.server.jobs.reads import truth
 from nomadpy.server.volume_operations import _recovery, progress
 from nomadpy.server.volume_operations._targets import Obstacles, choose_target, consumers
 from nomadpy.state.tables.host_volumes import is_reachable

@@ -20,8 +20,8 @@ from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.server.core import Core
-from nomadpy.server.endpoints.host_volumes import NODE_TIMEOUT_S, create_on_node, delete_on_node
 from nomadpy.server.forward import Router
+from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S, create_on_node, delete_on_node
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling import new_evaluations

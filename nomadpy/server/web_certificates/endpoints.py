@@ -33,8 +33,8 @@ from nomadpy.runtime.errors import (
     NotFoundError,
 )
 from nomadpy.server._cluster_settings.store import SettingsStore
-from nomadpy.server.endpoints.base import Services, commit
-from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.endpoint_base import Services, commit
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
 from nomadpy.server.web_certificates.private_keys import PrivateKeys

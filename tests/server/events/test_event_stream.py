@@ -20,7 +20,7 @@ from nomadpy.rpc.streams import LocalStream
 from nomadpy.runtime.errors import EventsGoneError, PermissionDeniedError, UnsupportedError
 from nomadpy.server.events import stream as event_stream
 from nomadpy.server.events.stream import CHUNK_BYTES
-from tests.server.endpoints.test_snapshots import restore, save
+from tests.server.snapshots.test_snapshots import restore, save
 from tests.support.fsm.fsm_samples import evaluation
 from tests.support.server.acl_world import managed
 from tests.support.server.event_readers import Reader, reading

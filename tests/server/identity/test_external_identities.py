@@ -9,7 +9,7 @@ from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.rpc.methods import allocs, keyring, namespaces
 from nomadpy.runtime.errors import NotFoundError
-from nomadpy.server.leader.key_rotation import unused_keys
+from nomadpy.server.keyring.key_rotation import unused_keys
 from tests.support.server.server_world import body, job, running
 
 ISSUER = "https://nomad.example.org/base"

@@ -31,7 +31,7 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
     UnreachableError,
 )
-from nomadpy.server.leader.key_rotation import unused_keys
+from nomadpy.server.keyring.key_rotation import unused_keys
 from nomadpy.simulator.loop import SimClock
 from tests.support.server import server_world
 from tests.support.server.server_world import FakeNode, World, body, job, running

@@ -14,7 +14,7 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.rpc.methods import acl, nodes
 from nomadpy.runtime.errors import DefiniteError, PermissionDeniedError
 from nomadpy.simulator.cluster import make_node
-from tests.server.endpoints.test_access_control import controlled, ids
+from tests.server.access_control.test_access_control import controlled, ids
 from tests.support.server.server_world import World, body, running
 
 SECOND = 1_000_000_000

@@ -12,10 +12,10 @@ from nomadpy.models.access.acl import JobACL, Policy
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import PermissionDeniedError
-from tests.server.endpoints.test_access_control import ROOT, controlled, put
-from tests.server.endpoints.test_port_claims import apply
-from tests.server.endpoints.test_proxies import table
+from tests.server.access_control.test_access_control import ROOT, controlled, put
 from tests.server.identity.test_workload_access import identity_of
+from tests.server.services.test_port_claims import apply
+from tests.server.services.test_proxies import table
 from tests.support.server.event_readers import reading
 
 

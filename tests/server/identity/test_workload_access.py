@@ -10,7 +10,7 @@ from nomadpy.models.calls import SignIdentitiesRequest, VariableApply
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import acl, allocs, service_registrations, variables
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
-from tests.server.endpoints.test_access_control import ROOT, controlled, ids, put
+from tests.server.access_control.test_access_control import ROOT, controlled, ids, put
 from tests.support.server.server_world import FakeNode, World
 
 

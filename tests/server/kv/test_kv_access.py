@@ -10,7 +10,7 @@ from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models.access.acl import JobACL
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
-from tests.server.endpoints.test_access_control import ROOT, controlled, put
+from tests.server.access_control.test_access_control import ROOT, controlled, put
 from tests.server.identity.test_workload_access import identity_of
 from tests.support.server.acl_world import Operator
 from tests.support.server.kv_client import KVClient

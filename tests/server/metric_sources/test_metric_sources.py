@@ -37,7 +37,7 @@ from nomadpy.server.metric_sources.external import (
 from nomadpy.server.metric_sources.source import Group
 from nomadpy.server.settings import ApmSettings
 from nomadpy.state.engine.store import StateStore
-from tests.server.leader.autoscaling.test_autoscaler import check, count, scaled
+from tests.server.autoscaling.test_autoscaler import check, count, scaled
 from tests.support.server.server_world import World, job, running
 
 SECOND = 1_000_000_000

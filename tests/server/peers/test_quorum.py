@@ -40,7 +40,7 @@ def learners(world: World) -> set[str]:
 
 
 async def test_a_new_leader_is_healthy_before_autopilot_takes_its_first_step(monkeypatch) -> None:
-    monkeypatch.setattr("nomadpy.server.leader.autopilot.STEP_S", 3600.0)
+    monkeypatch.setattr("nomadpy.server.peers.autopilot.STEP_S", 3600.0)
     async with running() as world:
         health = await world.get(operator.AUTOPILOT_HEALTH)
         assert health["Healthy"]

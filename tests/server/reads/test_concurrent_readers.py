@@ -10,8 +10,8 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.rpc.methods import deployments, evals, nodes
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop import task_pacing
-from nomadpy.server import alloc_reports
-from nomadpy.server.endpoints.node_agents import NODE_WRITES_AT_ONCE
+from nomadpy.server.allocations import reports as alloc_reports
+from nomadpy.server.nodes.node_agents import NODE_WRITES_AT_ONCE
 from nomadpy.server.reads import listing
 from tests.support.server.server_world import job, running
 

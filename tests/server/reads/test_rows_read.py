@@ -17,8 +17,8 @@ from nomadpy.rpc.methods import jobs, keyring, scaling, search, variables
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.runtime.event_loop import task_pacing
 from nomadpy.server import server
-from nomadpy.server.endpoints.job_writes import JobWrites
-from nomadpy.server.leader import key_rotation
+from nomadpy.server.jobs.writes import JobWrites
+from nomadpy.server.keyring import key_rotation
 from nomadpy.server.reads import scaling_index
 from nomadpy.server.reads.listing import STEP, Listing
 from nomadpy.state.engine.ordered import SortedKeys, Span

@@ -2,7 +2,7 @@
 
 import contextlib
 
-from nomadpy.server.leader.tracer import Tracer
+from nomadpy.server.scheduling.tracer import Tracer
 from tests.support.otlp_traces import span_paths
 from tests.support.server.server_world import job, rolling, running
 

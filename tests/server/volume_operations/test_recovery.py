@@ -134,7 +134,7 @@ async def test_a_force_deleted_volume_is_set_aside_and_frees_its_name(monkeypatc
     async def unreachable(*_):
         raise IndefiniteError("no route to the node")
 
-    monkeypatch.setattr("nomadpy.server.endpoints.host_volumes.delete_on_node", unreachable)
+    monkeypatch.setattr("nomadpy.server.host_volumes.endpoints.delete_on_node", unreachable)
     async with storage() as s:
         holder = s.nodes[0]
         await s.create(node_id=holder.node.id)

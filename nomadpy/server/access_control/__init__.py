@@ -1,0 +1,1 @@
+"""ACL policies, roles and tokens."""

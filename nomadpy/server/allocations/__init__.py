@@ -1,0 +1,1 @@
+"""Allocations: their API, status reports from clients, and ports that must move."""

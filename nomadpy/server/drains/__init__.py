@@ -1,0 +1,1 @@
+"""Node drains: the migration order, the leader loop and progress reports."""

@@ -1,1 +1,0 @@
-"""Server RPC handlers, one module per resource."""

@@ -1,0 +1,1 @@
+"""Evaluations: their API, the broker, and those that must wait."""

@@ -1,0 +1,202 @@
+"""Event.Stream: stream events from a given index until the subscriber disconnects.
+
+A server that lacks the earliest events, because it restarted, proxies the subscriber to one
+that has them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy.acl.permissions import Rights
+from nomadpy.acl.principal import Principal
+from nomadpy.models.calls import EventsRead
+from nomadpy.rpc.authorization import NoObjects, of_topics
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.frames import WINDOW
+from nomadpy.rpc.methods import events
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    EventsGoneError,
+    NomadError,
+    PermissionDeniedError,
+    UnsupportedError,
+)
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.events.stream import EventStream, Position, View
+from nomadpy.server.events.view import is_partial, view_of
+from nomadpy.server.identity.authenticate import Authenticator
+
+log = logs.get(__name__)
+
+HEARTBEAT_S = 30.0
+HEARTBEAT = b"{}\n"
+OTHER_SERVER_S = 2.0
+"""How long to wait for another server to report whether it has the requested events."""
+
+
+class _Start(NamedTuple):
+    """A subscriber's starting position, and the `resets` and `rights_changed` counters that it has
+    seen.
+    """
+
+    at: Position
+    resets: int
+    rights: int
+
+
+class Events:
+    """The RPC handler."""
+
+    def __init__(
+        self, services: Services, stream: EventStream, authenticator: Authenticator
+    ) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._router = services.router
+        self._members = services.members
+        self._stream = stream
+        self._authenticator = authenticator
+        services.router.register_stream(events.STREAM, self.stream)
+
+    async def stream(self, context: CallContext, request: EventsRead, stream: Stream) -> None:
+        """Raises EventsGoneError when the reader is too slow, or the state was replaced by a snapshot."""
+        kept = self._stream
+        if not kept.enabled:
+            raise UnsupportedError(
+                "the event stream is disabled on this server (enable_event_broker = false)"
+            )
+        rights = kept.rights_changed
+        principal, view = await self._admit(context.principal, request)
+        if not kept.has_all_from(request.index):
+            if request.whole:
+                raise EventsGoneError(
+                    f"events up to index {kept.gone} are no longer available on this server"
+                )
+            if request.index > kept.replaced and await self._passed_on(request, stream):
+                return
+        # The buffer can change during any await, so fix the position before sending the first line.
+        start = _Start(kept.begin(request.index), kept.resets, rights)
+        first = HEARTBEAT
+        if not kept.has_all_from(request.index):
+            until = max(kept.gone, kept.replaced)
+            first += b'{"Index":%d,"Events":[],"MissedUntil":%d}\n' % (until, until)
+        await stream.send(first)
+        await self._follow(principal, view, request, stream, start)
+
+    async def _admit(self, principal: Principal, request: EventsRead) -> tuple[Principal, View]:
+        """Return the caller and its view. Raises PermissionDeniedError, but only after reading the latest state."""
+        try:
+            return principal, self._view(principal.rights, request)
+        except PermissionDeniedError:
+            await self._queries.consistent()
+        principal = self._authenticator.look_up(request.options.token) or principal
+        return principal, self._view(principal.rights, request)
+
+    def _view(self, rights: Rights, request: EventsRead) -> View:
+        restricted = self._core.settings.restrict_service_lookups
+        return view_of(rights, request, restrict_services=restricted)
+
+    async def _follow(
+        self, principal: Principal, view: View, request: EventsRead, stream: Stream, start: _Start
+    ) -> None:
+        kept = self._stream
+        at, resets, checked = start
+        loop = asyncio.get_running_loop()
+        heartbeat_s = loop.time() + HEARTBEAT_S
+        while True:
+            if kept.resets != resets:
+                asked = msgspec.structs.replace(request, index=at.entry)
+                if (
+                    kept.replaced >= at.entry
+                    or at.begun
+                    or not await self._passed_on(asked, stream)
+                ):
+                    raise self._restart_error(at.entry)
+                return
+            if kept.rights_changed != checked:
+                checked = kept.rights_changed
+                view = self._view_now(principal, request, view)
+            chunk = kept.take(view, at)
+            at = chunk.after
+            if chunk.data:
+                for place in range(0, len(chunk.data), WINDOW):
+                    await stream.send(chunk.data[place : place + WINDOW])
+                heartbeat_s = loop.time() + HEARTBEAT_S
+            if not chunk.last:
+                # Sending does not yield while the buffer has space.
+                await asyncio.sleep(0)
+            elif not chunk.data and not await self._changed(heartbeat_s):
+                await stream.send(HEARTBEAT)
+                heartbeat_s = loop.time() + HEARTBEAT_S
+
+    async def _changed(self, deadline_s: float) -> bool:
+        """Whether anything changed before the deadline, by the event loop's clock."""
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                await self._stream.changed()
+        except TimeoutError:
+            return False
+        return True
+
+    def _view_now(self, principal: Principal, request: EventsRead, view: View) -> View:
+        """Return the view after a permission change. Raises PermissionDeniedError if it would be
+        narrower.
+        """
+        if principal.kind == "open":
+            return view
+        now = self._authenticator.look_up(request.options.token)
+        if now is None:
+            raise PermissionDeniedError
+        rights = now.rights
+        if rights is principal.rights:
+            return view
+        of_topics((), rights, request, NoObjects())
+        if is_partial(request) and not rights.management:
+            raise PermissionDeniedError("this token's permissions have changed; subscribe again")
+        return self._view(rights, request)
+
+    def _restart_error(self, index: int) -> EventsGoneError:
+        kept = self._stream
+        if kept.replaced >= index:
+            return EventsGoneError(
+                f"the state was restored from a snapshot at index {kept.replaced}; reload it, "
+                f"then resume with index={kept.replaced + 1}"
+            )
+        return EventsGoneError(
+            f"this server skipped events up to index {kept.gone}; resume with index={index} on "
+            "another server"
+        )
+
+    # -- other servers ------------------------------------------------------------------------------------
+
+    async def _passed_on(self, request: EventsRead, stream: Stream) -> bool:
+        """Try to proxy the stream to another server. Return whether one had the events and served
+        it to the end.
+        """
+        asked = msgspec.structs.replace(request, whole=True)
+        for address in self._members.other_addresses():
+            answered = False
+            try:
+                async with (
+                    asyncio.timeout(OTHER_SERVER_S) as limit,
+                    self._router.open_at(address, events.STREAM, asked) as far,
+                ):
+                    chunk = await far.receive()
+                    limit.reschedule(None)
+                    answered = True
+                    while chunk is not None:
+                        await stream.send(chunk)
+                        chunk = await far.receive()
+                    return True
+            except (NomadError, TimeoutError) as error:
+                if answered:
+                    raise
+                log.debug(
+                    "events are not available on the other server", server=address, error=str(error)
+                )
+        return False

@@ -1,0 +1,1 @@
+"""Delete finished and expired objects from the state."""

@@ -1,0 +1,1 @@
+"""Jobs: registration, reads, plans, dispatch, periodic launches and the dependency graph."""

@@ -1,0 +1,74 @@
+"""Job.Graph: job dependencies, and a job's dispatch queue."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.calls import Read
+from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.models.jobs.job_graph import GraphNode
+from nomadpy.rpc.authorization import granted
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.jobs.graph import graph_of_job, graph_of_jobs
+from nomadpy.server.reads.query import Found
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+
+_NAMES = ("jobs", "allocs", "evals", "deployments", "services", "queued_children")
+_TABLES: list[Key] = [("table", name) for name in _NAMES]
+
+
+class JobGraphs:
+    """The RPC handler."""
+
+    def __init__(self, services: Services) -> None:
+        self._queries = services.queries
+        self._long_work = services.long_work
+        self._health = services.health
+        services.router.register(jobs.GRAPH, self.graph)
+
+    async def graph(self, context: CallContext, request: Read) -> Answer:
+        """Return the graph for one job (flags: job), or for all dependent jobs in one or all
+        namespaces.
+        """
+        rights, needs = context.principal.rights, context.needs
+        namespace, job_id = request.options.namespace, request.flags.get("job", "")
+
+        def sees(place: str) -> bool:
+            return granted(needs, rights, place)
+
+        def gathered(snapshot: Snapshot) -> Found:
+            index = snapshot.table_index(*_NAMES)
+            if not job_id:
+                wanted = None if namespace == ALL_NAMESPACES else namespace
+                return Found(index=index, value=graph_of_jobs(snapshot, wanted, sees))
+            found = graph_of_job(snapshot, (namespace, job_id), sees)
+            if not found.edges and snapshot.job(namespace, job_id) is None:
+                return Found(index=index, missing="job not found")
+            return Found(index=index, value=found)
+
+        def reached(snapshot: Snapshot) -> Found:
+            return Found(index=snapshot.table_index(*_NAMES), value=snapshot)
+
+        # Block like a read. A large graph is built off the event loop.
+        snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
+        answer = await self._long_work.do(lambda: gathered(snapshot))
+        if answer.value is not None:
+            nodes = tuple(
+                [self._with_health(snapshot, one) async for one in in_steps(answer.value.nodes)]
+            )
+            answer = Found(
+                index=answer.index, value=msgspec.structs.replace(answer.value, nodes=nodes)
+            )
+        options = msgspec.structs.replace(request.options, min_index=0)
+        return await self._queries.answer(options, _TABLES, lambda _: answer)
+
+    def _with_health(self, snapshot: Snapshot, node: GraphNode) -> GraphNode:
+        # A job that the caller cannot read has no state.
+        job = snapshot.job(node.namespace, node.job_id) if node.state else None
+        if job is None:
+            return node
+        return msgspec.structs.replace(node, health=self._health.of(snapshot, job))

@@ -1,1 +1,0 @@
-"""Queue evaluations, and hold those that must wait."""

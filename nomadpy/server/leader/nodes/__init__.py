@@ -1,1 +1,0 @@
-"""Track node heartbeats, and drain nodes."""

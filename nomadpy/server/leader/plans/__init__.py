@@ -1,1 +1,0 @@
-"""Run the scheduler workers, and verify and commit their plans."""

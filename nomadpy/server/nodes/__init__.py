@@ -1,0 +1,1 @@
+"""Node registration and the API for nodes and node pools."""

@@ -1,0 +1,1 @@
+"""The operator's view of the cluster: status, capacity, scheduler settings and server logs."""

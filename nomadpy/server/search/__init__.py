@@ -1,0 +1,1 @@
+"""Prefix and fuzzy search."""

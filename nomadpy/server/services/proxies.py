@@ -1,0 +1,172 @@
+"""Proxy.Table: the services that every node proxies, with their healthy instances.
+
+All nodes request the same table, so it is built once per change and shared.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from nomadpy.acl.permission_cache import SharedRights
+from nomadpy.models import calls
+from nomadpy.models.jobs.job import proxied_services_of
+from nomadpy.models.network.ingress import without_middleware_support
+from nomadpy.models.nodes.proxy import LookupGrant
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import proxies
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.identity.lookup_grants import lookup_grants
+from nomadpy.server.ingress import _node_roles
+from nomadpy.server.ingress._named_middleware import Resolver
+from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
+from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS
+from nomadpy.server.network._proxy_policy import ProxyPolicy
+from nomadpy.server.nodes.endpoints import known_node
+from nomadpy.server.reads.query import Found
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables._service_blocks import undeclared_host_port
+from nomadpy.state.tables.proxies import table_of, upstreams_of
+
+MAX_WATCHED = 100
+"""The maximum number of services to watch individually. Beyond it, any registration wakes the
+readers.
+"""
+_SOURCE_TABLES = ("jobs", "services", "nodes", "alloc_endpoints")
+_GRANT_TABLES = ("acl_policies", "namespaces")
+
+
+class Proxies:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._made: tuple[tuple[int, ...], calls.ProxyTable] = ((), calls.ProxyTable())
+        self._restricted = services.core.settings.restrict_service_lookups
+        self._rights = SharedRights()
+        self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
+        self._dialects = services.core.settings.ingress_tags
+        self._claimed: tuple[tuple[int, ...], list[Claimed]] = ((), [])
+        # Nodes with an instance on an undeclared port, which another allocation may take or release.
+        self._contested: list[str] = []
+        self._allocs_index = 0
+        self._strict = services.core.settings.strict_network_policy
+        self._uses_all_ports = False
+        self._keyring = services.keyring
+        self._middleware_inputs: list[Key] = []
+        services.router.register(proxies.TABLE, self.table)
+
+    async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
+        """Answer when the table differs from the one that the node has."""
+        snapshot = self._core.snapshot()
+        known_node(snapshot, request.node_id, request.secret_id)
+
+        def read(snapshot: Snapshot) -> Found:
+            table = self._table(snapshot)
+            # Deleting a row does not raise the index of the remaining ones, so compare the contents.
+            changed = table.mark != request.mark
+            return Found(index=request.options.min_index + changed, value=table)
+
+        keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
+        current = self._table(snapshot)
+        keys += self._middleware_inputs
+        if current.routes or current.services:
+            keys += _node_roles.WATCHED
+        keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
+        if self._strict:
+            keys.append(ISOLATED_ENDPOINTS)
+        if self._uses_all_ports:
+            keys += [("table", name) for name in ("allocs", "nodes")]
+        if self._restricted:
+            keys += [("table", name) for name in _GRANT_TABLES]
+        found = await self._queries.find(request.options, keys, read)
+        table: calls.ProxyTable = found.value
+        if request.supports_middleware or not table.routes:
+            return table
+        return msgspec.structs.replace(table, routes=without_middleware_support(table.routes))
+
+    def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
+        indexes = tuple(map(snapshot.table_index, (*_SOURCE_TABLES, "deployments", *_GRANT_TABLES)))
+        if any(claimed.route.middleware for claimed in self._routes(snapshot)):
+            indexes += (snapshot.table_index("variables"),)
+        allocs_index = snapshot.table_index("allocs")
+        uses_allocs = self._contested or self._uses_all_ports
+        if self._made[0] != indexes or (uses_allocs and self._allocs_index != allocs_index):
+            rows = table_of(snapshot)
+            if self._strict:
+                policy = ProxyPolicy(snapshot, rows)
+                rows = policy.restricted()
+                self._uses_all_ports = policy.uses_all_ports
+            lookups = self._lookups(snapshot) if self._restricted else None
+            # Without restrictions the mark is the one that older servers compute.
+            contents = msgspec.msgpack.encode(rows if lookups is None else (rows, lookups))
+            resolver = Resolver(snapshot, self._keyring)
+            routes = [
+                resolver.resolve(with_instances(snapshot, claimed)).route
+                for claimed in self._routes(snapshot)
+                if not claimed.route.problem
+            ]
+            # A waiting query must also return when it has to watch something else.
+            self._middleware_inputs = resolver.watched()
+            contents += (
+                msgspec.msgpack.encode(self._middleware_inputs) if self._middleware_inputs else b""
+            )
+            contents += msgspec.msgpack.encode(routes) if routes else b""
+            has_ingress = routes or any(row.host_names for row in rows)
+            drained = _node_roles.drained_nodes(snapshot) if has_ingress else []
+            peers = _node_roles.floating_peers(snapshot) if has_ingress else []
+            contents += msgspec.msgpack.encode((drained, peers)) if drained or peers else b""
+            names = {(row.namespace, row.name) for row in rows if not row.meshed}
+            names |= {(route.namespace, route.service) for route in routes}
+            names |= {
+                (route.namespace, name) for route in routes for name, _ in route.auth_instances
+            }
+            self._contested, self._allocs_index = _contested_nodes(snapshot, names), allocs_index
+            mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
+            self._made = (
+                indexes,
+                calls.ProxyTable(
+                    mark=mark,
+                    services=rows,
+                    lookups=lookups,
+                    routes=routes,
+                    drained_nodes=drained,
+                    floating_peers=peers,
+                ),
+            )
+        return self._made[1]
+
+    def _routes(self, snapshot: Snapshot) -> list[Claimed]:
+        indexes = (snapshot.table_index("jobs"), snapshot.table_index("namespaces"))
+        if self._claimed[0] != indexes:
+            self._claimed = (indexes, claimed_routes(snapshot, self._dialects))
+        return self._claimed[1]
+
+    def _lookups(self, snapshot: Snapshot) -> list[LookupGrant]:
+        indexes = tuple(map(snapshot.table_index, _GRANT_TABLES))
+        if self._grants[0] != indexes:
+            self._grants = (indexes, lookup_grants(snapshot, self._rights))
+        return self._grants[1]
+
+
+def _contested_nodes(snapshot: Snapshot, services: set[tuple[str, str]]) -> list[str]:
+    rows = (row for service in services for row in snapshot.services_by_name(*service))
+    return sorted({row.node_id for row in rows if undeclared_host_port(snapshot, row)})
+
+
+def watched(snapshot: Snapshot) -> list[Key]:
+    """What of the state the table depends on."""
+    jobs = snapshot.proxied_jobs()
+    services = [(job.namespace, one) for job in jobs for one in proxied_services_of(job)]
+    names = {(namespace, one.name): None for namespace, one in services}
+    names.update(dict.fromkeys(upstreams_of(jobs)))
+    keys: list[Key] = [("by", "jobs", "proxied", True)]
+    if any(one.meshed for _, one in services):
+        # They say where their proxies are.
+        keys.append(("table", "nodes"))
+    if len(names) > MAX_WATCHED:
+        return [*keys, ("table", "services")]
+    return [*keys, *(("by", "services", "name", name) for name in names)]

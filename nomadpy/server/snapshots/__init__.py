@@ -1,0 +1,1 @@
+"""Snapshots of the cluster state: save, restore and scheduled backups."""

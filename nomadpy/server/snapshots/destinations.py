@@ -1,0 +1,152 @@
+"""Where the snapshot agent stores backups: a local directory, or encrypted in an S3-compatible bucket."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import tempfile
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple, Protocol, TypeVar
+
+from nomadpy.backups.encryption import BackupKeys
+from nomadpy.backups.s3 import (
+    CLUSTER_DIGITS,
+    Bucket,
+    StorageError,
+    StoredBackup,
+    backup_name,
+    directory_of,
+)
+from nomadpy.config.blocks import AwsStorage
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.server.snapshots.files import SnapshotFolder
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.persistence import archive, persist
+
+T = TypeVar("T")
+
+S3_DEADLINE_S = 1800.0
+"""For one operation with its retries. Socket timeouts do not cover a service that trickles its response."""
+
+
+class Saved(NamedTuple):
+    """A stored backup. location: its path or URL."""
+
+    saved_ms: int
+    location: str
+
+
+class Destination(Protocol):
+    """A backup destination. Methods raise OSError and NomadError."""
+
+    name: str
+
+    async def newest(self, cluster_id: str) -> Saved | None:
+        """Return the newest backup, if there is one."""
+        ...
+
+    async def write(self, cluster_id: str, meta: archive.Meta, now_ns: int, state: Snapshot) -> str:
+        """Store a verified backup, or nothing. Return its location."""
+        ...
+
+    async def prune(self, cluster_id: str, retain: int, just_saved: str) -> int:
+        """Delete all but the newest `retain` backups and return how many. `just_saved` stays even if the clock is behind."""
+        ...
+
+
+class LocalDestination:
+    """A directory on this server."""
+
+    def __init__(self, path: str, prefix: str, run_blocking: RunBlocking) -> None:
+        self.name = path
+        self._directory = SnapshotFolder(path, prefix)
+        self._run_blocking = run_blocking
+
+    async def newest(self, _cluster_id: str) -> Saved | None:
+        """See Destination."""
+        found = await self._run_blocking(self._directory.newest)
+        return None if found is None else Saved(found[0], str(found[1]))
+
+    async def write(
+        self, _cluster_id: str, meta: archive.Meta, now_ns: int, state: Snapshot
+    ) -> str:
+        """See Destination."""
+        return str(
+            await self._run_blocking(self._directory.write, meta, now_ns, persist.write(state))
+        )
+
+    async def prune(self, _cluster_id: str, retain: int, just_saved: str) -> int:
+        """See Destination."""
+        return len(await self._run_blocking(self._directory.keep, retain, Path(just_saved).name))
+
+
+class S3Destination:
+    """A directory in a bucket. Only this cluster's backups count, and no other object is ever deleted."""
+
+    def __init__(self, settings: AwsStorage, prefix: str) -> None:
+        self._bucket = Bucket(settings)
+        self._directory = directory_of(settings.s3_key_prefix)
+        self._key_file = Path(settings.encryption_key_file)
+        self._prefix = prefix
+        self.name = self._bucket.url(self._directory)
+
+    async def newest(self, cluster_id: str) -> Saved | None:
+        """See Destination."""
+        own = await self._in_thread(lambda: self._own(cluster_id))
+        return Saved(own[-1].saved_ms, self._bucket.url(own[-1].key)) if own else None
+
+    async def write(self, cluster_id: str, meta: archive.Meta, now_ns: int, state: Snapshot) -> str:
+        """See Destination."""
+        key = self._directory + backup_name(self._prefix, now_ns, meta.index, cluster_id)
+
+        def upload() -> None:
+            keys = BackupKeys(self._key_file)
+            with tempfile.TemporaryFile() as plain, tempfile.TemporaryFile() as encrypted:
+                archive.write(plain, meta, persist.write(state))
+                plain.seek(0)
+                archive.read(plain, lambda: state).state.close()
+                plain.seek(0)
+                keys.encrypt(plain, encrypted)
+                # The library ignores a failed last write, as on a full disk.
+                encrypted.seek(0)
+                plain.seek(0)
+                keys.decrypt(encrypted, plain)
+                self._bucket.upload(key, encrypted)
+
+        await self._in_thread(upload)
+        return self._bucket.url(key)
+
+    async def prune(self, cluster_id: str, retain: int, just_saved: str) -> int:
+        """See Destination."""
+
+        def delete() -> int:
+            others = [b.key for b in self._own(cluster_id) if self._bucket.url(b.key) != just_saved]
+            expired = others[: max(0, len(others) - (retain - 1))]
+            self._bucket.delete(expired)
+            return len(expired)
+
+        return await self._in_thread(delete)
+
+    def _own(self, cluster_id: str) -> list[StoredBackup]:
+        own = (self._prefix, cluster_id[:CLUSTER_DIGITS])
+        return [b for b in self._bucket.backups(self._directory) if (b.prefix, b.cluster) == own]
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        """Run in a daemon thread, so that a stalled request neither occupies a scheduler thread nor delays shutdown."""
+        future: concurrent.futures.Future[T] = concurrent.futures.Future()
+
+        def run() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(work())
+                except Exception as error:  # noqa: BLE001 - raised in the waiting task
+                    future.set_exception(error)
+
+        threading.Thread(target=run, name="backup", daemon=True).start()
+        try:
+            async with asyncio.timeout(S3_DEADLINE_S):
+                return await asyncio.wrap_future(future)
+        except TimeoutError as error:
+            raise StorageError(f"{self.name} did not respond within {S3_DEADLINE_S:g}s") from error

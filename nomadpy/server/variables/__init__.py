@@ -1,0 +1,1 @@
+"""Encrypted variables and their locks."""

@@ -1,0 +1,330 @@
+"""The autoscaler of the leader: whole servers on virtual time, with nodes that report what a test says."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+import pytest
+
+from nomadpy.models import calls
+from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.envelope import Answer, WriteOptions
+from nomadpy.models.nodes.stats import AllocResourceUsage, CpuStats, MemoryStats, ResourceUsage
+from nomadpy.rpc.dispatch import CallContext, Dispatcher
+from nomadpy.rpc.methods import client, jobs, operator, scaling
+from nomadpy.runtime.errors import ProviderError
+from nomadpy.server.autoscaling import autoscaler as autoscaler_module
+from nomadpy.server.login.providers import WebReply
+from nomadpy.server.settings import ApmSettings, AutoscalerSettings
+from tests.server.access_control.test_access_control import ROOT, controlled
+from tests.support.server.server_world import SECOND, FakeNode, World, body, job, rolling, running
+
+
+def check(query: str, strategy: str = "target-value", source: str = "", **config: Any) -> Any:
+    body = {"query": query, "strategy": [{strategy: [config or {"target": 10}]}]}
+    return [{"load": [body | ({"source": source} if source else {})]}]
+
+
+def scaled(checks: Any = None, *, count: int = 1, low: int = 0, high: int = 9, **more: Any) -> Any:
+    policy = {"evaluation_interval": "2s", "cooldown": "20s", "cooldown_on_scale_up": "4s"}
+    if checks:
+        policy["check"] = checks
+    group = {
+        "Scaling": {"Min": low, "Max": high, "Enabled": True, "Policy": policy},
+        "Services": [{"Name": "web", "Provider": "nomad", "PortLabel": "8080"}],
+    }
+    return job(count=count, group=group, **more)
+
+
+def count(world: World) -> int:
+    found = world.state.job("default", "web")
+    assert found is not None
+    return (found.task_groups or [])[0].count
+
+
+def events(world: World) -> list[ScalingEvent]:
+    """The newest first."""
+    return world.state.scaling_events("default", "web").get("group", [])
+
+
+async def shown(world: World) -> Any:
+    (policy,) = await world.get(scaling.LIST_POLICIES)
+    return (await world.get(scaling.GET_POLICY, policy["ID"])).get("LastEvaluation")
+
+
+class Traffic:
+    """A node whose proxy reports the same again and again, and whose allocations start at once."""
+
+    def __init__(self, node: FakeNode) -> None:
+        self.node = node
+        self.requests = 0.0
+        self.waiting = 0
+
+    async def report(self) -> None:
+        one = calls.ServiceTraffic(
+            namespace="default",
+            service="web",
+            requests_per_s=self.requests,
+            connections=int(self.requests) + self.waiting,
+            waiting=self.waiting,
+        )
+        report = calls.TrafficReport(
+            node_id=self.node.id, secret_id=self.node.node.secret_id, services=[one]
+        )
+        await self.node.world.call(scaling.REPORT_TRAFFIC, report)
+
+    async def run(self) -> None:
+        while True:
+            await self.report()
+            await self.node.obey()
+            await asyncio.sleep(1)
+
+
+async def passed(seconds: float) -> None:
+    await asyncio.sleep(seconds)
+
+
+async def test_a_service_follows_its_requests_out_at_once_and_in_after_a_cool_down() -> None:
+    async with running() as world, asyncio.TaskGroup() as tasks:
+        traffic = Traffic(await world.node())
+        reporting = tasks.create_task(traffic.run())
+        traffic.requests = 45
+        await world.register(scaled(check("avg_requests", source="proxy")))
+        await world.until(lambda: count(world) == 5, "five allocations", seconds=20)
+        newest = events(world)[0]
+        assert newest.message == (
+            'autoscaler: 1 -> 5 because measured 45 against a target of 10 (check "load")'
+        )
+        assert (newest.meta or {})["value"] == "45"
+        assert newest.eval_id
+        await passed(40)
+        assert len(events(world)) == 1
+        traffic.requests = 12
+        await passed(15)
+        found = await shown(world)
+        assert (found["Count"], found["Wanted"]) == (5, 2)
+        assert found["Held"] == "waiting to see if the load stays low"
+        assert found["Until"] > found["Time"]
+        assert found["Checks"][0]["Value"] == 2.4
+        await world.until(lambda: count(world) == 2, "two allocations", seconds=15)
+        await passed(40)
+        assert count(world) == 2
+        reporting.cancel()
+
+
+@pytest.mark.parametrize("update", [{"MaxParallel": 0}, rolling()], ids=["at once", "deployed"])
+async def test_a_group_without_load_goes_to_zero_and_comes_back_for_the_first_connection(
+    update: dict[str, Any],
+) -> None:
+    async with running() as world, asyncio.TaskGroup() as tasks:
+        traffic = Traffic(await world.node())
+        reporting = tasks.create_task(traffic.run())
+        await world.register(scaled(check("avg_requests", source="proxy"), Update=update))
+        await world.until(lambda: count(world) == 0, "nothing to run", seconds=60)
+        await passed(60)
+        reporting.cancel()
+        traffic.waiting = 1
+        await traffic.report()
+        await world.until(lambda: count(world) == 1, "an allocation", seconds=0.5)
+        assert events(world)[0].message == (
+            "autoscaler: 0 -> 1 because 1 connection is waiting for an allocation"
+        )
+        traffic.waiting = 0
+        reporting = tasks.create_task(traffic.run())
+        await passed(15)
+        assert count(world) == 1
+        await world.until(lambda: count(world) == 0, "nothing to run again", seconds=30)
+        reporting.cancel()
+
+
+async def test_a_new_leader_wakes_nobody() -> None:
+    async with running() as world:
+        await world.register(scaled(check("avg_requests", source="proxy"), count=0))
+        await passed(40)
+        assert (count(world), events(world)) == (0, [])
+        found = await shown(world)
+        assert (found["Count"], found["Wanted"], found["Held"]) == (0, 0, "")
+
+
+async def test_a_new_leader_keeps_cool_downs_and_takes_nothing_away_at_first() -> None:
+    async with running(3) as world, asyncio.TaskGroup() as tasks:
+        traffic = Traffic(await world.node())
+        reporting = tasks.create_task(traffic.run())
+        traffic.requests = 45
+        await world.register(scaled(check("avg_requests", source="proxy")))
+        await world.until(lambda: count(world) == 5, "five allocations", seconds=20)
+        await passed(30)
+        reporting.cancel()
+        before = world.leader
+        await world.leading.crash(power=False)
+        await world.has_leader(not_=before)
+        # Nobody reports: the new leader knows of no traffic, and must not take that for none.
+        await passed(19)
+        assert (count(world), len(events(world))) == (5, 1)
+
+
+class Agent:
+    """Answers for the allocations of one node what they use."""
+
+    def __init__(self, percent: float) -> None:
+        self.percent = percent
+        self.asked = 0
+        self.dispatcher = Dispatcher()
+        self.dispatcher.register(client.ALLOC_STATS, self.stats)
+
+    async def stats(self, _: CallContext, _request: calls.NodeRead) -> Answer:
+        self.asked += 1
+        usage = ResourceUsage(
+            cpu_stats=CpuStats(percent=self.percent, total_ticks=self.percent),
+            memory_stats=MemoryStats(rss=32 << 20),
+        )
+        return Answer(body=msgspec.json.encode(AllocResourceUsage(resource_usage=usage)))
+
+
+async def test_the_cpu_of_allocations_is_asked_from_their_agents() -> None:
+    async with running() as world:
+        node = await world.node()
+        agent = Agent(percent=90)
+        address = world.leader.server.settings.rpc_address
+        async with node.attached(agent.dispatcher, address):
+            # The allocation has 100 MHz and uses 90.
+            spec = scaled(check("avg_cpu-allocated", target=45), low=1)
+            await world.register(spec)
+            await world.obeyed([node], lambda: count(world) == 2)
+            agent.percent = 45
+            for _ in range(60):
+                await node.obey()
+                await passed(1)
+            assert count(world) == 2
+            assert agent.asked > 20
+            found = await shown(world)
+            assert (found["Checks"][0]["Value"], found["Held"]) == (45, "")
+
+
+async def test_access_control_does_not_stand_in_the_way_of_the_servers_own_autoscaler() -> None:
+    async with controlled() as (world, _):
+        node = await world.node()
+        agent = Agent(percent=90)
+        async with node.attached(agent.dispatcher, world.leader.server.settings.rpc_address):
+            spec = scaled(check("avg_cpu-allocated", target=45), low=1)
+            request = calls.JobWrite(job=spec, options=WriteOptions(token=ROOT))
+            await world.call(jobs.REGISTER, request)
+            await world.obeyed([node], lambda: count(world) == 2)
+
+
+class Prometheus:
+    """Stands for the web: answers queries, or does not."""
+
+    def __init__(self) -> None:
+        self.value = "3"
+        self.down = False
+        self.asked: list[tuple[str, dict[str, str]]] = []
+
+    async def __call__(self, url: str, **more: Any) -> WebReply:
+        self.asked.append((url, more["headers"]))
+        if self.down:
+            raise ProviderError("metrics:9090 cannot be reached")
+        series = {"metric": {}, "values": [[1, "1"], [2, self.value]]}
+        data = {"resultType": "matrix", "result": [series]}
+        return WebReply(200, msgspec.json.encode({"status": "success", "data": data}))
+
+
+async def test_a_source_that_fails_changes_nothing_and_is_said_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(autoscaler_module, "REPEAT_NS", 90 * SECOND)
+    metrics = Prometheus()
+    apm = ApmSettings(driver="prometheus", address="http://metrics:9090/", headers={"X-Org": "me"})
+    settings = AutoscalerSettings(apm={"prom": apm})
+    async with running(autoscaler=settings) as world:
+        autoscaler = world.leader.server.duties.autoscaler
+        assert autoscaler is not None
+        autoscaler._sources["prom"]._web = metrics  # type: ignore[attr-defined]
+        await world.node()
+        await world.register(scaled(check("queue{a='b'}", "pass-through", "prom", max_scale_up=9)))
+        await world.until(lambda: count(world) == 3, "three allocations", seconds=10)
+        url, headers = metrics.asked[0]
+        assert url.startswith(
+            "http://metrics:9090/api/v1/query_range?query=queue%7Ba%3D%27b%27%7D&"
+        )
+        assert headers["X-Org"] == "me"
+        metrics.down = True
+        await passed(60)
+        assert (count(world), len(events(world))) == (3, 2)
+        assert events(world)[0].error
+        assert events(world)[0].message.endswith("metrics:9090 cannot be reached")
+        assert (await shown(world))["Checks"][0]["Error"] == "metrics:9090 cannot be reached"
+        # A source that comes and goes is not said each time.
+        metrics.down = False
+        await passed(4)
+        metrics.down = True
+        await passed(30)
+        assert len(events(world)) == 2
+        await passed(90)
+        assert len(events(world)) == 3
+
+
+async def test_two_scalings_and_a_registration_at_the_same_time_all_count() -> None:
+    async with running() as world:
+        await world.register(job(count=1))
+        scale = calls.JobScale(job_id="web", group="group", count=4)
+        await asyncio.gather(
+            world.register(job(count=1, Priority=70), preserve_counts=True),
+            world.call(jobs.SCALE, scale),
+        )
+        found = world.state.job("default", "web")
+        assert found is not None
+        assert (found.priority, count(world)) == (70, 4)
+
+
+async def test_a_job_that_is_deployed_or_cannot_be_registered_waits() -> None:
+    async with running() as world:
+        traffic = Traffic(await world.node())
+        traffic.requests = 45
+        await world.register(scaled(check("avg_requests", source="proxy"), Update=rolling()))
+        for _ in range(12):
+            await traffic.report()
+            await passed(1)
+        assert (await shown(world))["Held"] == "a deployment is in progress"
+        await world.obeyed(
+            [traffic.node],
+            lambda: world.state.latest_deployment("default", "web").status == "successful",
+        )
+        config = SchedulerConfiguration(reject_job_registration=True)
+        await world.call(
+            operator.SET_SCHEDULER_CONFIGURATION, calls.SchedulerConfigWrite(config=config)
+        )
+        for _ in range(5):
+            await traffic.report()
+            await passed(1)
+        assert "currently disabled by the operator" in (await shown(world))["Held"]
+        assert count(world) == 1
+
+
+async def test_a_policy_with_a_mistake_is_said_at_the_registration_and_where_it_is_shown() -> None:
+    async with running() as world:
+        answer = await world.register(scaled(check("avg_cpus")))
+        assert (
+            'its scaling policy is not evaluated: check "load": the query "avg_cpus"'
+            in (answer["Warnings"])
+        )
+        await passed(5)
+        assert "is not one of avg|min|max|sum_cpu" in (await shown(world))["Held"]
+
+
+async def test_servers_without_an_autoscaler_leave_policies_to_others() -> None:
+    async with running(autoscaler=None) as world:
+        traffic = Traffic(await world.node())
+        traffic.requests = 45
+        answer = await world.register(scaled(check("whatever", source="mine")))
+        assert "scaling" not in answer["Warnings"]
+        for _ in range(10):
+            await traffic.report()
+            await passed(1)
+        assert (count(world), await shown(world)) == (1, None)
+        assert body(
+            await world.call(jobs.SCALE, calls.JobScale(job_id="web", group="group", count=2))
+        )

@@ -1,0 +1,85 @@
+"""What the leader keeps of the traffic that nodes report."""
+
+from __future__ import annotations
+
+import pytest
+
+from nomadpy.models.calls import ServiceTraffic, TrafficReport
+from nomadpy.rpc.methods import scaling
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
+from nomadpy.server.autoscaling import traffic
+from nomadpy.server.autoscaling.traffic import Traffic
+from tests.support.server.server_world import running
+
+WEB = ("default", "web")
+
+
+def of(
+    service: str, requests: float = 0.0, connections: int = 0, waiting: int = 0
+) -> ServiceTraffic:
+    return ServiceTraffic(
+        namespace="default",
+        service=service,
+        requests_per_s=requests,
+        connections=connections,
+        waiting=waiting,
+    )
+
+
+def test_the_newest_report_of_each_node_counts_until_it_is_too_old() -> None:
+    kept = Traffic()
+    kept.report("a", [of("web", 9.0, 9), of("db", 1.0, 1)], now_s=0.0)
+    kept.report("a", [of("web", 2.0, 3)], now_s=5.0)
+    kept.report("b", [of("web", 1.5, 1, 1)], now_s=10.0)
+    assert kept.total(WEB, now_s=12.0) == of("web", 3.5, 4, 1)
+    assert kept.total(("default", "db"), now_s=12.0) == of("db")
+    assert kept.total(WEB, now_s=5.1 + traffic.KEPT_S) == of("web", 1.5, 1, 1)
+    kept.report("b", [], now_s=21.0)
+    assert kept.total(WEB, now_s=21.0) == of("web")
+
+
+@pytest.mark.parametrize(
+    ("services", "message"),
+    [
+        (
+            [of(f"s{n}") for n in range(traffic.MAX_SERVICES + 1)],
+            "1001 services, but the limit is 1000",
+        ),
+        ([of("")], "service names in a traffic report"),
+        ([of("x" * 257)], "service names in a traffic report"),
+        ([of("web", float("nan"))], "non-negative numbers"),
+        ([of("web", 1.0, -1)], "non-negative numbers"),
+    ],
+)
+def test_senseless_and_too_large_reports_are_refused(
+    services: list[ServiceTraffic], message: str
+) -> None:
+    with pytest.raises(InvalidRequestError, match=message):
+        Traffic().report("a", services, now_s=0.0)
+
+
+def test_all_reports_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(traffic, "MAX_ROWS", 3)
+    kept = Traffic()
+    kept.report("a", [of("x"), of("y")], now_s=0.0)
+    with pytest.raises(InvalidRequestError, match="more than 3 services in total"):
+        kept.report("b", [of("x"), of("y")], now_s=0.0)
+    kept.report("a", [of("x"), of("y"), of("z")], now_s=0.0)
+
+
+async def test_a_node_reports_for_itself_and_any_server_hands_it_to_the_leader() -> None:
+    async with running(3) as world:
+        node = await world.node()
+        await world.caught_up()
+        report = TrafficReport(
+            node_id=node.id, secret_id=node.node.secret_id, services=[of("web", 2.0, 1)]
+        )
+        await world.call(scaling.REPORT_TRAFFIC, report, at=world.followers[0])
+        now_s = world.leader.server.core.clock.monotonic()
+        total = world.leader.server.duties.traffic.total(WEB, now_s=now_s)
+        assert total == of("web", 2.0, 1)
+        other = TrafficReport(node_id=node.id, secret_id="other", services=report.services)
+        with pytest.raises(PermissionDeniedError):
+            await world.call(scaling.REPORT_TRAFFIC, other)
+        with pytest.raises(NotFoundError):
+            await world.call(scaling.REPORT_TRAFFIC, TrafficReport(node_id="none", secret_id="x"))

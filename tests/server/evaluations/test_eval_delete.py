@@ -1,0 +1,116 @@
+"""Evaluations that an operator deletes while the broker is paused."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from nomadpy.models.calls import EvalDeleteWrite, JobDeregister, SchedulerConfigWrite
+from nomadpy.rpc.methods import evals, jobs, operator
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.garbage_collection.collector import collect
+from tests.support.server.server_world import World, body, job, running
+
+
+async def pause(world: World, *, on: bool = True) -> None:
+    config = msgspec.structs.replace(world.state.scheduler_config(), pause_eval_broker=on)
+    await world.call(operator.SET_SCHEDULER_CONFIGURATION, SchedulerConfigWrite(config=config))
+
+
+async def delete(world: World, *eval_ids: str, **more: Any) -> Any:
+    call = EvalDeleteWrite(eval_ids=list(eval_ids), **more)
+    return body(await world.call(evals.DELETE, call))
+
+
+async def test_deleted_evaluations_are_not_scheduled_when_the_broker_goes_on() -> None:
+    async with running() as world:
+        node = await world.node()
+        await pause(world)
+        dropped = [(await world.register(job(f"j{n}")))["EvalID"] for n in range(3)]
+        kept = (await world.register(job("kept")))["EvalID"]
+        assert (await delete(world, *dropped[:2]))["Count"] == 2
+        found = await delete(world, filter='JobID == "j2"')
+        assert (found["Count"], found["Index"]) == (1, world.state.index)
+        await pause(world, on=False)
+        await world.evaluated(kept)
+        await world.settled()
+        assert [a.job_id for a in node.wanted()] == ["kept"]
+        assert world.leader.server.duties.broker.stats().ready == 0
+
+
+async def test_nothing_is_deleted_while_the_broker_works() -> None:
+    async with running() as world:
+        with pytest.raises(NomadError, match="eval broker must be paused to delete evals"):
+            await delete(world, "0" * 36)
+
+
+async def test_a_blocked_evaluation_that_was_deleted_waits_no_more() -> None:
+    async with running() as world:
+        answer = await world.register(job())
+        blocked = (await world.evaluated(answer["EvalID"])).blocked_eval
+        await pause(world)
+        await delete(world, blocked)
+        await pause(world, on=False)
+        assert len(world.leader.server.duties.blocked) == 0
+        node = await world.node()
+        await world.settled()
+        assert node.wanted() == []
+
+
+async def test_what_a_living_job_needs_stays_and_a_filter_leaves_it_out() -> None:
+    async with running() as world:
+        node = await world.node()
+        needed = (await world.register(job()))["EvalID"]
+        await world.settled()
+        await node.report(*node.wanted(), status="running")
+        free = (await world.register(job("free", Type="batch", Update=None)))["EvalID"]
+        await world.settled()
+        (done,) = [a for a in node.wanted() if a.job_id == "free"]
+        await node.report(done, status="complete")
+        await pause(world)
+        with pytest.raises(NomadError, match=f"eval {needed} is not safe to delete"):
+            await delete(world, free, needed)
+        assert world.state.eval(free) is not None
+        assert (await delete(world, filter='Status == "complete"'))["Count"] >= 1
+        assert world.state.eval(needed) is not None
+        assert world.state.eval(free) is None
+
+
+@pytest.mark.parametrize(
+    ("ids", "expression", "text"),
+    [
+        ([], "", "evals must be deleted by either ID or filter"),
+        (["x"], "JobID == web", "evals cannot be deleted by both ID and filter"),
+        (["x"] * 7282, "", "request includes 7282 evaluation IDs, must be 7281 or fewer"),
+        (["0" * 36], "", "eval not found"),
+        ([], "JobID ==", "read filter expression"),
+    ],
+)
+async def test_a_request_that_names_nothing_to_delete_says_why(
+    ids: list[str], expression: str, text: str
+) -> None:
+    async with running() as world:
+        await pause(world)
+        with pytest.raises(NomadError, match=text):
+            await delete(world, *ids, filter=expression)
+
+
+async def test_allocations_whose_evaluation_was_deleted_are_collected_when_they_are_over() -> None:
+    async with running() as world:
+        node = await world.node()
+        answer = await world.register(job())
+        await world.settled()
+        (alloc,) = node.wanted()
+        await node.report(alloc, status="running")
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
+        await world.settled()
+        await node.report(alloc, status="complete")
+        await pause(world)
+        await delete(world, answer["EvalID"])
+        await world.register(job())
+        core = world.leader.server.core
+        now_ns = core.clock.now_ns()
+        assert collect(world.state, core.settings, now_ns=now_ns).allocs == []
+        assert collect(world.state, core.settings, now_ns=now_ns, force=True).allocs == [alloc.id]

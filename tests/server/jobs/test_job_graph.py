@@ -1,0 +1,75 @@
+"""The graph of jobs: its nodes and edges with their states, the queue, and who may see what."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nomadpy.models.jobs.job_graph import JobGraph
+from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import NotFoundError
+from nomadpy.server.jobs import graph as job_graph
+from nomadpy.server.jobs.graph import graph_of_job, graph_of_jobs
+from tests.support.server.server_world import World, job, running
+
+
+def batch(name: str, *needs: str, **fields: Any) -> dict[str, Any]:
+    made = job(name, Type="batch", Update=None, **fields)
+    made["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
+    return made | {"DependsOn": [{"Job": need} for need in needs]}
+
+
+def states(found: Any) -> dict[str, str]:
+    return {one["JobID"]: one["State"] for one in found["Nodes"]}
+
+
+async def chain(world: World) -> None:
+    """a <- b <- c, x <- c, and one that has nothing to do with them."""
+    for one in (batch("c", "b", "x"), batch("b", "a"), batch("a"), batch("alone")):
+        await world.register(one)
+    await world.settled()
+
+
+async def test_a_graph_has_every_job_that_waits_or_is_waited_for() -> None:
+    async with running() as world:
+        node = await world.node()
+        await chain(world)
+        found = await world.get(jobs.GRAPH)
+        assert states(found) == {"a": "running", "b": "waiting", "c": "waiting", "x": "absent"}
+        edges = {(one["JobID"], one["DependsOn"]): one for one in found["Edges"]}
+        assert set(edges) == {("b", "a"), ("c", "b"), ("c", "x")}
+        assert (edges["b", "a"]["State"], edges["b", "a"]["Condition"]) == ("waits", "complete")
+        assert edges["c", "x"]["Text"] == 'job "x" to be registered'
+        await node.report(*[a for a in node.wanted() if a.job_id == "a"], status="failed")
+        await world.until(lambda: world.state.job("default", "c").status == "dead")  # type: ignore[union-attr]
+        found = await world.get(jobs.GRAPH)
+        assert states(found) == {"a": "failed", "b": "failed", "c": "failed", "x": "absent"}
+
+
+async def test_the_graph_of_one_job_leaves_out_what_it_does_not_concern() -> None:
+    async with running() as world:
+        await chain(world)
+        await world.register(batch("beside", "a"))
+        assert set(states(await world.get(jobs.GRAPH, flags={"job": "b"}))) == {"a", "b", "c"}
+        assert set(states(await world.get(jobs.GRAPH, flags={"job": "alone"}))) == {"alone"}
+        # Not registered, but waited for.
+        assert set(states(await world.get(jobs.GRAPH, flags={"job": "x"}))) == {"c", "x"}
+        with pytest.raises(NotFoundError):
+            await world.get(jobs.GRAPH, flags={"job": "nobody"})
+
+
+async def test_a_caller_sees_no_state_of_a_namespace_that_it_may_not_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with running() as world:
+        await chain(world)
+
+        def shown(found: JobGraph) -> dict[str, str]:
+            return {one.job_id: one.state for one in found.nodes}
+
+        assert shown(graph_of_jobs(world.state, None, lambda _: False)) == {}
+        hidden = graph_of_job(world.state, ("default", "b"), lambda _: False)
+        assert (shown(hidden), hidden.edges) == ({"b": ""}, ())
+        monkeypatch.setattr(job_graph, "MAX_JOBS", 3)
+        assert graph_of_jobs(world.state, None, lambda _: True).left_out == 1

@@ -1,0 +1,441 @@
+"""What agents and operators may do to nodes, and what a node may say of allocations."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+import pytest
+
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.gotime import to_ns
+from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, DrainSpec, Node, NodePool
+from nomadpy.rpc.method import Method
+from nomadpy.rpc.methods import allocs, jobs, node_pools, nodes
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+    ValidationError,
+)
+from nomadpy.server.deployments.waits import no_room_text
+from nomadpy.server.scheduling import new_evaluations
+from tests.server.snapshots.test_snapshots import restore, save
+from tests.support.server.server_world import SECOND, FakeNode, World, body, job, running
+
+
+def node_of(world: World, node: FakeNode) -> Node:
+    found = world.state.node(node.id)
+    assert found is not None
+    return found
+
+
+# -- register -------------------------------------------------------------------------------------------------
+
+
+async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job("first"))
+        await world.settled()
+        await node.obey()
+        free = node.node.attributes or {}
+        await node.register(attributes={**free, PRESSURE_ATTRIBUTE: "disk at least 95% full"})
+        await world.register(job("second"))
+        await world.settled()
+        assert [a.job_id for a in node.wanted()] == ["first"]
+        (blocked,) = (
+            e for e in world.state.evals_by_job("default", "second") if e.status == "blocked"
+        )
+        reason = no_room_text(blocked.failed_tg_allocs["group"])
+        assert reason == "1 excluded by node pressure (disk at least 95% full)"
+        found = world.state.node(node.id)
+        assert found is not None
+        assert (found.status, found.scheduling_eligibility) == ("ready", "eligible")
+        assert (found.events or [])[-1].message.endswith(
+            "not accepting new allocations: disk at least 95% full"
+        )
+        # An operator's word is one of its own, and is still there when the pressure has passed.
+        eligible = calls.NodeEligibilityWrite(node_id=node.id, eligibility="eligible")
+        await world.call(nodes.ELIGIBILITY, eligible)
+        await world.settled()
+        assert len(node.wanted()) == 1
+        await node.register(attributes=free)
+        await world.settled()
+        assert sorted(a.job_id for a in node.wanted()) == ["first", "second"]
+        found = world.state.node(node.id)
+        assert found is not None
+        assert (found.events or [])[-1].message == "Node is accepting new allocations again"
+
+
+async def test_the_first_registration_binds_the_secret() -> None:
+    async with running() as world:
+        node = await world.node()
+        stranger = msgspec.structs.replace(node.node, secret_id="another", name="evil")
+        with pytest.raises(PermissionDeniedError, match="node secret ID does not match"):
+            await world.call(nodes.REGISTER, calls.NodeRegister(node=stranger))
+        assert node_of(world, node).name == node.node.name
+        shown = await world.get(nodes.GET, node.id)
+        assert shown["SecretID"] == ""
+        assert node.node.secret_id not in str(await world.get(nodes.LIST))
+
+
+@pytest.mark.parametrize("missing", ["id", "secret_id", "name", "datacenter"])
+async def test_a_node_that_does_not_say_who_it_is_is_refused(missing: str) -> None:
+    async with running() as world:
+        node = await world.node()
+        bad = msgspec.structs.replace(node.node, **{missing: ""})
+        with pytest.raises(InvalidRequestError, match="requires ID, SecretID, Name and Datacenter"):
+            await world.call(nodes.REGISTER, calls.NodeRegister(node=bad))
+
+
+async def test_a_node_of_another_region_or_an_unknown_pool_is_told_what_to_do() -> None:
+    async with running() as world:
+        node = await world.node()
+        with pytest.raises(InvalidRequestError, match='node is in region "mars"'):
+            await world.call(nodes.REGISTER, calls.NodeRegister(node=node.node, region="mars"))
+        bad = msgspec.structs.replace(node.node, id="f" * 36, node_pool="zz")
+        with pytest.raises(NomadError, match='node pool "zz" does not exist'):
+            await world.call(nodes.REGISTER, calls.NodeRegister(node=bad))
+
+
+async def test_a_new_node_with_tasks_of_another_cluster_waits_until_a_snapshot_is_restored() -> (
+    None
+):
+    async with running() as world:
+        known = await world.node()
+        home = (await known.heartbeat()).cluster_id
+        assert home == world.state.cluster_metadata().cluster_id
+        node = msgspec.structs.replace(known.node, id="e" * 36, secret_id="s")
+        lost = calls.NodeRegister(node=node, cluster_id="another")
+        with pytest.raises(ConflictError, match="Restore that cluster's snapshot here"):
+            await world.call(nodes.REGISTER, lost)
+        own = calls.NodeRegister(node=known.node, cluster_id="another")
+        await world.call(nodes.REGISTER, own)
+
+        await restore(world, await save(world))
+        await world.call(nodes.REGISTER, lost)
+        assert world.state.node("e" * 36) is not None
+
+
+async def test_a_ready_node_gets_the_system_jobs_that_may_run_there_and_no_others() -> None:
+    async with running() as world:
+        await world.call(node_pools.UPSERT, calls.NodePoolWrite(pool=NodePool(name="gpu")))
+        await world.register(job("all", Type="system"))
+        await world.register(job("gpu-only", Type="system", NodePool="gpu"))
+        await world.register(job("elsewhere", Type="system", Datacenters=["dc2"]))
+        await world.register(job("stopped", Type="system"))
+        await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="stopped"))
+        await world.settled()
+        node = await world.node(status="initializing")
+        reply = await node.heartbeat("ready")
+        assert len(reply.eval_ids) == 1
+        await world.settled()
+        assert [a.job_id for a in node.wanted()] == ["all"]
+        # Saying it again is no news.
+        assert (await node.register()).eval_ids == []
+        assert (await node.heartbeat()).eval_ids == []
+
+
+async def test_a_changed_class_of_node_is_new_capacity() -> None:
+    async with running() as world:
+        node = await world.node()
+        constraint = {"LTarget": "${meta.disk}", "RTarget": "fast", "Operand": "="}
+        await world.register(job("all", Type="system", Constraints=[constraint]))
+        await world.register(job("waits", Constraints=[constraint]))
+        await world.settled()
+        assert node.wanted() == []
+        await node.register(meta={"disk": "fast"})
+        await world.settled()
+        await world.until(lambda: sorted(a.job_id for a in node.wanted()) == ["all", "waits"])
+
+
+async def test_the_reply_names_the_servers_with_the_leader_first() -> None:
+    async with running(3) as world:
+        node = await world.node()
+        reply = await node.heartbeat()
+        assert reply.servers[0].name == world.leading.name
+        assert {s.rpc for s in reply.servers} == {s.address for s in world.servers}
+        assert reply.ttl_ns > 0
+
+
+# -- drain and eligibility --------------------------------------------------------------------------------------
+
+
+async def eligibility(world: World, node_id: str, word: str) -> Any:
+    request = calls.NodeEligibilityWrite(node_id=node_id, eligibility=word)
+    return body(await world.call(nodes.ELIGIBILITY, request))
+
+
+async def test_an_ineligible_node_takes_nothing_new_and_keeps_what_it_has() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job("first"))
+        await world.register(job("everywhere", Type="system"))
+        await world.settled()
+        await eligibility(world, node.id, "ineligible")
+        await world.register(job("second"))
+        await world.settled()
+        assert sorted(a.job_id for a in node.wanted()) == ["everywhere", "first"]
+        answer = await eligibility(world, node.id, "eligible")
+        assert len(answer["EvalIDs"]) == 1, "of the system job"
+        await world.until(lambda: len(node.wanted()) == 3, "the second job's turn")
+        messages = [e.message for e in node_of(world, node).events or []]
+        assert messages[-2:] == [
+            "Node marked as ineligible for scheduling",
+            "Node marked as eligible for scheduling",
+        ]
+
+
+async def test_a_draining_node_cannot_be_made_eligible() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job("work", Type="batch", Update=None))
+        await world.settled()
+        spec = DrainSpec(deadline=600 * SECOND, ignore_system_jobs=True)
+        request = calls.NodeDrainWrite(node_id=node.id, spec=spec, meta={"why": "disk"})
+        answer = body(await world.call(nodes.DRAIN, request))
+        assert answer["NodeModifyIndex"] == answer["Index"]
+        found = node_of(world, node)
+        assert found.drain_strategy is not None
+        assert found.drain_strategy.ignore_system_jobs
+        started = to_ns(found.drain_strategy.started_at)
+        assert to_ns(found.drain_strategy.force_deadline) == started + 600 * SECOND
+        assert found.last_drain is not None
+        assert (found.last_drain.status, found.last_drain.meta) == ("draining", {"why": "disk"})
+        with pytest.raises(ValidationError) as caught:
+            await eligibility(world, node.id, "eligible")
+        assert caught.value.message == (
+            "can not set node's scheduling eligibility to eligible while it is draining"
+        )
+        assert (await world.get(nodes.GET, node.id))["Drain"] is True
+        await eligibility(world, node.id, "ineligible")
+
+
+@pytest.mark.parametrize("deadline", [0, -1])
+async def test_a_drain_without_a_deadline_and_a_forced_one_have_no_moment(deadline: int) -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job("work", Type="batch", Update=None))
+        await world.settled()
+        request = calls.NodeDrainWrite(node_id=node.id, spec=DrainSpec(deadline=deadline))
+        await world.call(nodes.DRAIN, request)
+        strategy = node_of(world, node).drain_strategy
+        assert strategy is not None
+        assert strategy.force_deadline == "0001-01-01T00:00:00Z"
+
+
+@pytest.mark.parametrize(
+    ("method", "request_"),
+    [
+        (nodes.DRAIN, calls.NodeDrainWrite(node_id="0" * 36)),
+        (nodes.ELIGIBILITY, calls.NodeEligibilityWrite(node_id="0" * 36, eligibility="eligible")),
+        (nodes.EVALUATE, calls.Write(id="0" * 36)),
+        (nodes.PURGE, calls.Write(id="0" * 36)),
+    ],
+)
+async def test_an_unknown_node_is_not_found_and_half_an_id_is_an_error(
+    method: Method[Any, Any], request_: Any
+) -> None:
+    field = "id" if isinstance(request_, calls.Write) else "node_id"
+    async with running() as world:
+        with pytest.raises(NotFoundError, match="node not found"):
+            await world.call(method, request_)
+        with pytest.raises(InvalidRequestError, match="UUID must be 36 characters"):
+            await world.call(method, msgspec.structs.replace(request_, **{field: "abc"}))
+
+
+async def test_a_word_that_is_no_eligibility_is_refused() -> None:
+    async with running() as world:
+        node = await world.node()
+        with pytest.raises(ValidationError, match='invalid scheduling eligibility "maybe"'):
+            await eligibility(world, node.id, "maybe")
+
+
+async def test_a_purged_node_is_forgotten_and_its_work_moves() -> None:
+    async with running() as world:
+        one = await world.node("n0")
+        await world.register(job())
+        await world.settled()
+        two = await world.node("n1")
+        answer = await world.write(nodes.PURGE, one.id)
+        assert len(answer["EvalIDs"]) == 1
+        await world.settled()
+        assert world.state.node(one.id) is None
+        assert len(two.wanted()) == 1
+        # It still runs, so it registers again.
+        with pytest.raises(NotFoundError):
+            await one.heartbeat()
+        await one.register()
+
+
+async def test_evaluating_a_node_looks_at_all_that_touches_it() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job("web"))
+        await world.register(job("everywhere", Type="system"))
+        await world.settled()
+        answer = await world.write(nodes.EVALUATE, node.id)
+        made = [world.state.eval(identity) for identity in answer["EvalIDs"]]
+        assert sorted(e.job_id for e in made if e is not None) == ["everywhere", "web"]
+        assert {e.triggered_by for e in made if e is not None} == {"node-update"}
+        assert answer["NumNodes"] == 1
+
+
+# -- what a node says of allocations ------------------------------------------------------------------------------
+
+
+async def test_a_node_cannot_speak_of_what_another_one_runs() -> None:
+    async with running() as world:
+        one = await world.node("n0")
+        await world.register(job())
+        await world.settled()
+        two = await world.node("n1")
+        (alloc,) = one.wanted()
+        index = world.state.index
+        await two.report(alloc, status="failed")
+        assert world.state.alloc(alloc.id) == alloc
+        assert world.state.index == index
+        await two.report(Allocation(id="0" * 36), status="running")
+        request = calls.UpdateAllocsRequest(
+            node_id=one.id, secret_id=two.node.secret_id, allocs=[Allocation(id=alloc.id)]
+        )
+        with pytest.raises(PermissionDeniedError):
+            await world.call(nodes.UPDATE_ALLOCS, request)
+
+
+async def test_a_node_is_given_its_own_allocations_only_and_only_to_its_secret() -> None:
+    async with running() as world:
+        one = await world.node("n0")
+        await world.register(job())
+        await world.settled()
+        two = await world.node("n1")
+        (alloc,) = one.wanted()
+        for node, expected in ((one, [alloc.id]), (two, [])):
+            request = calls.AllocsGetRequest(
+                node_id=node.id, secret_id=node.node.secret_id, ids=[alloc.id, "0" * 36]
+            )
+            reply = await world.call(allocs.GET_MANY, request)
+            assert [a.id for a in reply.allocs] == expected
+        wrong = calls.AllocsGetRequest(node_id=one.id, secret_id="x", ids=[alloc.id])
+        with pytest.raises(PermissionDeniedError):
+            await world.call(allocs.GET_MANY, wrong)
+        with pytest.raises(PermissionDeniedError):
+            await world.call(
+                nodes.CLIENT_ALLOCS, calls.ClientAllocsRequest(node_id=one.id, secret_id="")
+            )
+
+
+async def test_what_a_client_may_not_say_is_not_heard() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job())
+        await world.settled()
+        (alloc,) = node.wanted()
+        lie = Allocation(
+            id=alloc.id,
+            client_status="running",
+            desired_status="stop",
+            job_id="other",
+            namespace="x",
+            node_id="other",
+        )
+        request = calls.UpdateAllocsRequest(
+            node_id=node.id, secret_id=node.node.secret_id, allocs=[lie]
+        )
+        await world.call(nodes.UPDATE_ALLOCS, request)
+        found = world.state.alloc(alloc.id)
+        assert found is not None
+        assert (found.desired_status, found.job_id, found.namespace) == ("run", "web", "default")
+        assert found.client_status == "running"
+        # The agent's own report does not look like news from the servers to it.
+        assert found.alloc_modify_index == alloc.alloc_modify_index
+
+
+async def test_a_failure_has_its_job_looked_at_once_and_an_end_does_not() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=3))
+        await world.register(job("work", Type="batch", Update=None))
+        await world.settled()
+        before = len(list(world.state.evals()))
+        web = [a for a in node.wanted() if a.job_id == "web"]
+        await node.report(*web, status="failed")
+        (batch,) = (a for a in node.wanted() if a.job_id == "work")
+        await node.report(batch, status="complete")
+        await world.settled()
+        made = [e for e in world.state.evals() if e.triggered_by == "alloc-failure"]
+        assert [e.job_id for e in made] == ["web"]
+        assert len(list(world.state.evals())) <= before + 2
+        assert world.state.job("default", "work").status == "dead"  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize("kind", ["service", "system"])
+async def test_what_is_to_run_and_has_ended_without_an_error_is_replaced(kind: str) -> None:
+    """Servers hear this when their state was restored to a time before the allocation was stopped."""
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(Type=kind, Update=None))
+        await world.settled()
+        (first,) = node.wanted()
+        await node.report(first, status="running")
+        await node.report(first, status="complete")
+        await world.settled()
+        assert [a.client_status for a in node.wanted() if a.id != first.id] == ["pending"]
+
+
+async def test_a_node_hears_at_once_that_one_of_its_allocations_was_removed() -> None:
+    async with running() as world:
+        node = await world.node()
+        for name in ("gone", "kept"):
+            await world.register(job(name))
+            await world.settled()
+
+        async def ask(index: int, held: int) -> calls.ClientAllocsReply:
+            options = QueryOptions(min_index=index, wait_ns=5_000_000_000)
+            request = calls.ClientAllocsRequest(
+                node_id=node.id, secret_id=node.node.secret_id, options=options, held=held
+            )
+            reply = await world.call(nodes.CLIENT_ALLOCS, request)
+            assert isinstance(reply, calls.ClientAllocsReply)
+            return reply
+
+        before = await ask(1, -1)
+        assert len(before.allocs) == 2
+        (gone,) = (a for a in node.allocs() if a.job_id == "gone")
+        await world.leader.server.core.propose(
+            commands.EvalDelete(eval_ids=[], alloc_ids=[gone.id])
+        )
+        started = asyncio.get_running_loop().time()
+        after = await ask(before.index, 2)
+        assert gone.id not in after.allocs
+        assert asyncio.get_running_loop().time() - started < 1
+        # From then on it sleeps until something changes, and does not take the state for one that went back.
+        again = await ask(after.index, 1)
+        assert (again.index, len(again.allocs)) == (after.index, 1)
+        assert asyncio.get_running_loop().time() - started > 5
+
+
+# -- evaluations made for a node ----------------------------------------------------------------------------------
+
+
+async def test_a_job_with_several_allocations_on_a_node_is_looked_at_once() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=3))
+        await world.register(job("over", Type="batch", Update=None))
+        await world.settled()
+        await node.report(*[a for a in node.wanted() if a.job_id == "over"], status="complete")
+        made = new_evaluations.for_node(
+            world.state, node_of(world, node), entropy=SeededEntropy("x"), now_ns=1
+        )
+        assert sorted(e.job_id for e in made) == ["over", "web"]
+        assert all(e.node_id == node.id for e in made)
+        assert all((e.status, e.type != "") == ("pending", True) for e in made)
