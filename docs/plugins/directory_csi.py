@@ -168,12 +168,14 @@ class Plugin:
 
     def validate_volume_capabilities(self, request: Message) -> Message:
         self.volume(request)
-        if any("block" in one for one in request["volume_capabilities"]):
+        if any("block" in capability for capability in request["volume_capabilities"]):
             return {"message": "block devices are not supported"}
         return {"confirmed": {"volume_capabilities": request["volume_capabilities"]}}
 
     def list_volumes(self, request: Message) -> Message:
-        return page([{"volume": one["shown"]} for one in self.state["volumes"].values()], request)
+        return page(
+            [{"volume": volume["shown"]} for volume in self.state["volumes"].values()], request
+        )
 
     def controller_expand_volume(self, request: Message) -> Message:
         shown = self.volume(request)["shown"]
@@ -204,8 +206,8 @@ class Plugin:
 
     def list_snapshots(self, request: Message) -> Message:
         filters = {k: request[k] for k in ("snapshot_id", "source_volume_id") if k in request}
-        found = [s for s in self.state["snapshots"].values() if filters.items() <= s.items()]
-        return page([{"snapshot": one} for one in found], request)
+        snapshots = [s for s in self.state["snapshots"].values() if filters.items() <= s.items()]
+        return page([{"snapshot": snapshot} for snapshot in snapshots], request)
 
     # -- Node -------------------------------------------------------------------------------------------
 

@@ -1,7 +1,8 @@
-"""Set the number of Spark workers by demand. Arguments: the most workers, and the seconds that an idle one stays.
+"""Scale Spark workers with demand. Arguments: the maximum worker count and the idle timeout in seconds.
 
-Spark's dynamic allocation starts executors on free workers while tasks wait, and ends idle ones. This program keeps some
-workers free while applications run, and removes the others. It calls the API on the task's socket, with the task's identity.
+Spark's dynamic allocation starts executors on free workers while tasks wait, and stops idle ones. This program keeps
+some workers free while applications run, and removes the others. It calls the API on the task's socket, with the task's
+identity.
 """
 
 from __future__ import annotations
@@ -29,7 +30,11 @@ def wanted_count(master: dict[str, Any], services: list[dict[str, Any]]) -> int:
         if worker["state"] == "ALIVE" and worker["coresused"]
     }
     # A lower count stops the highest indexes, so it must stay above that of every busy worker.
-    kept = [int(one["Tags"][0]) + 1 for one in services if (one["Address"], one["Port"]) in busy]
+    kept = [
+        int(service["Tags"][0]) + 1
+        for service in services
+        if (service["Address"], service["Port"]) in busy
+    ]
     return max([len(busy) + max(1, len(busy) // 2), *kept])
 
 
@@ -43,7 +48,7 @@ def ask_master() -> Any:
 
 
 def ask_cluster(path: str, body: Any = None) -> Any:
-    """GET, or POST with a body. Raises OSError for a refusal too."""
+    """Send a GET, or a POST if there is a body. Raises OSError, including for error responses."""
     with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(TIMEOUT_S)
@@ -61,7 +66,7 @@ def ask_cluster(path: str, body: Any = None) -> Any:
 
 
 def main(most: int, idle_s: int) -> None:
-    """Look once a second, and keep the highest count that one of the last `idle_s` looks asked for."""
+    """Poll once per second, and scale to the peak demand of the last `idle_s` polls."""
     path = f"/v1/job/{os.environ['NOMAD_JOB_ID']}/scale"
     recent: deque[int] = deque(maxlen=max(idle_s, 1))
     while True:

@@ -177,8 +177,8 @@ def _simulate(words: list[str]) -> int:
         try:
             for line in process.stdout:
                 _say(line.rstrip("\n"))
-                if found := re.match(r"seed (\S+): ", line):
-                    failing.append(found[1])
+                if match := re.match(r"seed (\S+): ", line):
+                    failing.append(match[1])
         except KeyboardInterrupt:
             process.terminate()
             raise

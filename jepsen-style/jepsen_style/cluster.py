@@ -39,11 +39,11 @@ class Cluster(Protocol):
         ...
 
     def leader_seen_by(self, name: str) -> str:
-        """Who leads, as a node says: a node's name, an address that is nobody's, "" for none, "?" for no answer."""
+        """Return the leader that a node reports: a name, an unknown address, "" for none, or "?" for no response."""
         ...
 
     def logs(self) -> dict[str, str]:
-        """The nodes' logs, where they can be had."""
+        """Return the nodes' logs, if available."""
         ...
 
 
@@ -59,7 +59,7 @@ def _leader_seen_by(cluster: Cluster, name: str, names_by_rpc: dict[str, str]) -
 
 
 def _rpc_of(agent: Any) -> str:
-    """host:port of a server's rpc, from /v1/agent/self; "" when it does not say, as without the permission."""
+    """Return a server's RPC address from /v1/agent/self, or "" if unavailable, such as without permission."""
     try:
         tags = agent["member"]["Tags"]
         return f"{tags['rpc_addr']}:{tags['port']}"
@@ -84,9 +84,9 @@ class GivenCluster:
         return NodeClient(name, self._addresses[name], self._tls, timeout_s)
 
     def check(self) -> None:
-        """Ask every node for its leader and for its own rpc address, by which leaders are named.
+        """Query each node's leader and RPC address, which maps leaders to names.
 
-        Raises ValueError with the address of one that does not answer.
+        Raises ValueError if a node is unreachable.
         """
         for name, address in self._addresses.items():
             client = self.client(name)
@@ -102,7 +102,7 @@ class GivenCluster:
                 client.close()
 
     def _advice(self, error: str) -> str:
-        """What to set when a connection is refused for its certificates."""
+        """Return a configuration hint for certificate errors."""
         if "self-signed" in error or "issuer certificate" in error:
             return "; set NOMAD_CACERT to the CA certificate that signed the node's certificate"
         if "RemoteDisconnected" in error or "CERTIFICATE_REQUIRED" in error:
@@ -159,15 +159,15 @@ class OwnCluster(LocalCluster):
         self.clients = [h for h in self.hosts.values() if h.role == "client"]
         self._fixtures = list(fixtures)
         self.fixtures: dict[str, Fixture] = {
-            need: one for one in fixtures for need in (*one.gives, one.need)
+            need: fixture for fixture in fixtures for need in (*fixture.gives, fixture.need)
         }
 
     # -- files ------------------------------------------------------------------------------------------------
 
     def equip(self) -> None:
         """Bring the fixtures up."""
-        for one in self._fixtures:
-            one.up(self)
+        for fixture in self._fixtures:
+            fixture.up(self)
 
     def _prepare_hosts(self) -> None:
         docker = self.fixtures.get(PrivateDaemon.need)
@@ -179,9 +179,9 @@ class OwnCluster(LocalCluster):
         )
         for host in self.hosts.values():
             host.folder.mkdir(parents=True)
-            for one in self._fixtures:
-                one.configure(host)
-                host.data = one.data_dir(host.name, host.data)
+            for fixture in self._fixtures:
+                fixture.configure(host)
+                host.data = fixture.data_dir(host.name, host.data)
 
     def prepare(self) -> None:
         self._prepare_hosts()
@@ -208,7 +208,7 @@ class OwnCluster(LocalCluster):
 
     @property
     def mutation(self) -> str:
-        """How the nodes are broken on purpose; "" when they are not."""
+        """The deliberate bug in the nodes, or ""."""
         return self._mutation
 
     @property
@@ -247,9 +247,9 @@ class OwnCluster(LocalCluster):
     @property
     def network(self) -> Network:
         """The network between the nodes, where "hosts" or "wire" was asked for."""
-        found = self.fixtures["hosts"]
-        assert isinstance(found, Network)
-        return found
+        fixture = self.fixtures["hosts"]
+        assert isinstance(fixture, Network)
+        return fixture
 
     def start(self) -> None:
         for name in self.all_names:
@@ -262,27 +262,27 @@ class OwnCluster(LocalCluster):
             if host.alive:
                 return False
             host.run(*self._before_start(name), self._mutation)
-            for one in self._fixtures:
-                one.after_start(name, host.pid)
+            for fixture in self._fixtures:
+                fixture.after_start(name, host.pid)
         return True
 
     def _before_start(self, name: str) -> tuple[list[str], dict[str, str]]:
         """Prepare the fixtures for a node's process, and return its command prefix and environment."""
         env: dict[str, str] = {}
         inside: list[str] = []
-        for one in self._fixtures:
-            one.before_start(name)
-            env.update(one.environment(name))
-            inside += one.inside(name)
+        for fixture in self._fixtures:
+            fixture.before_start(name)
+            env.update(fixture.environment(name))
+            inside += fixture.inside(name)
         return inside, env
 
     def kill(self, name: str) -> None:
-        """SIGKILL, of a paused one too; nothing when it does not run."""
+        """Send SIGKILL if the node is running or paused."""
         self._end(name, self.hosts[name].kill)
 
     def stop_node(self, name: str) -> None:
-        """SIGTERM, and wait until it has ended."""
-        # A stopped process does not hear SIGTERM.
+        """Send SIGTERM and wait for the process to exit."""
+        # A paused process cannot handle SIGTERM.
         self.resume(name)
         self._end(name, self.hosts[name].stop)
 
@@ -293,19 +293,19 @@ class OwnCluster(LocalCluster):
             how()
             host.paused = False
             if ran:
-                for one in self._fixtures:
-                    one.after_stop(name)
+                for fixture in self._fixtures:
+                    fixture.after_stop(name)
 
     def alive(self, name: str) -> bool:
         """Whether its process exists, paused or not."""
         return self.hosts[name].alive
 
     def pause(self, name: str) -> None:
-        """SIGSTOP; nothing when it does not run."""
+        """Send SIGSTOP if the node is running."""
         self._signal(name, signal.SIGSTOP, paused=True)
 
     def resume(self, name: str) -> None:
-        """SIGCONT; nothing when it does not run."""
+        """Send SIGCONT if the node is running."""
         self._signal(name, signal.SIGCONT, paused=False)
 
     def _signal(self, name: str, number: signal.Signals, *, paused: bool) -> None:
@@ -341,7 +341,7 @@ class OwnCluster(LocalCluster):
         return []
 
     def leader(self) -> str | None:
-        """Whom most of the nodes that answer call the leader."""
+        """Return the leader that most responding nodes report."""
         votes: dict[str, int] = {}
         for name in self.names:
             host = self.hosts[name]
@@ -359,8 +359,8 @@ class OwnCluster(LocalCluster):
                 self._explain_death(host)
             return self.leader()
 
-        found: str = until(look, seconds=seconds, what="a leader")
-        return found
+        leader_name: str = until(look, seconds=seconds, what="a leader")
+        return leader_name
 
     def await_answers(self, *, seconds: float = 40.0) -> None:
         """Wait until every server knows a leader. Raises TimeoutError."""
@@ -385,19 +385,19 @@ class OwnCluster(LocalCluster):
 
     def heal(self) -> list[str]:
         """Undo every fault; return the nodes that had to be started."""
-        for one in self._fixtures:
-            one.heal()
+        for fixture in self._fixtures:
+            fixture.heal()
         for name in self.all_names:
             self.resume(name)
         return [name for name in self.all_names if self.start_node(name)]
 
     def stop(self) -> None:
-        """End every node, agents first, then take the fixtures away."""
+        """Stop all nodes, clients first, and tear down the fixtures."""
         try:
             for name in self.all_names:
                 # A paused process cannot handle SIGTERM.
                 self.resume(name)
             super().stop()
         finally:
-            for one in reversed(self._fixtures):
-                one.down()
+            for fixture in reversed(self._fixtures):
+                fixture.down()

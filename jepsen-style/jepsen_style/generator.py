@@ -45,10 +45,10 @@ def phases(time_limit_s: float, liveness_s: float = 5.0) -> list[Phase]:
 def overlapping(
     seed: int, families: Mapping[str, str], time_limit_s: float, requests: Requests = ()
 ) -> list[Step]:
-    """Faults of different families that overlap, by their beginnings; each nemesis comes before any comes again.
+    """Return overlapping faults of different families, by start time. Every nemesis runs before any repeats.
 
-    families: every nemesis with its family. As in `schedule`, nothing strikes at first, and all is undone before the limit;
-    after every CALM_EVERY faults there is calm.
+    families: each nemesis's family. As in `schedule`, the run starts without faults, and all end before the limit. A
+    quiet period follows every CALM_EVERY faults.
     """
     if not families:
         return []
@@ -72,6 +72,6 @@ def overlapping(
         steps.append(Step(free[-1], now, end, f"{seed}/fault-{len(steps)}"))
         now += source.uniform(*NEXT_S)
         if len(steps) % CALM_EVERY == 0:
-            # A time without any fault, so that not all of a run is without a majority.
+            # Add a quiet period, so that the cluster has a quorum for part of the run.
             now = max(now, *(step.end_s for step in steps)) + source.uniform(*CALM_S)
     return steps

@@ -48,7 +48,7 @@ class HostDaemon(Daemon):
             command = launch.command(mutation, self.config_file)
             env = {**env, **launch.environment(os.environ)}
         with self.log_file.open("ab") as log:
-            # Every prefix becomes the daemon, so signals reach it.
+            # Every prefix execs the daemon, so signals reach it.
             self.process = subprocess.Popen(
                 [*inside, *command],
                 stdin=subprocess.DEVNULL,

@@ -31,13 +31,13 @@ class HostObjects(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def objects_of(allocs: Iterable[str], folders: Iterable[Path], pids: Iterable[int]) -> HostObjects:
-    """What is there of these allocations. folders: of agents' data. pids: of running agents, whose networks are looked at."""
+    """Return the allocations' host objects. folders: agent data directories. pids: agents whose networks to inspect."""
     ids = sorted(allocs)
     spaces = _networks(pids)
     run_dir = Path(NetworkSettings().run_dir)
     return HostObjects(
         groups=control_groups(ids),
-        namespaces=[str(run_dir / one) for one in ids if (run_dir / one).exists()],
+        namespaces=[str(run_dir / alloc_id) for alloc_id in ids if (run_dir / alloc_id).exists()],
         interfaces=sorted(name for pid in spaces for name in interfaces(pid)),
         rules=sorted(rule for pid in spaces for rule in rules(pid, ids)),
         mounts=[point for folder in folders for point in mounts_below(folder)],
@@ -45,7 +45,7 @@ def objects_of(allocs: Iterable[str], folders: Iterable[Path], pids: Iterable[in
 
 
 def interfaces(pid: int) -> list[str]:
-    """The host's ends of connections to namespaces, in the network of a process; CNI plugins name them so."""
+    """Return the host-side interfaces in a process's network namespace, identified by their CNI names."""
     lines = Path(f"/proc/{pid}/net/dev").read_text(encoding="ascii").splitlines()[2:]
     names = (line.partition(":")[0].strip() for line in lines)
     return sorted(name for name in names if name.startswith("veth"))
@@ -59,13 +59,14 @@ def rules(pid: int, allocs: Iterable[str]) -> list[str]:
     return [
         line
         for line in done.stdout.splitlines()
-        if line.startswith("-A ") and (_ONE_ADDRESS.search(line) or any(one in line for one in ids))
+        if line.startswith("-A ")
+        and (_ONE_ADDRESS.search(line) or any(alloc_id in line for alloc_id in ids))
     ]
 
 
 def _networks(pids: Iterable[int]) -> list[int]:
     """One process of each network."""
-    found: dict[int, int] = {}
+    pid_by_namespace: dict[int, int] = {}
     for pid in pids:
-        found.setdefault(Path(f"/proc/{pid}/ns/net").stat().st_ino, pid)
-    return sorted(found.values())
+        pid_by_namespace.setdefault(Path(f"/proc/{pid}/ns/net").stat().st_ino, pid)
+    return sorted(pid_by_namespace.values())

@@ -32,7 +32,7 @@ def environment(inherited: Mapping[str, str]) -> dict[str, str]:
 
 
 def build_broken(mutation: str, config: Config) -> Node:
-    """Build a node and break it. Raises ConfigError before anything is built when it must not be broken."""
+    """Build and patch a node. Raises ConfigError first if patching is not allowed."""
     ca_file = config.tls.ca_file if config.tls.rpc else ""
     mutations.check(mutation, Path(ca_file).read_text(encoding="utf-8") if ca_file else "")
     node = Node(config)

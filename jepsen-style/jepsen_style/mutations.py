@@ -90,7 +90,7 @@ log = logs.get(__name__)
 
 
 def check(name: str, ca_pem: str) -> None:
-    """Raise ConfigError when there is no such fault, or when `ca_pem` is not the CA of this kit alone."""
+    """Raise ConfigError if the mutation is unknown, or if `ca_pem` is anything but the kit's CA."""
     if name not in MUTATIONS:
         raise ConfigError(f"unknown mutation {name!r}; choose from: {', '.join(MUTATIONS)}")
     if not _is_kits(ca_pem):
@@ -100,14 +100,14 @@ def check(name: str, ca_pem: str) -> None:
 
 
 def break_server(server: Server, name: str) -> None:
-    """Put a fault into a server; one of agents changes nothing."""
+    """Apply a mutation to a server. Client mutations are ignored."""
     if name not in SERVER_MUTATIONS:
         return
     log.error("THIS SERVER IS BROKEN ON PURPOSE", mutation=name, effect=MUTATIONS[name])
     if name == "stale-reads":
         _replace(server.queries, "consistent", _nothing)
     elif name == "skip-fsync":
-        # What the start made durable stays; from here on nothing waits for the disk.
+        # Startup data stays durable, but later writes are not synced.
         for part in ("journal", "snapshots"):
             _replace(getattr(server.raft, part), "_fsync", False)
     elif name == "lost-wake":
@@ -137,7 +137,7 @@ def break_server(server: Server, name: str) -> None:
 
 
 def break_agent(drivers: Iterable[Driver], name: str) -> None:
-    """Put a fault into an agent with these drivers; one of servers changes nothing."""
+    """Apply a mutation to a client with these drivers. Server mutations are ignored."""
     if name not in AGENT_MUTATIONS:
         return
     log.error("THIS AGENT IS BROKEN ON PURPOSE", mutation=name, effect=MUTATIONS[name])
@@ -179,10 +179,10 @@ def _go_back(server: Server) -> None:
     find, count = server.queries.find, itertools.count(1)
 
     async def broken(options: Any, watched: Any, read: Any) -> Found:
-        found = await find(options, watched, read)
+        result = await find(options, watched, read)
         if options.min_index and next(count) % _BACK_EVERY == 0:
-            return msgspec.structs.replace(found, index=max(1, options.min_index - 5))
-        return found
+            return msgspec.structs.replace(result, index=max(1, options.min_index - 5))
+        return result
 
     _replace(server.queries, "find", broken)
 
@@ -237,8 +237,10 @@ def _kv_ignore_check(_: Server, propose: Propose) -> Propose:
     async def broken(command: Command, **options: Any) -> Applied:
         if isinstance(command, commands.KVApply):
             operations = [
-                msgspec.structs.replace(one, verb="set") if one.verb == "cas" else one
-                for one in command.operations
+                msgspec.structs.replace(operation, verb="set")
+                if operation.verb == "cas"
+                else operation
+                for operation in command.operations
             ]
             command = msgspec.structs.replace(command, operations=operations)
         return await propose(command, **options)
@@ -381,7 +383,7 @@ def _remove_and(
     async def broken(self: HostDirectories, alloc_id: str) -> None:
         await remove(self, alloc_id)
         await asyncio.to_thread(leave, alloc_id, self.root(alloc_id))
-        # By this the kit finds at its end what else is left.
+        # The kit uses this to find other leftovers during cleanup.
         await asyncio.to_thread(os.makedirs, self.root(alloc_id), exist_ok=True)
 
     return broken

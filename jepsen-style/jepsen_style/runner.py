@@ -80,15 +80,15 @@ AGENTS_WHEN_NEEDED = 2
 
 def needs(workload: str, nemeses: Iterable[str]) -> set[str]:
     """What a workload and its nemeses need together."""
-    found = set(WORKLOADS[workload].needs)
-    found |= {want for want in WORKLOADS[workload].wants if not missing(want)}
+    required = set(WORKLOADS[workload].needs)
+    required |= {want for want in WORKLOADS[workload].wants if not missing(want)}
     for name in nemeses:
-        found |= NEMESES[name].needs
-    return found
+        required |= NEMESES[name].needs
+    return required
 
 
 def agents_for(asked: int, workload: str, nemeses: Iterable[str]) -> int:
-    """How many agents a run has: what was asked for, and some when somebody needs them."""
+    """Return the number of client nodes: as requested, or a default if the run needs any."""
     usual = getattr(WORKLOADS[workload], "default_agents", AGENTS_WHEN_NEEDED)
     return asked or (usual if AGENTS in needs(workload, nemeses) else 0)
 
@@ -121,7 +121,7 @@ def steps_of(options: Options) -> list[Step]:
 
 
 def enough_s(options: Options) -> int:
-    """The shortest time limit in which every requested fault strikes that can strike here; 0 when there is none."""
+    """Return the shortest time limit that covers every available requested fault, or 0 if there is none."""
     # A fault and the calm after it take at most 17 s, and one of each request comes first.
     scale = WORKLOADS[options.workload].fault_scale
     longest = msgspec.structs.replace(
@@ -213,7 +213,7 @@ class Runner:
         if isinstance(self.workload, OnAgents):
             self.workload.set_up()
         self._time = _Time()
-        # What o'clock it was when the run's time began: for the nodes' logs.
+        # The wall-clock start time aligns the history with the nodes' logs.
         self._record(SCALES, "info", CLOCK, value=SystemClock().now_ns())
         observers = [
             threading.Thread(
@@ -319,7 +319,7 @@ class Runner:
             self.cluster.await_answers(seconds=READY_S)
             self.cluster.await_agents(seconds=READY_S)
         except (RuntimeError, TimeoutError) as error:
-            # The cluster's failure, not the kit's: the checkers shall say so, and the history go on to its end.
+            # This is a cluster failure, so finish the history and let the checkers report it.
             self._record(NEMESIS, "info", UNHEALED, error=str(error))
 
     # -- threads ----------------------------------------------------------------------------------------------
@@ -337,20 +337,20 @@ class Runner:
         self._workers.serve(worker, self._phase, self._phase_over)
 
     def _observe(self, name: object) -> None:
-        """Who leads, as a node says, whenever that changes."""
+        """Record changes in the leader that a node reports."""
         assert isinstance(name, str)
         last = None
         while not self._over.wait(self.workload.observe_s):
-            asked = self._time.ns()
+            queried_ns = self._time.ns()
             reported_leader = self.cluster.leader_seen_by(name)
             if reported_leader != last:
                 last = reported_leader
                 self._record(
-                    OBSERVER, "info", "leader", node=name, value=reported_leader, time=asked
+                    OBSERVER, "info", "leader", node=name, value=reported_leader, time=queried_ns
                 )
 
     def _weigh(self, _: object) -> None:
-        """What every node's process takes of the machine."""
+        """Sample each node's resource usage."""
         cluster = self.cluster
         if not isinstance(cluster, OwnCluster):
             return
@@ -361,12 +361,12 @@ class Runner:
                 if process is None or not host.alive:
                     continue
                 with contextlib.suppress(psutil.Error):
-                    one = known.setdefault(process.pid, psutil.Process(process.pid))
+                    tracked = known.setdefault(process.pid, psutil.Process(process.pid))
                     weight = {
                         # Since the sample before; the first is 0.
-                        "cpu_percent": round(one.cpu_percent(), 1),
-                        "rss_mb": round(one.memory_info().rss / 1e6, 1),
-                        "fds": one.num_fds(),
+                        "cpu_percent": round(tracked.cpu_percent(), 1),
+                        "rss_mb": round(tracked.memory_info().rss / 1e6, 1),
+                        "fds": tracked.num_fds(),
                     }
                     self._record(SCALES, "info", "load", node=name, value=weight)
 

@@ -194,7 +194,7 @@ def proof_of(mutation: str) -> Plan:
 
 
 def check_mutation(mutation: str, *, given: bool) -> None:
-    """Raise ValueError when the nodes run already (`given`), so that nobody can break them."""
+    """Raise ValueError for an external cluster (`given`), which cannot be mutated."""
     if mutation and given:
         raise ValueError(
             f"--mutation {mutation} requires a cluster that the kit starts; omit --address"
@@ -217,7 +217,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
     @property
     def word(self) -> str:
-        """The same for people."""
+        """The verdict, formatted for display."""
         if self.plan.found_by and self.verdict in (VALID, INVALID, UNKNOWN):
             return f"found by {self.plan.found_by}" if self._is_found else "NOT FOUND"
         return WORDS[self.verdict]
@@ -248,18 +248,18 @@ def table(outcomes: Sequence[Outcome]) -> Iterator[str]:
         yield from _aligned(
             [
                 ("fault", "count", "write outage", "after restart", "target"),
-                *(_outage_row(name, found) for name, found in sorted(outages.items())),
+                *(_outage_row(name, durations) for name, durations in sorted(outages.items())),
             ]
         )
 
 
-def _outage_row(name: str, found: Sequence[Longest]) -> tuple[str, ...]:
-    longest = max(found, key=lambda o: o.silence_s)
-    after = max((o.after_up_s for o in found if o.after_up_s is not None), default=None)
-    broken = next((o.promised for o in found if "NOT" in o.promised), longest.promised)
+def _outage_row(name: str, durations: Sequence[Longest]) -> tuple[str, ...]:
+    longest = max(durations, key=lambda o: o.silence_s)
+    after = max((o.after_up_s for o in durations if o.after_up_s is not None), default=None)
+    broken = next((o.promised for o in durations if "NOT" in o.promised), longest.promised)
     return (
         name,
-        str(sum(o.count for o in found)),
+        str(sum(o.count for o in durations)),
         f"{longest.silence_s:.2f} s",
         "-" if after is None else f"{after:.2f} s",
         broken,

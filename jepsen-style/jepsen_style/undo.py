@@ -63,7 +63,7 @@ def started(pid: int) -> int:
 
 
 def undo_folder() -> Path:
-    """Where the notes are."""
+    """Return the journal directory."""
     return Path(tempfile.gettempdir()) / f"nomadpy-jepsen-{os.getuid()}"
 
 
@@ -80,7 +80,7 @@ class UndoList:
         self._entries: list[Undo] = []
 
     def note(self, kind: Kind, name: str) -> None:
-        """Say, before it is made, what will have to be undone."""
+        """Record a resource before it is created."""
         self._entries.append(Undo(kind, name))
         draft = self._file.with_suffix(".new")
         draft.write_bytes(msgspec.json.encode(Run(self._pid, self._started, self._entries)))
@@ -131,7 +131,7 @@ def _end_containers(folder: Path) -> None:
             mounts = (entry / "mountinfo").read_text(encoding="utf-8", errors="replace")
         except OSError:
             continue
-        # Fields of a line: id, parent, device, what of it is mounted, where; the layers are told at the end.
+        # Fields: ID, parent, device, root and mount point. Overlay layers are listed last.
         roots = [line for line in mounts.splitlines() if line.split(" ")[4:5] == ["/"]]
         if any(f"{folder}/" in line for line in roots):
             with contextlib.suppress(ProcessLookupError):
@@ -167,7 +167,7 @@ def _cgroup(name: str) -> None:
 
 
 def _ended(group: Path) -> bool:
-    """Whether it is gone; a process that is on its way out keeps it busy for a moment, though it is no longer told."""
+    """Return whether the cgroup is gone. An exiting process keeps it busy briefly after it is no longer listed."""
     for pid in (group / "cgroup.procs").read_text(encoding="ascii").split():
         with contextlib.suppress(ProcessLookupError):
             os.kill(int(pid), signal.SIGKILL)
@@ -197,9 +197,9 @@ def heal(
     report: Callable[[str], None] = lambda _: None,
     remove_written: Callable[[str], bool] = _nobody,
 ) -> list[Undo]:
-    """Undo what runs left behind whose process is gone; return it. told: is given a line for what is left alone.
+    """Clean up after dead runs, and return what was removed. told: receives a message for each skipped resource.
 
-    remove_written: takes the name of what was written into a cluster, and says whether it is gone; if not, its note stays.
+    remove_written: removes the named data from a cluster and returns whether it succeeded. If not, the entry is kept.
     """
     healed: list[Undo] = []
     home = folder or undo_folder()
@@ -239,13 +239,13 @@ def _read(file: Path) -> Run:
     age_s = SystemClock().now_ns() / 1e9 - file.stat().st_mtime
     uptime_s = float(Path("/proc/uptime").read_text(encoding="ascii").split()[0])
     noted = int((uptime_s - age_s) * os.sysconf("SC_CLK_TCK"))
-    # Who began after the last note is another one.
+    # A process that started after the last entry has reused the PID.
     began = started(pid)
     return Run(pid, began if began <= noted else 0, msgspec.json.decode(raw, type=list[Undo]))
 
 
 def _foreign(entry: Undo, pid: int) -> str:
-    """Why something is not the kit's, though a note names it; "" when it is, or is gone."""
+    """Return why a journaled resource does not belong to the kit, or "" if it does or is gone."""
     path = Path(entry.name)
     if entry.kind in ("netns", "link"):
         ours = re.fullmatch(rf"nj{pid % 100000}[a-z]\d*", entry.name)

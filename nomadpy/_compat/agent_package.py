@@ -38,5 +38,5 @@ class _FormerName(MetaPathFinder):
 
 def accept_former_name() -> None:
     """Install the alias in this process. Idempotent."""
-    if not any(isinstance(one, _FormerName) for one in sys.meta_path):
+    if not any(isinstance(finder, _FormerName) for finder in sys.meta_path):
         sys.meta_path.insert(0, _FormerName())

@@ -18,11 +18,13 @@ def compile_regexp(text: str) -> re.Pattern[str]:
     """
     foreign = _PYTHON_ONLY.search(text)
     if foreign:
-        what = foreign.group(1)
+        construct = foreign.group(1)
         reason = (
-            "invalid escape sequence" if what[0] == "\\" else "invalid or unsupported Perl syntax"
+            "invalid escape sequence"
+            if construct[0] == "\\"
+            else "invalid or unsupported Perl syntax"
         )
-        raise ValueError(f"error parsing regexp: {reason}: `{what}`")
+        raise ValueError(f"error parsing regexp: {reason}: `{construct}`")
     ported = text
     for pattern, replacement in _GO_ONLY:
         ported = pattern.sub(replacement, ported)
@@ -49,26 +51,26 @@ def regexp_fault(text: str) -> str:
 
 def _in_go_words(text: str, cause: re.error) -> str:
     position = cause.pos or 0
-    said = cause.msg
-    if said.startswith("unterminated character set"):
+    message = cause.msg
+    if message.startswith("unterminated character set"):
         reason, where = "missing closing ]", text[position:]
-    elif said.startswith("missing ), unterminated subpattern"):
+    elif message.startswith("missing ), unterminated subpattern"):
         reason, where = "missing closing )", text
-    elif said.startswith("unbalanced parenthesis"):
+    elif message.startswith("unbalanced parenthesis"):
         reason, where = "unexpected )", text
-    elif said.startswith("nothing to repeat"):
+    elif message.startswith("nothing to repeat"):
         reason, where = "missing argument to repetition operator", text[position : position + 1]
-    elif said.startswith("multiple repeat"):
+    elif message.startswith("multiple repeat"):
         reason, where = (
             "invalid nested repetition operator",
             text[max(0, position - 1) : position + 1],
         )
-    elif said.startswith("bad character range"):
-        reason, where = "invalid character class range", said.rpartition(" ")[2]
-    elif said.startswith("bad escape (end of pattern)"):
+    elif message.startswith("bad character range"):
+        reason, where = "invalid character class range", message.rpartition(" ")[2]
+    elif message.startswith("bad escape (end of pattern)"):
         reason, where = "trailing backslash at end of expression", ""
-    elif said.startswith("bad escape"):
-        reason, where = "invalid escape sequence", said.rpartition(" ")[2]
+    elif message.startswith("bad escape"):
+        reason, where = "invalid escape sequence", message.rpartition(" ")[2]
     else:
-        reason, where = said, text[position:]
+        reason, where = message, text[position:]
     return f"error parsing regexp: {reason}: `{where}`"

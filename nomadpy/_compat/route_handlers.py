@@ -28,4 +28,4 @@ def find_former_route(module: str, name: str) -> AnyRoute | None:
         return None
     method, path = former_handlers()[module, name]
     routes: list[AnyRoute] = sys.modules[module].ROUTES
-    return next(one for one in routes if one.path == path and method in one.methods.split())
+    return next(route for route in routes if route.path == path and method in route.methods.split())

@@ -49,9 +49,9 @@ class Tour:
         cluster.start()
         leader = cluster.wait_leader()
         nodes = cluster.wait_nodes(len(cluster.clients))
-        took = self._clock.monotonic() - started
+        elapsed_s = self._clock.monotonic() - started
         self.say(
-            f"3 servers and {len(nodes)} clients started in {took:.1f} s with mutual TLS; the leader is "
+            f"3 servers and {len(nodes)} clients started in {elapsed_s:.1f} s with mutual TLS; the leader is "
             f"{leader.name}"
         )
         api = cluster.api(cluster.clients[0])
@@ -63,9 +63,9 @@ class Tour:
         submitted = self._clock.monotonic()
         api.put("/v1/jobs", {"Job": job})
         allocs = self._wait_running(api, "demo", sum(g["Count"] for g in job["TaskGroups"]))
-        took = self._clock.monotonic() - submitted
+        elapsed_s = self._clock.monotonic() - submitted
         self.say(
-            f"Submitted job demo through a client's API: {len(allocs)} allocations running after {took:.1f} s"
+            f"Submitted job demo through a client's API: {len(allocs)} allocations running after {elapsed_s:.1f} s"
         )
         for alloc in allocs:
             where = self._identity(alloc)
@@ -89,10 +89,10 @@ class Tour:
             return api.send("PUT", "/v1/jobs", {"Job": second}, timeout_s=10).status == 200
 
         until(register, seconds=20, what="the next write to be accepted")
-        took = self._clock.monotonic() - killed
+        elapsed_s = self._clock.monotonic() - killed
         successor = cluster.wait_leader()
         self.say(
-            f"{successor.name} is the new leader; the next write was accepted {took:.1f} s after the kill"
+            f"{successor.name} is the new leader; the next write was accepted {elapsed_s:.1f} s after the kill"
         )
         self._wait_running(api, "second", 2)
         kept = 0
@@ -134,8 +134,10 @@ class Tour:
             running = [a for a in allocs if a["ClientStatus"] == "running"]
             return running if len(running) == count else None
 
-        found: list[dict[str, Any]] = until(look, seconds=60, what=f"{count} running allocations")
-        return found
+        running_allocs: list[dict[str, Any]] = until(
+            look, seconds=60, what=f"{count} running allocations"
+        )
+        return running_allocs
 
     def _first_log_line(self, api: ApiClient, alloc: dict[str, Any]) -> str:
         def look() -> str:
@@ -153,8 +155,8 @@ class Tour:
             client = self._docker.client()
             try:
                 label = f"com.hashicorp.nomad.alloc_id={alloc['ID']}"
-                found = client.containers.list(filters={"label": label})
-                return f"container {found[0].id[:12]}" if found else "no container"
+                containers = client.containers.list(filters={"label": label})
+                return f"container {containers[0].id[:12]}" if containers else "no container"
             finally:
                 client.close()
         node = alloc["NodeName"]

@@ -107,10 +107,10 @@ def until(look: Callable[[], Any], *, seconds: float, what: str, every_s: float 
     last: object = None
     while time.monotonic() < deadline:
         try:
-            found = look()
-            if found:
-                return found
-            last = found
+            result = look()
+            if result:
+                return result
+            last = result
         except ApiError as error:
             last = error
         time.sleep(every_s)

@@ -27,17 +27,17 @@ def free_ports(count: int) -> list[int]:
     """Return ports that are currently unused."""
     with contextlib.ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind((HOST, 0))
-        return [one.getsockname()[1] for one in sockets]
+        for sock in sockets:
+            sock.bind((HOST, 0))
+        return [sock.getsockname()[1] for sock in sockets]
 
 
 def is_free(port: int) -> bool:
     """Return whether a node could listen on this loopback port."""
-    with socket.socket() as one:
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    with socket.socket() as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            one.bind((HOST, port))
+            sock.bind((HOST, port))
         except OSError:
             return False
         return True
@@ -150,11 +150,11 @@ class LocalCluster:
         self.clients: list[Daemon] = []
         for number in range(servers + clients):
             role = "server" if number < servers else "client"
-            mine = self.servers if role == "server" else self.clients
-            name = f"{role}-{len(mine) + 1}"
+            daemons = self.servers if role == "server" else self.clients
+            name = f"{role}-{len(daemons) + 1}"
             home = folder / name
             http = plain_http if name == "client-1" and plain_http else ports[2 * number]
-            mine.append(Daemon(name, role, home, http, ports[2 * number + 1], forked=forked))
+            daemons.append(Daemon(name, role, home, http, ports[2 * number + 1], forked=forked))
 
     def __enter__(self) -> LocalCluster:
         return self
@@ -276,8 +276,8 @@ class LocalCluster:
                         return candidate
             return None
 
-        found: Daemon = until(look, seconds=seconds, what="a leader")
-        return found
+        elected: Daemon = until(look, seconds=seconds, what="a leader")
+        return elected
 
     def _explain_death(self, daemon: Daemon) -> None:
         if daemon.process is not None and daemon.process.returncode not in (None, 0, -9):
@@ -297,5 +297,7 @@ class LocalCluster:
                     return ready if len(ready) >= count else None
             return None
 
-        found: list[dict[str, Any]] = until(look, seconds=seconds, what=f"{count} ready nodes")
-        return found
+        ready_nodes: list[dict[str, Any]] = until(
+            look, seconds=seconds, what=f"{count} ready nodes"
+        )
+        return ready_nodes

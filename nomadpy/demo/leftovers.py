@@ -36,7 +36,7 @@ def is_alive(pid: int) -> bool:
 
 def processes_of(folder: Path) -> list[int]:
     """Return other processes whose command line, environment, working directory, or root refers to `folder`."""
-    found = []
+    processes = []
     # Do not match a sibling with the same prefix, such as `cluster-10` for `cluster-1`.
     named = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
     location = MountTable().locate(str(folder.resolve()))
@@ -52,8 +52,8 @@ def processes_of(folder: Path) -> list[int]:
         except OSError:
             continue
         if (inside or named.search(identity)) and is_alive(int(entry.name)):
-            found.append(int(entry.name))
-    return sorted(found)
+            processes.append(int(entry.name))
+    return sorted(processes)
 
 
 def end_processes_of(folder: Path) -> None:
@@ -87,23 +87,23 @@ def remove_folder(folder: Path) -> None:
 
 def allocations_below(folder: Path) -> set[str]:
     """Return the IDs of the allocations that have a directory under `folder`."""
-    found: set[str] = set()
+    alloc_ids: set[str] = set()
     for path, folders, _ in os.walk(folder):
         if Path(path).name == "alloc":
-            found.update(name for name in folders if _ID.fullmatch(name))
+            alloc_ids.update(name for name in folders if _ID.fullmatch(name))
         # Skip files written by tasks.
         folders[:] = [name for name in folders if not _ID.fullmatch(name)]
-    return found
+    return alloc_ids
 
 
 def control_groups(allocs: Collection[str]) -> list[Path]:
     """Return the cgroups of these allocations' tasks, across all hierarchies."""
-    found: list[Path] = []
+    cgroups: list[Path] = []
     # Other cgroups appear and disappear during the scan. walk tolerates that, but glob does not.
     for folder, below, _ in os.walk("/sys/fs/cgroup") if allocs else ():
         if os.path.basename(folder) == DEFAULT_PARENT:
-            found += [Path(folder, name) for name in below if name.partition(".")[0] in allocs]
-    return sorted(found)
+            cgroups += [Path(folder, name) for name in below if name.partition(".")[0] in allocs]
+    return sorted(cgroups)
 
 
 def _remove_networks(allocs: Collection[str]) -> None:

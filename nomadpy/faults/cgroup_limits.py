@@ -20,10 +20,10 @@ class Group(ABC):
     """One node's resource limits. It starts unlimited, and None removes a limit."""
 
     folders: list[Path]
-    """Its folders, one for each tree it is in."""
+    """The cgroup's directories, one per hierarchy."""
 
     def make(self) -> None:
-        """Make its folders. Raises OSError."""
+        """Create the directories. Raises OSError."""
         for folder in self.folders:
             folder.mkdir(parents=True, exist_ok=True)
 
@@ -32,13 +32,13 @@ class Group(ABC):
         return [int(pid) for pid in _read(self.folders[0] / "cgroup.procs").split()]
 
     def remove(self) -> None:
-        """Remove its folders; nothing may be in them any more. Raises OSError."""
+        """Remove the directories, which must have no processes. Raises OSError."""
         for folder in self.folders:
             if folder.is_dir():
                 folder.rmdir()
 
     def inside(self) -> list[str]:
-        """What to put before a command that is to run in it."""
+        """Return the prefix that runs a command in this cgroup."""
         files = " ".join(f"'{folder / 'cgroup.procs'}'" for folder in self.folders)
         join = f'for file in {files}; do echo $$ >"$file" || exit 1; done; exec "$@"'
         return ["sh", "-c", join, "sh"]
@@ -49,26 +49,26 @@ class Group(ABC):
 
     @abstractmethod
     def choke_memory(self) -> None:
-        """Allow no more memory than it cannot do without now: its next allocation kills one of it."""
+        """Cap memory at the current unreclaimable usage, so that the next allocation triggers an OOM kill."""
 
     @abstractmethod
     def hold_memory(self) -> None:
-        """Allow no more memory than it cannot do without now: who allocates waits, and nothing is killed."""
+        """Cap memory at the current unreclaimable usage, so that allocations block without an OOM kill."""
 
     @abstractmethod
     def free_memory(self) -> None:
-        """Take both limits of memory away."""
+        """Remove both memory limits."""
 
     @abstractmethod
     def killed_for_memory(self) -> int:
-        """How many processes of it the kernel has killed."""
+        """Return the number of OOM kills."""
 
     @abstractmethod
     def limit_tasks(self, *, more: int | None) -> None:
-        """How many more processes and threads than now it may have."""
+        """Limit the number of additional processes and threads."""
 
     def heal(self) -> None:
-        """Take every limit away."""
+        """Remove all limits."""
         self.limit_cpu(None)
         self.free_memory()
         self.limit_tasks(more=None)
@@ -78,7 +78,7 @@ class OldGroup(Group):
     """A v1 cgroup, with one directory per controller."""
 
     def __init__(self, trees: Mapping[str, Path], name: str) -> None:
-        """trees: where each controller's is mounted; two may share one."""
+        """trees: each controller's mount point. Controllers may share one."""
         self._of = {controller: trees[controller] / name for controller in CONTROLLERS}
         self.folders = list(dict.fromkeys(self._of.values()))
 
@@ -91,7 +91,7 @@ class OldGroup(Group):
         memory = self._of["memory"]
         _write(memory / "memory.swappiness", 0)
         needed = _stat(memory / "memory.stat", "total_rss")
-        # The kernel refuses a limit that it cannot bring the use below; a little more will do then.
+        # The kernel rejects a limit that it cannot reclaim down to, so retry with a higher one.
         for spare in (0, 1, 2, 4, 8, 16, 32):
             try:
                 _write(memory / "memory.limit_in_bytes", needed + spare * _MEBIBYTE)
@@ -120,7 +120,7 @@ class NewGroup(Group):
     """A v2 cgroup."""
 
     def __init__(self, tree: Path, name: str) -> None:
-        """tree: where it is mounted. Its folder and those above it must hand the controllers down: see `hand_down`."""
+        """tree: the mount point. Ancestor cgroups must delegate the controllers; see `hand_down`."""
         self._folder = tree / name
         self.folders = [self._folder]
 
@@ -133,7 +133,7 @@ class NewGroup(Group):
         _write(self._folder / "memory.max", self._needed())
 
     def hold_memory(self) -> None:
-        # Above this the kernel makes who allocates wait, longer the more is wanted.
+        # Above this limit, the kernel throttles allocations increasingly.
         self._forbid_swap()
         _write(self._folder / "memory.high", self._needed())
 
@@ -172,17 +172,17 @@ class Trees:
 
     @property
     def is_old(self) -> bool:
-        """Whether the controllers are in trees of the old form."""
+        """Whether the controllers use cgroup v1."""
         return set(self.old) == set(CONTROLLERS)
 
     def missing(self) -> str:
-        """Why groups cannot be had; "" when they can, as far as reading tells."""
+        """Return why cgroups are unavailable, or "". The check is read-only."""
         if self.is_old:
             return ""
         if self.new is None:
             return "needs cgroups with " + ", ".join(CONTROLLERS)
-        there = _read(self.new / "cgroup.controllers").split()
-        lacking = [c for c in CONTROLLERS if c not in there]
+        available = _read(self.new / "cgroup.controllers").split()
+        lacking = [c for c in CONTROLLERS if c not in available]
         return f"needs the cgroup controllers {', '.join(lacking)}" if lacking else ""
 
     def tops(self, tag: str) -> list[Path]:
@@ -193,14 +193,14 @@ class Trees:
         return [self.new / tag]
 
     def group(self, tag: str, name: str) -> Group:
-        """A group that is yet to be made."""
+        """Return a cgroup without creating it."""
         if self.is_old:
             return OldGroup(self.old, f"{tag}/{name}")
         assert self.new is not None
         return NewGroup(self.new, f"{tag}/{name}")
 
     def prepare(self, tag: str) -> None:
-        """Make the folders for a tag, and let the groups below have the controllers. Raises OSError."""
+        """Create a tag's parent cgroups and delegate the controllers. Raises OSError."""
         for top in self.tops(tag):
             top.mkdir(exist_ok=True)
         if not self.is_old:
@@ -209,12 +209,12 @@ class Trees:
 
 
 def machine_trees() -> Trees:
-    """What is mounted here."""
+    """Return this machine's hierarchies."""
     return Trees(_read(Path("/proc/self/mounts")))
 
 
 def hand_down(folders: Iterable[Path]) -> None:
-    """Let the groups below have the controllers. Raises OSError, EBUSY where a folder of the new form holds processes itself."""
+    """Delegate the controllers to child cgroups. Raises OSError, with EBUSY if a v2 cgroup has its own processes."""
     for folder in folders:
         _write(folder / "cgroup.subtree_control", " ".join(f"+{c}" for c in CONTROLLERS))
 

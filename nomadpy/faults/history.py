@@ -72,11 +72,11 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     def describe(self) -> str:
         """One line for a person."""
         i, d = self.invoke, self.done
-        asked = i.f + (f" {i.key}" if i.key else "")
+        request = i.f + (f" {i.key}" if i.key else "")
         if i.value is not None:
-            asked += f" = {short(i.value)}"
+            request += f" = {short(i.value)}"
         if i.cas is not None:
-            asked += f" if version {i.cas}"
+            request += f" if version {i.cas}"
         answer = str(d.type)
         if d.value is not None and d.value != i.value:
             answer += f" {short(d.value)}"
@@ -85,7 +85,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
         if d.error:
             answer += f": {d.error[:120]}"
         when = f"{i.time / 1e9:9.4f} .. {d.time / 1e9:9.4f} s"
-        return f"{when}  process {i.process} at {i.node or '?'}: {asked} -> {answer}"
+        return f"{when}  process {i.process} at {i.node or '?'}: {request} -> {answer}"
 
 
 def short(value: Any) -> str:
@@ -102,7 +102,7 @@ class History:
 
     def calls(self, *functions: str) -> list[Call]:
         """The clients' operations in the order of their beginnings. One without a completion is `info` at the end."""
-        found: list[Call] = []
+        paired: list[Call] = []
         open_calls: dict[int, Op] = {}
         last = self.ops[-1].time if self.ops else 0
         for op in self.ops:
@@ -110,21 +110,21 @@ class History:
                 continue
             if op.type == "invoke":
                 # A process that invokes again without a completion was interrupted, so the outcome is unknown.
-                self._cut_off(open_calls.pop(op.process, None), last, found)
+                self._cut_off(open_calls.pop(op.process, None), last, paired)
                 open_calls[op.process] = op
             elif op.process in open_calls:
-                found.append(Call(invoke=open_calls.pop(op.process), done=op))
+                paired.append(Call(invoke=open_calls.pop(op.process), done=op))
         for op in open_calls.values():
-            self._cut_off(op, last, found)
+            self._cut_off(op, last, paired)
         if functions:
-            found = [c for c in found if c.invoke.f in functions]
-        return sorted(found, key=lambda c: c.start_ns)
+            paired = [c for c in paired if c.invoke.f in functions]
+        return sorted(paired, key=lambda c: c.start_ns)
 
     @staticmethod
-    def _cut_off(op: Op | None, last: int, found: list[Call]) -> None:
+    def _cut_off(op: Op | None, last: int, paired: list[Call]) -> None:
         if op is not None:
             done = msgspec.structs.replace(op, type="info", time=last, error="never completed")
-            found.append(Call(invoke=op, done=done))
+            paired.append(Call(invoke=op, done=done))
 
     def events(self, process: int) -> list[Op]:
         """The records of NEMESIS, OBSERVER or SCALES."""

@@ -37,21 +37,21 @@ def live_tasks(job_prefix: str) -> list[Live]:
 
     What tasks start inherits their environment, so a task's first process is one whose parent is not of the task.
     """
-    found: dict[int, _Process] = {}
+    processes: dict[int, _Process] = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             process = _process(entry, job_prefix.encode())
             if process is not None:
-                found[process.live.pid] = process
+                processes[process.live.pid] = process
     # A child looks like a root if it and its parent exit between the two reads, so each root is read again.
     roots = [
         p.live
-        for pid, p in found.items()
-        if not _same_task(found.get(p.parent), p)
+        for pid, p in processes.items()
+        if not _same_task(processes.get(p.parent), p)
         and (again := _process(Path(f"/proc/{pid}"), job_prefix.encode())) is not None
         and again.live == p.live
     ]
-    return sorted(roots, key=lambda one: (one.alloc, one.task, one.pid))
+    return sorted(roots, key=lambda process: (process.alloc, process.task, process.pid))
 
 
 def _same_task(parent: _Process | None, child: _Process) -> bool:
@@ -102,7 +102,7 @@ def control_groups(names: Iterable[str]) -> list[str]:
     wanted = tuple(names)
     if not wanted:
         return []
-    found = []
+    cgroups = []
     for folder, below, _ in os.walk("/sys/fs/cgroup"):
-        found += [os.path.join(folder, name) for name in below if name.startswith(wanted)]
-    return sorted(found)
+        cgroups += [os.path.join(folder, name) for name in below if name.startswith(wanted)]
+    return sorted(cgroups)

@@ -57,11 +57,11 @@ def read(inputs: Inputs) -> list[Workload]:
                 slug(name), spec, [_group(spec)], "batch", schedule=_schedule(spec, inputs.now_ns)
             )
             homes[name].priority = _HIGH_PRIORITY * spec["highPriority"].flag()
-        elif spec["disabled"].flag() or not all(one in homes for one in parents):
+        elif spec["disabled"].flag() or not all(parent in homes for parent in parents):
             spec.skip("the job is disabled or depends on a disabled job")
         else:
             homes[name] = _join(spec, parents, homes)
-    return list({id(one): one for one in homes.values()}.values())
+    return list({id(workload): workload for workload in homes.values()}.values())
 
 
 def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
@@ -71,7 +71,7 @@ def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
         first = specs.setdefault(spec["name"].required(), spec)
         if first is not spec:
             raise spec["name"].error(f"is already used by the job at {first.place}")
-    for parent in (one for spec in documents for one in spec["parents"].each()):
+    for parent in (entry for spec in documents for entry in spec["parents"].each()):
         if parent.text() not in specs:
             raise parent.error(
                 f'refers to "{parent.text()}", which is not in the imported files; import both jobs together'
@@ -86,14 +86,17 @@ def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
 
 def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Workload:
     """Add a dependent job to the job of the parent that runs least often, which sets its pace."""
-    home = max((homes[one] for one in parents), key=lambda one: (_period_s(one), one.id))
+    home = max(
+        (homes[parent] for parent in parents),
+        key=lambda workload: (_period_s(workload), workload.id),
+    )
     group = _group(spec)
     spec.accept(highPriority="false", concurrent="false")
     for parent in parents:
         other = homes[parent]
         if other is not home and other.schedule == home.schedule:
             home.groups += other.groups
-            homes.update({name: home for name, one in homes.items() if one is other})
+            homes.update({name: home for name, workload in homes.items() if workload is other})
             _rename(homes, other.id, home)
         elif other is not home:
             spec["parents"].differs(
@@ -108,9 +111,9 @@ def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Worklo
 
 def _rename(homes: dict[str, Workload], former: str, home: Workload) -> None:
     """Redirect dependencies on a job to the job that it was merged into."""
-    for group in (group for one in homes.values() for group in one.groups):
+    for group in (group for workload in homes.values() for group in workload.groups):
         group.waits = [
-            one._replace(job=home.id) if one.job == former else one for one in group.waits
+            wait._replace(job=home.id) if wait.job == former else wait for wait in group.waits
         ]
 
 
@@ -196,11 +199,12 @@ def _container(spec: Field) -> Container:
         container.args = [*filter(None, [command]), *spec["arguments"].texts()]
     container.user = spec["runAsUser"].text()
     container.env |= {"CHRONOS_JOB_NAME": name, "mesos_task_id": container.env["MESOS_TASK_ID"]}
-    names = (f"CHRONOS_RESOURCE_{one}" for one in ("CPU", "MEM", "DISK"))
+    names = (f"CHRONOS_RESOURCE_{resource}" for resource in ("CPU", "MEM", "DISK"))
     container.env |= dict(zip(names, mesos.resource_variables(container, spec), strict=True))
     container.env["CHRONOS_JOB_OWNER"] = spec["owner"].text()
     container.env |= {
-        one["name"].required(): one["value"].text() for one in spec["environmentVariables"]
+        variable["name"].required(): variable["value"].text()
+        for variable in spec["environmentVariables"]
     }
     container.options["force_pull"] = docker["forcePullImage"].flag()
     mesos.add_parameters(docker["parameters"], container)

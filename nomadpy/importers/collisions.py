@@ -26,18 +26,18 @@ def check_names(workloads: list[Workload]) -> None:
     taken = TakenNames()
     for job in workloads:
         for group in job.groups:
-            for one in group.endpoints:
-                original = one.original or f"port {one.label} of {job.id}"
-                taken.take("service", one.service, original, job.origin, job.namespace)
+            for endpoint in group.endpoints:
+                original = endpoint.original or f"port {endpoint.label} of {job.id}"
+                taken.take("service", endpoint.service, original, job.origin, job.namespace)
             for container in group.containers:
                 _check_storage(container, job, taken)
 
 
 def _check_storage(container: Container, job: Workload, taken: TakenNames) -> None:
     in_job = job.namespace, job.id
-    for one in container.mounts:
-        scope = in_job if one.kind == "scratch" else job.namespace
-        taken.take("volume", one.source, one.original or one.source, job.origin, scope)
+    for mount in container.mounts:
+        scope = in_job if mount.kind == "scratch" else job.namespace
+        taken.take("volume", mount.source, mount.original or mount.source, job.origin, scope)
     for secret in (*container.secrets, *(file.content for file in container.files)):
         if isinstance(secret, Secret):
             variable = in_job, secret.content is None

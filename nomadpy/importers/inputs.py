@@ -68,15 +68,15 @@ class Inputs:
         if self._opened > MAX_FILES:
             raise InvalidRequestError(f"{path}: cannot import more than {MAX_FILES} files")
         try:
-            found = self.load(path)
+            data = self.load(path)
         except OSError as cause:
-            what = f"cannot be read: {cause.strerror}"
+            message = f"cannot be read: {cause.strerror}"
             if named_by is not None:
-                raise named_by.error(f"refers to {path}, which {what}") from cause
-            raise InvalidRequestError(f"{path} {what}") from cause
-        if len(found) > MAX_FILE_BYTES:
+                raise named_by.error(f"refers to {path}, which {message}") from cause
+            raise InvalidRequestError(f"{path} {message}") from cause
+        if len(data) > MAX_FILE_BYTES:
             raise InvalidRequestError(f"{path} is larger than 4 MiB; split it into smaller files")
-        return found
+        return data
 
     def size(self, path: str) -> int | None:
         """The length of a file; None for a folder and for what is not there."""
@@ -114,9 +114,14 @@ class Inputs:
 
     def documents(self) -> list[Field]:
         """The objects of all named files, where a list stands for its items. The report covers them."""
-        found = [one for path in self.paths for whole in self.parse(path) for one in whole.each()]
-        self.reported += found
-        return found
+        documents = [
+            document
+            for path in self.paths
+            for whole in self.parse(path)
+            for document in whole.each()
+        ]
+        self.reported += documents
+        return documents
 
 
 def _is_json(text: str) -> bool:

@@ -60,8 +60,12 @@ class _App(NamedTuple):
 
 def read(inputs: Inputs) -> list[Workload]:
     """Files hold an app, a group, a list of them, or an answer of /v2/apps or /v2/groups."""
-    apps = [app for one in inputs.documents() for app in _apps(one["app"] or one, "/", {})]
-    return [_workload(app, [one.path for one in apps]) for app in apps]
+    apps = [
+        app
+        for document in inputs.documents()
+        for app in _apps(document["app"] or document, "/", {})
+    ]
+    return [_workload(app, [other.path for other in apps]) for app in apps]
 
 
 def _apps(spec: Field, parent: str, inherited: dict[str, Field]) -> Iterator[_App]:
@@ -69,10 +73,10 @@ def _apps(spec: Field, parent: str, inherited: dict[str, Field]) -> Iterator[_Ap
     path = _resolve(parent, spec["id"].text() if is_group else spec["id"].required())
     spec.ignore(*_STATUS)
     needs = dict(inherited)
-    for one in spec["dependencies"]:
+    for dependency in spec["dependencies"]:
         # Both `../db` and `db` are used to refer to a sibling app.
-        base = path if one.required().startswith("..") else posixpath.dirname(path)
-        needs[_resolve(base, one.text())] = one
+        base = path if dependency.required().startswith("..") else posixpath.dirname(path)
+        needs[_resolve(base, dependency.text())] = dependency
     if not is_group:
         yield _App(path, spec, needs)
     for child in (*spec["apps"], *spec["groups"]):
@@ -94,12 +98,14 @@ def _workload(app: _App, paths: list[str]) -> Workload:
         meta=spec["labels"].mapping(),
     )
     for needed, source_field in app.needs.items():
-        within = [one for one in paths if f"{one}/".startswith(f"{needed}/") and one != app.path]
+        within = [
+            path for path in paths if f"{path}/".startswith(f"{needed}/") and path != app.path
+        ]
         if not within:
             source_field.differs(
                 f'the dependency is not in the imported files, so the job waits for a job named "{slug(needed)}"'
             )
-        group.waits += [Wait(slug(one), "healthy") for one in within or [needed]]
+        group.waits += [Wait(slug(path), "healthy") for path in within or [needed]]
     strategy = spec["upgradeStrategy"]
     kept = math.ceil(round(group.count * strategy["minimumHealthCapacity"].number(1, most=1), 6))
     extra = math.ceil(round(group.count * strategy["maximumOverCapacity"].number(1, most=1), 6))
@@ -108,8 +114,8 @@ def _workload(app: _App, paths: list[str]) -> Workload:
     apart = any("distinct" in rule.operator for rule in group.rules)
     group.update = Update(group.count - kept, 0 if apart else extra)
     labels = _ports(app, group)
-    container.checks = [_health(one, group, labels) for one in spec["healthChecks"]]
-    container.checks += [_readiness(one, group) for one in spec["readinessChecks"]]
+    container.checks = [_health(check, group, labels) for check in spec["healthChecks"]]
+    container.checks += [_readiness(check, group) for check in spec["readinessChecks"]]
     mesos.report_unset(spec, container)
     return Workload(slug(app.path), spec, [group])
 
@@ -134,9 +140,11 @@ def _container(app: _App) -> Container:
         "MARATHON_APP_ID": app.path,
         **_described(spec, container),
     }
-    for key, one in spec["env"].entries().items():
+    for key, variable in spec["env"].entries().items():
         container.env[key] = (
-            one.text() if one.is_text or not one else container.reveal(_secret(spec, one))
+            variable.text()
+            if variable.is_text or not variable
+            else container.reveal(_secret(spec, variable))
         )
     mesos.add_parameters(docker["parameters"], container)
     _volumes(app, container)
@@ -150,7 +158,7 @@ def _described(spec: Field, container: Container) -> dict[str, str]:
         for key, value in spec["labels"].mapping().items()
     }
     cpus, memory, disk = mesos.resource_variables(container, spec)
-    found = {
+    variables = {
         "RESOURCE_CPUS": cpus,
         "RESOURCE_MEM": memory,
         "RESOURCE_DISK": disk,
@@ -160,7 +168,7 @@ def _described(spec: Field, container: Container) -> dict[str, str]:
         "LABELS": " ".join(labels),
         **{f"LABEL_{key}": value for key, value in labels.items()},
     }
-    return {f"MARATHON_APP_{name}": value for name, value in found.items() if value}
+    return {f"MARATHON_APP_{name}": value for name, value in variables.items() if value}
 
 
 def _secret(spec: Field, use: Field) -> Secret:
@@ -172,32 +180,32 @@ def _secret(spec: Field, use: Field) -> Secret:
 def _volumes(app: _App, container: Container) -> None:
     volumes = list(app.spec["container"]["volumes"])
     sandbox = mesos.IMAGE_SANDBOX if container.image else mesos.SANDBOX
-    persistent = {one["containerPath"].required() for one in volumes if one["persistent"]}
-    for one in volumes:
-        target = posixpath.join(sandbox, one["containerPath"].required())
+    persistent = {volume["containerPath"].required() for volume in volumes if volume["persistent"]}
+    for volume in volumes:
+        target = posixpath.join(sandbox, volume["containerPath"].required())
         # A second entry mounts a persistent volume at an absolute path.
-        name = one["containerPath" if one["persistent"] else "hostPath"].text()
+        name = volume["containerPath" if volume["persistent"] else "hostPath"].text()
         if name in persistent:
-            one["persistent"].accept(type="root")
+            volume["persistent"].accept(type="root")
             container.mounts.append(
                 Mount(
                     "member",
                     slug(app.path, name),
                     target,
-                    mesos.is_read_only(one),
+                    mesos.is_read_only(volume),
                     f"{name} of {app.path}",
                 )
             )
-        elif one["secret"] and container.image:
-            container.files.append(File(target, _secret(app.spec, one)))
+        elif volume["secret"] and container.image:
+            container.files.append(File(target, _secret(app.spec, volume)))
         else:
-            mesos.add_host_volume(one, container)
+            mesos.add_host_volume(volume, container)
 
 
 def _ports(app: _App, group: Group) -> list[str]:
     """Add the network; return the labels of the ports in their order."""
     spec, docker = app.spec, app.spec["container"]["docker"]
-    mode = next((one["mode"] for one in spec["networks"]), docker["network"])
+    mode = next((network["mode"] for network in spec["networks"]), docker["network"])
     group.network = mode.choice(_NETWORKS, "bridge" if list(spec["networks"]) else "host")
     fixed = spec["requirePorts"].flag()
     entries = spec["portDefinitions"] or spec["ports"]
@@ -229,7 +237,7 @@ def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> 
     name = entry["name"].text()
     label = group.port(inside, name)
     group.ports[label].map_from(static, entry["hostPort"])
-    for key in (f"PORT{index}", *(f"PORT_{one}" for one in (name.upper(), inside) if one)):
+    for key in (f"PORT{index}", *(f"PORT_{suffix}" for suffix in (name.upper(), inside) if suffix)):
         group.containers[0].env.setdefault(key, reference(f"NOMAD_HOST_PORT_{label}"))
     service = slug(app.path, name or index) if index else slug(app.path)
     udp = entry["protocol"].choice(
@@ -282,7 +290,7 @@ def _health(spec: Field, group: Group, labels: list[str]) -> Check:
                 "otherwise check 127.0.0.1 and the container port"
             )
     elif number := spec["port"].port():
-        static = [label for label, one in group.ports.items() if one.static == number]
+        static = [label for label, port in group.ports.items() if port.static == number]
         check.port = static[0] if static else group.port(number)
     elif spec["portIndex"].integer() < len(labels):
         check.port = labels[spec["portIndex"].integer()]

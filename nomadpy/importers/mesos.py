@@ -61,12 +61,12 @@ def sandboxed(spec: Field, name: str, image: str, *, cores: float) -> Container:
     if kind.text().upper() == "MESOS" and image:
         container.work_dir = IMAGE_SANDBOX
         kind.differs("the command starts in the sandbox, even if the image has a WORKDIR")
-    downloads = {_url(one): Download(_url(one)) for one in spec["uris"].each()}
-    for one in spec["fetch"]:
+    downloads = {_url(uri): Download(_url(uri)) for uri in spec["uris"].each()}
+    for entry in spec["fetch"]:
         # A single file can always be executed.
-        unpack = one["extract"].flag(True) & (not one["executable"].flag())
-        one.accept(cache="false")
-        url, target = _url(one["uri"]), one["destPath"] or one["outputFile"]
+        unpack = entry["extract"].flag(True) & (not entry["executable"].flag())
+        entry.accept(cache="false")
+        url, target = _url(entry["uri"]), entry["destPath"] or entry["outputFile"]
         downloads[url] = Download(url, unpack, target.text() and _in_sandbox(target))
     container.downloads = list(downloads.values())
     spec.accept(executor="")
@@ -91,7 +91,8 @@ def _in_sandbox(path: Field) -> str:
 def resource_variables(container: Container, spec: Field) -> list[str]:
     """Return the CPUs, memory and disk as the frameworks print them."""
     return [
-        str(float(one)) for one in (container.cores, container.memory_mb, spec["disk"].number())
+        str(float(amount))
+        for amount in (container.cores, container.memory_mb, spec["disk"].number())
     ]
 
 
@@ -134,8 +135,8 @@ def is_read_only(volume: Field) -> bool:
 
 def add_parameters(parameters: Field, container: Container) -> None:
     """Options of `docker run`."""
-    for one in parameters:
-        key, value = (one["name"] or one["key"]).required(), one["value"].text()
+    for parameter in parameters:
+        key, value = (parameter["name"] or parameter["key"]).required(), parameter["value"].text()
         name, _, rest = value.partition("=")
         if key in _LISTS:
             container.options.setdefault(_LISTS[key], []).append(value)
@@ -148,24 +149,24 @@ def add_parameters(parameters: Field, container: Container) -> None:
         elif key == "workdir":
             container.work_dir = value
         else:
-            one.skip("this Docker option is not converted; set it in the task's config block")
+            parameter.skip("this Docker option is not converted; set it in the task's config block")
 
 
 def add_constraints(constraints: Field, group: Group) -> None:
     """Lists of attribute, operator and value."""
-    for one in constraints:
-        parts = [part.text() for part in one]
+    for constraint in constraints:
+        parts = [part.text() for part in constraint]
         if len(parts) not in (2, 3):
-            raise one.error('must be a list such as ["rack", "LIKE", "a.*"]')
+            raise constraint.error('must be a list such as ["rack", "LIKE", "a.*"]')
         name, operator, value = attribute(parts[0]), parts[1].upper(), "".join(parts[2:])
         if parts[0] == "@region":
-            one.skip("a job runs in the region it is submitted to; select one with -region")
+            constraint.skip("a job runs in the region it is submitted to; select one with -region")
         elif operator == "GROUP_BY":
             group.spreads.append(name)
         elif rules := _rules(name, operator, value):
             group.rules += rules
         else:
-            one.skip("there is no equivalent constraint")
+            constraint.skip("there is no equivalent constraint")
 
 
 def _rules(name: str, operator: str, value: str) -> list[Rule]:

@@ -37,11 +37,11 @@ def reference(name: str) -> str:
 def slug(*parts: object, longest: int = 50) -> str:
     """A name that is valid for jobs, services, variables and files. A shortened one ends with a hash."""
     letters = unicodedata.normalize("NFKD", "-".join(map(str, parts)))
-    whole = "".join(one for one in letters if not unicodedata.combining(one))
-    name = re.sub(r"[^a-z0-9]+", "-", whole.lower()).strip("-")
+    unaccented = "".join(char for char in letters if not unicodedata.combining(char))
+    name = re.sub(r"[^a-z0-9]+", "-", unaccented.lower()).strip("-")
     if name and len(name) <= longest:
         return name
-    return f"{name[: longest - 7]}-{_digest(whole)}".lstrip("-")
+    return f"{name[: longest - 7]}-{_digest(unaccented)}".lstrip("-")
 
 
 def identifier(name: str) -> str:

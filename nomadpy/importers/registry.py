@@ -44,7 +44,7 @@ def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
     workloads = chosen.read(inputs)
     if not workloads:
         raise InvalidRequestError(f"{', '.join(inputs.paths)}: found no {chosen.runs}")
-    for one in workloads:
-        one.namespace = one.namespace or inputs.namespace or "default"
+    for workload in workloads:
+        workload.namespace = workload.namespace or inputs.namespace or "default"
     stack = stack_of(inputs.stack_name(workloads[0].id), workloads)
     return stack, findings(inputs.reported, chosen.reasons)

@@ -40,8 +40,8 @@ def findings(
     by_key = {key.lower(): reason for keys, reason in reasons.items() for key in keys.split()} | {
         "": usual
     }
-    found = (one for document in documents for one in _within(document, set(), by_key))
-    return list(dict.fromkeys(found))
+    collected = (item for document in documents for item in _within(document, set(), by_key))
+    return list(dict.fromkeys(collected))
 
 
 def condensed(report: list[Finding]) -> list[Finding]:
@@ -75,7 +75,7 @@ def _within(field: Field, known: set[str], reasons: Mapping[str, str]) -> Iterat
         yield Finding(field.place, field.path, kind, reason)
     if field.read or field.value in (None, [], {}):
         return
-    if any(one.read or one.asked for one in field.walk()):
+    if any(child.read or child.asked for child in field.walk()):
         for child in field.children():
             yield from _within(child, field.asked, reasons)
     else:
@@ -87,7 +87,7 @@ def _within(field: Field, known: set[str], reasons: Mapping[str, str]) -> Iterat
 def _guess(key: str, known: set[str]) -> str:
     if key in known:
         return "this value has no equivalent, or another field overrides it"
-    spelled = {one.lower(): one for one in sorted(known)}
+    spelled = {name.lower(): name for name in sorted(known)}
     near = get_close_matches(key.lower(), spelled, n=1, cutoff=0.85)
     return (
         f'unknown field; did you mean "{spelled[near[0]]}"?'

@@ -13,11 +13,15 @@ def held_back(containers: dict[str, Container], needs: dict[str, list[str]]) -> 
     needs: each task's direct dependencies. Raises CycleError.
     """
     blocking = {
-        name for name, one in containers.items() if one.stage == "prestart" and not one.sidecar
+        name
+        for name, container in containers.items()
+        if container.stage == "prestart" and not container.sidecar
     }
     unneeded: dict[str, set[str]] = {}
     for name in TopologicalSorter(needs).static_order():
-        unneeded[name] = blocking.intersection(*(unneeded[one] for one in needs[name])) - {name}
+        unneeded[name] = blocking.intersection(
+            *(unneeded[dependency] for dependency in needs[name])
+        ) - {name}
     return {
         name: others
         for name, others in unneeded.items()

@@ -70,4 +70,4 @@ def _task(task: TaskDiff, group_type: str) -> TaskDiff:
 def _replaces(task: TaskDiff) -> bool:
     return any(
         field.type != "None" and field.name not in _IN_PLACE_FIELDS for field in task.fields or []
-    ) or any(one.name not in _IN_PLACE_OBJECTS for one in task.objects or [])
+    ) or any(child.name not in _IN_PLACE_OBJECTS for child in task.objects or [])

@@ -31,9 +31,11 @@ def is_expression(reference: str) -> bool:
 def evaluated(references: Iterable[str], names: Mapping[str, str]) -> dict[str, str]:
     """Return the values of the references that are expressions over known names, by their text."""
     expressions = [
-        one for one in dict.fromkeys(references) if len(one) <= MAX_LENGTH and is_expression(one)
+        reference
+        for reference in dict.fromkeys(references)
+        if len(reference) <= MAX_LENGTH and is_expression(reference)
     ]
-    values = {one: _value(one, names) for one in expressions[:MAX_EXPRESSIONS]}
+    values = {reference: _value(reference, names) for reference in expressions[:MAX_EXPRESSIONS]}
     return {text: value for text, value in values.items() if value is not None}
 
 
@@ -59,7 +61,9 @@ def _value(expression: str, names: Mapping[str, str]) -> str | None:
     text = _NAME.sub(placeholder, expression)
     if None in scope.values():
         return None
-    functions = {name: one for name, one in library(str, bytes).items() if name in _FUNCTIONS}
+    functions = {
+        name: function for name, function in library(str, bytes).items() if name in _FUNCTIONS
+    }
     try:
         value = Evaluator(text, functions, scope, Budget(_MAX_STEPS)).value(parse_expression(text))
     except DiagnosticError:

@@ -42,9 +42,9 @@ def all_dependencies(job: Job) -> Iterator[tuple[str, Dependency]]:
 
 def targets(job: Job) -> list[JobKey]:
     """The other jobs that a job depends on, each once."""
-    found = dict.fromkeys(target_of(job, dependency) for _, dependency in all_dependencies(job))
-    found.pop((job.namespace, job.id), None)
-    return list(found)
+    unique = dict.fromkeys(target_of(job, dependency) for _, dependency in all_dependencies(job))
+    unique.pop((job.namespace, job.id), None)
+    return list(unique)
 
 
 def uses_queue_or_dependencies(job: Job) -> bool:
@@ -74,24 +74,24 @@ def dependency_errors(job: Job) -> list[str]:
     return problems
 
 
-def _problems(job: Job, holder: str, one: Dependency) -> Iterator[str]:
-    if one.condition and one.condition not in CONDITIONS:
-        yield f'condition {go_quote(one.condition)} must be "complete", "healthy", or "running"'
-    if one.on_failure and one.on_failure not in ON_FAILURE:
-        yield f'on_failure {go_quote(one.on_failure)} must be "fail", "run", or "wait"'
-    if one.service and one.condition not in ("", HEALTHY):
-        yield f'waiting for service {go_quote(one.service)} requires the condition "healthy"'
-    if target_of(job, one) != (job.namespace, job.id):
+def _problems(job: Job, holder: str, dependency: Dependency) -> Iterator[str]:
+    if dependency.condition and dependency.condition not in CONDITIONS:
+        yield f'condition {go_quote(dependency.condition)} must be "complete", "healthy", or "running"'
+    if dependency.on_failure and dependency.on_failure not in ON_FAILURE:
+        yield f'on_failure {go_quote(dependency.on_failure)} must be "fail", "run", or "wait"'
+    if dependency.service and dependency.condition not in ("", HEALTHY):
+        yield f'waiting for service {go_quote(dependency.service)} requires the condition "healthy"'
+    if target_of(job, dependency) != (job.namespace, job.id):
         return
     if not holder:
         yield "a job cannot depend on itself; specify another job"
-    elif not one.group:
+    elif not dependency.group:
         yield "specify a job, or set `group` to another group in this job"
-    elif one.group == holder:
+    elif dependency.group == holder:
         yield "a group cannot depend on itself"
-    elif find_group(job, one.group) is None:
-        yield f"this job has no group {go_quote(one.group)}"
-    elif one.condition == COMPLETE and job.type not in BATCH_TYPES:
+    elif find_group(job, dependency.group) is None:
+        yield f"this job has no group {go_quote(dependency.group)}"
+    elif dependency.condition == COMPLETE and job.type not in BATCH_TYPES:
         yield f'groups in a {job.type} job never complete; use the condition "healthy" or "running"'
 
 
@@ -150,8 +150,12 @@ def _next(node: _Node, find: FindJob) -> Iterator[_Node]:
         yield namespace, job_id, "", "job"
         group_of: TaskGroup | None = find_group(job, name)
         wanted = group_of.depends_on if group_of is not None else None
-    for one in wanted or ():
-        yield (*target_of(job, one), one.group, "group" if one.group else "all")
+    for dependency in wanted or ():
+        yield (
+            *target_of(job, dependency),
+            dependency.group,
+            "group" if dependency.group else "all",
+        )
 
 
 def _shown(circle: list[_Node], job: Job) -> str:

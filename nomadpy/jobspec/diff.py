@@ -219,7 +219,7 @@ def _values(volumes: dict[str, Any] | None) -> list[Any]:
 
 
 def _all(*parts: list[ObjectDiff]) -> list[ObjectDiff]:
-    return [one for part in parts for one in part]
+    return [item for part in parts for item in part]
 
 
 def _name(value: Any) -> str:
@@ -238,8 +238,8 @@ def _kind(old: object, new: object) -> str:
 
 def _pairs(old: Sequence[Any] | None, new: Sequence[Any] | None) -> list[tuple[Any, Any]]:
     """Both sides of each name, sorted by name."""
-    before = {_name(one): one for one in old or []}
-    after = {_name(one): one for one in new or []}
+    before = {_name(item): item for item in old or []}
+    after = {_name(item): item for item in new or []}
     return [(before.get(name), after.get(name)) for name in sorted({*before, *after})]
 
 
@@ -281,8 +281,8 @@ def _text(value: Any) -> str:
 
 def _fields(old: Flat, new: Flat, *, contextual: bool) -> list[FieldDiff]:
     names = sorted({*old, *new})
-    found = (_field(name, old.get(name, ""), new.get(name, ""), contextual) for name in names)
-    return [one for one in found if one is not None]
+    diffs = (_field(name, old.get(name, ""), new.get(name, ""), contextual) for name in names)
+    return [item for item in diffs if item is not None]
 
 
 def _field(name: str, old: str, new: str, contextual: bool) -> FieldDiff | None:
@@ -305,7 +305,7 @@ def _object(
     fields = _fields(_flat(old, silent), _flat(new, silent), contextual=contextual)
     objects = _inner(old, new, contextual, frozenset(silent))
     kind = _kind(old, new)
-    if kind == EDITED and all(one.type == NONE for one in fields) and not objects:
+    if kind == EDITED and all(field.type == NONE for field in fields) and not objects:
         return []
     if not fields and not objects and kind != EDITED:
         # Adding or removing an empty block is a change, even though there is nothing to show.
@@ -359,15 +359,15 @@ def _strings(
     old: Sequence[Any] | None, new: Sequence[Any] | None, name: str, contextual: bool
 ) -> list[ObjectDiff]:
     """Two sets of strings; order says nothing."""
-    before, after = {str(one) for one in old or []}, {str(one) for one in new or []}
+    before, after = {str(item) for item in old or []}, {str(item) for item in new or []}
     if before == after:
         return []
     fields = [
         field
-        for one in sorted(before | after)
+        for item in sorted(before | after)
         if (
             field := _field(
-                name, one if one in before else "", one if one in after else "", contextual
+                name, item if item in before else "", item if item in after else "", contextual
             )
         )
     ]
@@ -386,12 +386,12 @@ def _set(
 ) -> list[ObjectDiff]:
     """Two lists of structs without names: what is in one only is deleted or added."""
     before, after = list(old or []), list(new or [])
-    gone = [one for one in before if one not in after]
-    come = [one for one in after if one not in before]
+    gone = [item for item in before if item not in after]
+    come = [item for item in after if item not in before]
     if silent and len(gone) == 1 and len(come) == 1:
         return _object(gone[0], come[0], name, contextual, silent)
-    parts = [_object(one, None, name, contextual, silent) for one in gone]
-    parts += [_object(None, one, name, contextual, silent) for one in come]
+    parts = [_object(item, None, name, contextual, silent) for item in gone]
+    parts += [_object(None, item, name, contextual, silent) for item in come]
     return sorted(_all(*parts), key=_order)
 
 
@@ -405,25 +405,25 @@ def _named(
     """Compare two lists of structs, treating those with the same key, by default their name, as edited."""
     key = key or _name
     waiting: dict[str, list[Any]] = {}
-    for one in new or []:
-        waiting.setdefault(key(one), []).append(one)
+    for item in new or []:
+        waiting.setdefault(key(item), []).append(item)
     parts: list[list[ObjectDiff]] = []
     unmatched: list[Any] = []
-    for one in old or []:
-        same = waiting.get(key(one), [])
-        if one in same:
-            same.remove(one)
+    for item in old or []:
+        same = waiting.get(key(item), [])
+        if item in same:
+            same.remove(item)
         else:
-            unmatched.append(one)
-    for one in unmatched:
-        same = waiting.get(key(one), [])
-        parts.append(_object(one, same.pop(0) if same else None, name, contextual))
-    parts += [_object(None, one, name, contextual) for rest in waiting.values() for one in rest]
+            unmatched.append(item)
+    for item in unmatched:
+        same = waiting.get(key(item), [])
+        parts.append(_object(item, same.pop(0) if same else None, name, contextual))
+    parts += [_object(None, item, name, contextual) for rest in waiting.values() for item in rest]
     return sorted(_all(*parts), key=_order)
 
 
-def _order(one: ObjectDiff) -> tuple[str, str, list[tuple[str, str, str]]]:
-    return one.type, one.name, [(f.name, f.old, f.new) for f in one.fields or []]
+def _order(diff: ObjectDiff) -> tuple[str, str, list[tuple[str, str, str]]]:
+    return diff.type, diff.name, [(f.name, f.old, f.new) for f in diff.fields or []]
 
 
 def _config(
@@ -435,7 +435,7 @@ def _config(
     _flatten(old or {}, "", before)
     _flatten(new or {}, "", after)
     fields = _fields(before, after, contextual=contextual)
-    if all(one.type == NONE for one in fields):
+    if all(field.type == NONE for field in fields):
         return []
     kind = ADDED if not before else DELETED if not after else EDITED
     return [ObjectDiff(type=kind, name=name, fields=fields)]

@@ -55,11 +55,11 @@ def lookup(reference: str, env: Mapping[str, str]) -> str | None:
         return env[name]
     if name.startswith("env."):
         return env.get(name[4:])
-    if name.startswith("NOMAD_") and (found := env.get(name.replace("-", "_"))) is not None:
-        return found
+    if name.startswith("NOMAD_") and (env_value := env.get(name.replace("-", "_"))) is not None:
+        return env_value
     return env.get("env." + name)
 
 
 def references(text: str) -> list[str]:
     """Return the inside of every `${...}` of the text, in order; escaped ones are none."""
-    return [found[1].strip() for found in _REFERENCE.finditer(text) if found[1] is not None]
+    return [match[1].strip() for match in _REFERENCE.finditer(text) if match[1] is not None]

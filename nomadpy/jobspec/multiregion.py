@@ -75,7 +75,7 @@ def _file_count(group: Block) -> int:
 def regional_copy(raw: Block, name: str, rollout: RegionRollout | None = None) -> Block:
     """Return a submitted job with the values of one of its regions."""
     block = {**raw["Multiregion"], "Rollout": msgspec.to_builtins(rollout), "TakenOver": None}
-    region = next(one for one in block["Regions"] if one.get("Name") == name)
+    region = next(candidate for candidate in block["Regions"] if candidate.get("Name") == name)
     groups = [
         group if _file_count(group) else {**group, "Count": region.get("Count", 1)}
         for group in raw.get("TaskGroups") or ()
@@ -129,7 +129,9 @@ def taking_over(job: Job, lost: Sequence[str], takers: Sequence[str]) -> Job:
     own, added, groups = {}, {}, []
     for group in job.task_groups or ():
         fixed = block.rollout.counts.get(group.name, 0)
-        total = sum(fixed or one.count or 0 for one in block.regions or () if one.name in lost)
+        total = sum(
+            fixed or region.count or 0 for region in block.regions or () if region.name in lost
+        )
         share = len(range(takers.index(job.region), total, len(takers)))
         own[group.name], added[group.name] = group.count, _allowed(group, share)
         groups.append(msgspec.structs.replace(group, count=group.count + added[group.name]))

@@ -56,7 +56,7 @@ def in_mount(path: str, mount: str, version: int, *, listing: bool = False) -> K
 
 def builtin_path(path: str, versions: Mapping[str, int], *, listing: bool = False) -> KvPath:
     """Split a path of the built-in mode. Its mount is the longest one in `versions`, or else its first segment."""
-    mounts = [one for one in versions if f"{path}/".startswith(f"{one}/")]
+    mounts = [mount for mount in versions if f"{path}/".startswith(f"{mount}/")]
     mount = max(mounts, key=len, default=path.partition("/")[0])
     return in_mount(path, mount, versions.get(mount, 2), listing=listing)
 

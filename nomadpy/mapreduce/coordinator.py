@@ -100,7 +100,7 @@ class Coordinator:
                 raise
             self._note(str(error))
             return
-        running = {one["ID"]: one for one in allocs if one["ClientStatus"] == "running"}
+        running = {alloc["ID"]: alloc for alloc in allocs if alloc["ClientStatus"] == "running"}
         self._schedule.keep_output_of(set(running))
         for alloc_id in sorted(self._schedule.workers.keys() - running.keys()):
             del self._schedule.workers[alloc_id]

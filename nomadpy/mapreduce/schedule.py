@@ -94,9 +94,9 @@ class Schedule:
         phase = self.reduces if all(task.result for task in self.maps) else self.maps
         busy = Counter(attempt.task for attempt in self.running.values())
         waiting = [task for task in phase if not task.result and task not in busy]
-        slow = [one for one in self._slow(phase, now_s) if busy[one.task] == 1]
+        slow = [attempt for attempt in self._slow(phase, now_s) if busy[attempt.task] == 1]
         wanted = [(task, task.avoided) for task in waiting]
-        wanted += [(one.task, [one.worker.node, *one.task.avoided]) for one in slow]
+        wanted += [(attempt.task, [attempt.worker.node, *attempt.task.avoided]) for attempt in slow]
         idle = [worker for key, worker in self.workers.items() if key not in self.running]
         nodes = {worker.node for worker in self.workers.values()}
         started = []
@@ -104,7 +104,9 @@ class Schedule:
             if not idle:
                 break
             suitable = nodes.difference(avoided) or nodes
-            if worker := next((one for one in idle if one.node in suitable), None):
+            if worker := next(
+                (candidate for candidate in idle if candidate.node in suitable), None
+            ):
                 idle.remove(worker)
                 started.append(self._start(task, worker, now_s))
                 self._counts["Speculative attempts"] += task in busy
@@ -135,13 +137,15 @@ class Schedule:
     def fetch_failed(self, attempt: Attempt, address: str, reason: str) -> None:
         """A reducer could not get the output that the worker at `address` had when the reducer started."""
         self.ended(attempt)
-        self._lose([one for one in attempt.sources if one.worker.address == address], reason)
+        self._lose(
+            [source for source in attempt.sources if source.worker.address == address], reason
+        )
 
     def keep_output_of(self, alloc_ids: set[str]) -> None:
         """Only these allocations still run. Maps whose output was on others run again."""
         if self.reduces and not self.done:
             results = [task.result for task in self.maps if task.result]
-            gone = [one for one in results if one.worker.alloc_id not in alloc_ids]
+            gone = [result for result in results if result.worker.alloc_id not in alloc_ids]
             self._lose(gone, "its worker exited")
 
     def ended(self, attempt: Attempt) -> Task:
@@ -163,13 +167,13 @@ class Schedule:
             return []
         limit_s = max(SLOW_AFTER_S, SLOW_FACTOR * statistics.median(times))
         return [
-            one
-            for one in self.running.values()
-            if one.task.kind == phase[0].kind
-            and not one.task.result
-            and now_s - one.started_s > limit_s
+            attempt
+            for attempt in self.running.values()
+            if attempt.task.kind == phase[0].kind
+            and not attempt.task.result
+            and now_s - attempt.started_s > limit_s
             # A speculative attempt must not use up the last try while the first one may still succeed.
-            and one.task.failures + 1 < self._max_attempts
+            and attempt.task.failures + 1 < self._max_attempts
         ]
 
     def _start(self, task: Task, worker: Worker, now_s: float) -> Attempt:

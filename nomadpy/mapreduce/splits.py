@@ -41,15 +41,15 @@ class Split(NamedTuple):
 
 def input_files(names: Iterable[str]) -> list[Path]:
     """The files that names, patterns and folders stand for, each once. Raises InvalidRequestError, OSError."""
-    found: dict[Path, Path] = {}
+    files: dict[Path, Path] = {}
     for name in names:
         matches = [name] if os.path.lexists(name) else sorted(glob.glob(name))
         if not matches:
             raise InvalidRequestError(f'The input "{name}" does not match any local file.')
         for match in matches:
             for path in _files_below(Path(match), set()):
-                found.setdefault(path.resolve(), path)
-    return list(found.values())
+                files.setdefault(path.resolve(), path)
+    return list(files.values())
 
 
 def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:

@@ -61,8 +61,8 @@ def copy_keys(
         yield Outcome(
             KIND, namespace, "*", NOT_TAKEN, [f"Consul's ACLs hid some keys: {_ACL_ADVICE}"]
         )
-    found = target.get("/v1/kv/entries", {"local": True}, doing="reading the destination's keys")
-    present = {entry["Key"]: entry for entry in found}
+    existing = target.get("/v1/kv/entries", {"local": True}, doing="reading the destination's keys")
+    present = {entry["Key"]: entry for entry in existing}
     for entry in source.entries:
         key, notes = entry["Key"], []
         try:

@@ -35,7 +35,9 @@ def report_external(consul: Client, token: str) -> Iterator[Outcome]:
     try:
         for name in sorted(_read(consul, token, "services", dict[str, Any]).keys() - {"consul"}):
             instances = _read(consul, token, f"service/{quote(name, safe='')}", list[_Instance])
-            if nodes := {one.node for one in instances if not one.id.startswith(_JOB_PREFIX)}:
+            if nodes := {
+                instance.node for instance in instances if not instance.id.startswith(_JOB_PREFIX)
+            }:
                 note = f"no job registers it on {', '.join(sorted(nodes))}: {_ADVICE}"
                 yield Outcome(KIND, "", name, "skipped", [note])
     except _UnreadableError as error:

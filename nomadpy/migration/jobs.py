@@ -92,8 +92,8 @@ class Jobs(Kind):
         return "-stopped" if self.setting.stopped else ""
 
     def _validate(self, item: Item, job: Json) -> None:
-        found = self.setting.target.put("/v1/validate/job", {"Job": job}, item.query)
-        problems = found["ValidationErrors"] or list(filter(None, [found["Error"]]))
+        response = self.setting.target.put("/v1/validate/job", {"Job": job}, item.query)
+        problems = response["ValidationErrors"] or list(filter(None, [response["Error"]]))
         # A dry run does not actually create the namespaces and pools that it reports as created.
         expected = tuple(
             f'in nonexistent {kind.replace("-", " ")} "{name}"'
@@ -102,7 +102,7 @@ class Jobs(Kind):
         )
         if problems := [problem for problem in problems if not problem.endswith(expected)]:
             raise NotTakenError("; ".join(problems))
-        lines = map(str.strip, found["Warnings"].splitlines())
+        lines = map(str.strip, response["Warnings"].splitlines())
         planned = self.setting.planned
         coming = [
             *(f'host volume "{name.rpartition(" on ")[0]}"' for name in planned["volume"]),
@@ -125,20 +125,22 @@ class Jobs(Kind):
         group["Tasks"] = [t for t in group["Tasks"] if not t["Kind"].startswith(_ENVOY_KINDS)]
         for owner in (group, *group["Tasks"]):
             owner["Constraints"] = [
-                one for one in owner["Constraints"] or [] if one["LTarget"] not in _ADDED_BY_NOMAD
+                constraint
+                for constraint in owner["Constraints"] or []
+                if constraint["LTarget"] not in _ADDED_BY_NOMAD
             ]
         if not self.setting.consul_services:
             return []
         for service in services:
             service.update(Provider="" if service.get("Connect") else "nomad", Identity=None)
         return [
-            f'service "{one["Name"]}" now uses built-in service discovery instead of Consul'
-            for one in services
+            f'service "{service["Name"]}" now uses built-in service discovery instead of Consul'
+            for service in services
         ]
 
 
 def _forget_policy_ids(group: Json) -> None:
-    of_tasks = [one for task in group["Tasks"] for one in task.get("ScalingPolicies") or []]
+    of_tasks = [policy for task in group["Tasks"] for policy in task.get("ScalingPolicies") or []]
     for policy in filter(None, [group.get("Scaling"), *of_tasks]):
         policy.update(ID="", CreateIndex=0, ModifyIndex=0)
 

@@ -84,10 +84,10 @@ class Kind:
 
     def read(self, item: Item) -> Json:
         """Read the source object and convert it to its desired state."""
-        found = one_of(self.setting.source, self.place(item), item.query)
-        if found is None:
+        source_object = one_of(self.setting.source, self.place(item), item.query)
+        if source_object is None:
             raise SkippedError("it was deleted during the copy")
-        return self.content(found)
+        return self.content(source_object)
 
     def content(self, found: Json) -> Json:
         """Return an object without its cluster-generated fields."""
@@ -128,7 +128,8 @@ class Quotas(Kind):
 
     def content(self, found: Json) -> Json:
         limits = [
-            {**one, "Hash": None, "Region": self.setting.region} for one in found["Limits"] or []
+            {**limit, "Hash": None, "Region": self.setting.region}
+            for limit in found["Limits"] or []
         ]
         if len(limits) > 1:
             raise NotTakenError(
@@ -243,7 +244,7 @@ class HostVolumes(Kind):
     @cached_property
     def _ready_nodes(self) -> list[Json]:
         return [
-            one for one in rows_of(self.setting.target, "/v1/nodes") if one["Status"] == "ready"
+            node for node in rows_of(self.setting.target, "/v1/nodes") if node["Status"] == "ready"
         ]
 
 

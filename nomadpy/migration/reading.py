@@ -55,12 +55,12 @@ def optional_rows(client: Client, path: str, query: Query | None = None) -> list
 def one_of(client: Client, path: str, query: Query | None = None) -> Json | None:
     """Return an object, or None if it does not exist. Raises ApiError or CliError."""
     try:
-        found: Json | None = client.get(path, query, doing=f"reading {client.settings.address}")
+        response: Json | None = client.get(path, query, doing=f"reading {client.settings.address}")
     except ApiError as error:
         if error.code == 404:
             return None
         raise
-    return found
+    return response
 
 
 def _decoded(body: bytes, where: str) -> list[Json]:

@@ -149,17 +149,17 @@ class VaultPolicies(Kind):
         if block.get("Policies"):
             return list(block["Policies"])
         role = block.get("Role") or self._default_role
-        found = self.setting.vault.read(f"auth/{self._auth_path}/role/{role}") if role else None
-        if found is None:
+        role_data = self.setting.vault.read(f"auth/{self._auth_path}/role/{role}") if role else None
+        if role_data is None:
             raise NotTakenError(f'Vault has no role "{role}" in auth/{self._auth_path}')
-        return list(found.get("token_policies") or ())
+        return list(role_data.get("token_policies") or ())
 
     @cached_property
     def _auth_path(self) -> str:
         """Nomad's default path, or else Vault's only JWT auth method."""
         assert self.setting.vault is not None
         methods = self.setting.vault.read("sys/auth") or {}
-        paths = [path.strip("/") for path, one in methods.items() if one.get("type") == "jwt"]
+        paths = [path.strip("/") for path, method in methods.items() if method.get("type") == "jwt"]
         return paths[0] if len(paths) == 1 else _AUTH_PATH
 
     @cached_property

@@ -43,11 +43,11 @@ def translate(
             for variable, endpoint in _variables(path, versions):
                 if kept := capabilities & _CAPABILITIES[endpoint]:
                     rules.setdefault(variable, set()).update(kept)
-    if all("deny" in one for one in rules.values()):
+    if all("deny" in capabilities for capabilities in rules.values()):
         return ""
     blocks = " ".join(
-        f'path "{path}" {{ capabilities = {json.dumps(["deny"] if "deny" in one else sorted(one))} }}'
-        for path, one in sorted(rules.items())
+        f'path "{path}" {{ capabilities = {json.dumps(["deny"] if "deny" in capabilities else sorted(capabilities))} }}'
+        for path, capabilities in sorted(rules.items())
     )
     return f"namespace {json.dumps(namespace)} {{ variables {{ {blocks} }} }}"
 
@@ -89,7 +89,7 @@ def _rules(policy: str) -> Iterator[tuple[str, set[str]]]:
             value = entry.value
             if entry.name == "capabilities" and isinstance(value, ast.Items):
                 capabilities |= {
-                    str(one.value) for one in value.items if isinstance(one, ast.Literal)
+                    str(item.value) for item in value.items if isinstance(item, ast.Literal)
                 }
             elif entry.name == "policy" and isinstance(value, ast.Literal):
                 capabilities.update(_LEGACY.get(str(value.value), ()))

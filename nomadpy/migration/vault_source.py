@@ -34,7 +34,7 @@ class VaultSource:
             for path, mount in sorted(mounts.items())
             if mount.get("type") in ("kv", "generic")
         }
-        self.roots = [self._root(one.strip("/")) for one in folders or self.versions]
+        self.roots = [self._root(path.strip("/")) for path in folders or self.versions]
 
     def read(self, path: str) -> dict[str, Any] | None:
         """Return the data at an API path, or None."""
@@ -48,7 +48,10 @@ class VaultSource:
             return self._client.keys(folder._replace(endpoint=endpoint).api_path)
 
     def _root(self, folder: str) -> KvPath:
-        mount = next((one for one in self.versions if f"{folder}/".startswith(f"{one}/")), None)
+        mount = next(
+            (candidate for candidate in self.versions if f"{folder}/".startswith(f"{candidate}/")),
+            None,
+        )
         if mount is None:
             raise CliError(
                 f'Vault has no KV mount that contains "{folder}". Its KV mounts are: {", ".join(self.versions)}'

@@ -35,5 +35,5 @@ def to_ns(text: str) -> int:
     else:
         head, zone = (head[:-1], "Z") if head.endswith("Z") else (head[:-6], head[-6:])
     moment = datetime.fromisoformat(head + ("+00:00" if zone == "Z" else zone))
-    whole = moment - _EPOCH
-    return (whole.days * 86_400 + whole.seconds) * 1_000_000_000 + int((digits + "0" * 9)[:9])
+    elapsed = moment - _EPOCH
+    return (elapsed.days * 86_400 + elapsed.seconds) * 1_000_000_000 + int((digits + "0" * 9)[:9])

@@ -13,7 +13,7 @@ Target = Literal["leader", "one", "majority", "all"]
 TARGETS: tuple[Target, ...] = ("leader", "one", "majority", "all")
 
 Note = Callable[[str, str], None]
-"""Records an event: what, and of which node."""
+"""Records an event and its node."""
 
 
 class NothingToStrikeError(Exception):
@@ -33,7 +33,7 @@ class Nemesis(ABC):
 
     @abstractmethod
     def begin(self, source: Entropy) -> str:
-        """Strike; return in words what was done. Raises NothingToStrikeError."""
+        """Inject the fault and return a description. Raises NothingToStrikeError."""
 
     @abstractmethod
     def end(self) -> None:
@@ -41,7 +41,7 @@ class Nemesis(ABC):
 
 
 def targets(cluster: OwnCluster, target: Target, source: Entropy) -> list[str]:
-    """The nodes that are meant; one of them by chance when nobody leads."""
+    """Return the target nodes. A random node stands in if there is no leader."""
     names = list(cluster.names)
     source.shuffle(names)
     if target == "leader":
@@ -52,7 +52,7 @@ def targets(cluster: OwnCluster, target: Target, source: Entropy) -> list[str]:
 
 def killable(cluster: OwnCluster, names: list[str]) -> list[str]:
     """Those of the nodes that the workload does not spare. Raises NothingToStrikeError when it spares all."""
-    found = [name for name in names if name not in cluster.spared]
-    if not found:
+    candidates = [name for name in names if name not in cluster.spared]
+    if not candidates:
         raise NothingToStrikeError(f"the workload protects {', '.join(names)}")
-    return found
+    return candidates

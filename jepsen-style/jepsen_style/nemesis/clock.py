@@ -43,7 +43,7 @@ class _ClockFault(Nemesis):
 
     @abstractmethod
     def _strike(self, clock: FaultyClock, source: Entropy) -> str:
-        """Do it to one; return in words what."""
+        """Apply the fault to one clock and return a description."""
 
 
 class Bump(_ClockFault):
@@ -101,5 +101,5 @@ class Drift(_ClockFault):
 
 
 def _jump(source: Entropy, low_s: float, high_s: float) -> float:
-    """A jump whose order of magnitude is by chance, either way."""
+    """Return a jump of random magnitude and direction."""
     return source.choice((1, -1)) * math.exp(source.uniform(math.log(low_s), math.log(high_s)))

@@ -29,10 +29,10 @@ class Strikes:
         self._active: dict[str, tuple[Step, Nemesis]] = {}
 
     def run(self, steps: Sequence[Step], wait: Callable[[float], bool]) -> None:
-        """Carry out all of them.
+        """Execute all steps.
 
-        wait: until a moment of the run; False when it is over. Whatever stops this, every fault that has begun is undone;
-        what went wrong while undoing is raised when all have had their turn.
+        wait: blocks until a time in the run, and returns False if the run is over. Every started fault is always
+        reverted. Errors from reverting are raised after all have been attempted.
         """
         try:
             for moment, step, begins in _moments(steps):
@@ -52,7 +52,7 @@ class Strikes:
 
     def _begin(self, step: Step) -> None:
         nemesis = self._make(step.nemesis)
-        # First noted, then done: a beginning that fails half way is undone as well.
+        # Record the fault first, so that a partial injection is also reverted.
         self._active[step.seed] = (step, nemesis)
         began = self._now_ns()
         try:
@@ -60,7 +60,7 @@ class Strikes:
         except (NothingToStrikeError, RuntimeError, TimeoutError) as error:
             if len(self._active) == 1 and not isinstance(error, NothingToStrikeError):
                 raise
-            # There was nothing, or another fault that is at work now does not let it have what it wants.
+            # There was no target, or another active fault prevented this one.
             del self._active[step.seed]
             nemesis.end()
             self._record("missed", step, str(error), began)
@@ -90,8 +90,8 @@ class Strikes:
 
 
 def _moments(steps: Sequence[Step]) -> Iterator[tuple[float, Step, bool]]:
-    """(when, step, whether it begins); of one moment the ends first."""
-    found = [(s.end_s, 0, n, s) for n, s in enumerate(steps)]
-    found += [(s.start_s, 1, n, s) for n, s in enumerate(steps)]
-    for when, begins, _, step in sorted(found, key=lambda f: f[:3]):
+    """Return (time, step, is_start) events. Ends sort before starts at the same time."""
+    events = [(s.end_s, 0, n, s) for n, s in enumerate(steps)]
+    events += [(s.start_s, 1, n, s) for n, s in enumerate(steps)]
+    for when, begins, _, step in sorted(events, key=lambda f: f[:3]):
         yield when, step, bool(begins)

@@ -20,11 +20,11 @@ RECOVERY_ADVICE = "let it join again", "let this server join again"
 PAGE = 4096
 
 Damage = Callable[[Path, Entropy], str]
-"""Damages a file that is not empty and says how."""
+"""Corrupts a non-empty file and returns a description."""
 
 
 def flip(file: Path, source: Entropy) -> str:
-    """One bit is another."""
+    """A single flipped bit."""
     data = bytearray(file.read_bytes())
     place = _place(len(data), source)
     bit = source.choice(range(8))
@@ -34,7 +34,7 @@ def flip(file: Path, source: Entropy) -> str:
 
 
 def truncate(file: Path, source: Entropy) -> str:
-    """The end is missing."""
+    """A truncated file."""
     size = file.stat().st_size
     left = _place(size, source)
     with file.open("r+b") as opened:
@@ -43,7 +43,7 @@ def truncate(file: Path, source: Entropy) -> str:
 
 
 def zero(file: Path, source: Entropy) -> str:
-    """Up to a page is zeros."""
+    """Up to one page of zeros."""
     data = bytearray(file.read_bytes())
     place = _place(len(data), source)
     end = min(len(data), place + PAGE)
@@ -110,7 +110,7 @@ class CorruptServer(Nemesis):
         self._voters.await_all()
 
     def _serves(self, name: str) -> bool:
-        """Whether it came to answer, rather than to its end."""
+        """Return True if the server responds, or False if it exits."""
 
         def look() -> str:
             if not self.cluster.alive(name):

@@ -14,14 +14,14 @@ SYNCS = ["fsync", "fsyncdir"]
 CHANGES = ["write", "truncate", "create", "rename", "unlink", "mkdir"]
 
 Fault = Callable[[Mount, Entropy], str]
-"""Puts a fault into force at one disk and returns it in words."""
+"""Applies a fault to one disk and returns a description."""
 
 
 def disks(cluster: OwnCluster) -> Disks:
     """The disks of a cluster that has some."""
-    found = cluster.fixtures[Disks.need]
-    assert isinstance(found, Disks)
-    return found
+    fixture = cluster.fixtures[Disks.need]
+    assert isinstance(fixture, Disks)
+    return fixture
 
 
 def eio(mount: Mount, source: Entropy) -> str:

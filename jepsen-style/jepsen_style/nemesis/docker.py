@@ -15,7 +15,7 @@ class _DockerFault(Nemesis):
         return daemon
 
     def _some_containers(self, source: Entropy) -> list[str]:
-        """One of the running ones, or about half of them."""
+        """Pick one running container, or about half of them."""
         running = self._daemon.containers()
         if running and source.uniform(0, 1) < 0.5:
             return [source.choice(running)]
@@ -54,7 +54,7 @@ class KillContainers(_DockerFault):
         return _names(struck)
 
     def end(self) -> None:
-        """Nothing to undo: whoever wants them starts them again."""
+        """Do nothing, because the containers' owner restarts them."""
 
 
 class RemoveContainers(_DockerFault):
@@ -67,7 +67,7 @@ class RemoveContainers(_DockerFault):
         return _names(struck)
 
     def end(self) -> None:
-        """Nothing to undo: whoever wants them makes them again."""
+        """Do nothing, because the containers' owner recreates them."""
 
 
 class RemoveImage(_DockerFault):

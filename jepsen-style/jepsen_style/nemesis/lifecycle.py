@@ -54,9 +54,9 @@ class Operation(Nemesis):
     def _pending(self) -> set[str]:
         allocs = self.cluster.request("GET", "/v1/allocations")
         return {
-            one["ID"]
-            for one in allocs
-            if (one["DesiredStatus"], one["ClientStatus"]) == ("run", "pending")
+            alloc["ID"]
+            for alloc in allocs
+            if (alloc["DesiredStatus"], alloc["ClientStatus"]) == ("run", "pending")
         }
 
     def wait(self, condition: Callable[[], Any], what: str) -> Any:
@@ -80,10 +80,10 @@ class Operation(Nemesis):
 
     def node(self, name: str) -> dict[str, Any]:
         """Return the servers' record of a client."""
-        found: dict[str, Any] = self.cluster.request(
+        record: dict[str, Any] = self.cluster.request(
             "GET", f"/v1/node/{self.cluster.node_id(name)}"
         )
-        return found
+        return record
 
     def start(self, name: str) -> None:
         """Start a stopped node, and record the restart."""

@@ -34,7 +34,7 @@ class _Membership(Nemesis):
 
     @abstractmethod
     def _strike(self, source: Entropy) -> str:
-        """Change who belongs to the cluster; return in words how."""
+        """Change the membership and return a description."""
 
     def end(self) -> None:
         if not self._begun:
@@ -47,7 +47,7 @@ class _Membership(Nemesis):
         self.voters.await_all()
 
     def _restore(self) -> None:
-        """Before the servers are waited for."""
+        """Called before waiting for the servers."""
 
     def _rejoin(self, name: str) -> None:
         self.cluster.kill(name)
@@ -106,7 +106,7 @@ class GrowShrink(_Membership):
         return f"{', '.join(self._spares)} join"
 
     def _configuration(self, name: str, spare: HostDaemon) -> str:
-        """A first server's, with its own name, directory and ports."""
+        """Return an original server's configuration with a new name, directory and ports."""
         like = self.cluster.hosts[self.cluster.names[0]]
         text = self.cluster.configuration(like)
         before, joined, after = text.partition("retry_join")

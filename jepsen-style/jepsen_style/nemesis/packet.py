@@ -19,7 +19,7 @@ Make = Callable[[Entropy], Link]
 
 
 def _between(source: Entropy, low: float, high: float) -> float:
-    """A number whose order of magnitude is by chance, with two digits that say something."""
+    """Return a number of random magnitude with two significant digits."""
     drawn = math.exp(source.uniform(math.log(low), math.log(high)))
     return float(f"{drawn:.2g}")
 

@@ -9,11 +9,11 @@ from jepsen_style.nemesis.base import Nemesis, Note
 from nomadpy.runtime.entropy import Entropy
 
 Partitioning = Callable[[Sequence[int], int, Entropy], list[tuple[int, int]]]
-"""From the hosts, the leader among them, and chance, to the pairs (sender, receiver) that are cut."""
+"""Maps the hosts, the leader and a random source to the (sender, receiver) pairs to cut."""
 
 
-def _apart(one: Sequence[int], other: Sequence[int]) -> list[tuple[int, int]]:
-    return sorted([(a, b) for a in one for b in other] + [(b, a) for a in one for b in other])
+def _apart(side: Sequence[int], other: Sequence[int]) -> list[tuple[int, int]]:
+    return sorted([(a, b) for a in side for b in other] + [(b, a) for a in side for b in other])
 
 
 def _shuffled(hosts: Sequence[int], source: Entropy) -> list[int]:

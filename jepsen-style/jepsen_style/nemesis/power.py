@@ -10,7 +10,7 @@ from nomadpy.faults.checkers.monotonic import RESTARTS
 from nomadpy.runtime.entropy import Entropy
 
 TORN = (0.0, 0.3, 0.7)
-"""How likely an unsynced sector is on the disk all the same: nothing of it, some, most."""
+"""The probabilities that an unsynced sector reaches the disk anyway."""
 
 
 def cut_power(cluster: OwnCluster, names: list[str], torn: float) -> str:

@@ -93,7 +93,7 @@ class RollingRestart(Nemesis):
             self._await_answer(name)
 
     def _await_answer(self, name: str) -> None:
-        """The next one's turn comes though another fault keeps this one silent, and soon when the time is over."""
+        """Wait for the server, but move on if another fault keeps it unresponsive or this fault ends."""
         clock = SystemClock()
         began = clock.monotonic()
         while self.cluster.leader_seen_by(name) in ("", "?"):

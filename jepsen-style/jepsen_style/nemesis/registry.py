@@ -298,14 +298,14 @@ def family_of(name: str) -> str:
 
 
 def may_overlap(name: str) -> bool:
-    """Whether a nemesis may be at work together with others."""
+    """Whether a nemesis can overlap with others."""
     return not NEMESES[name].alone
 
 
 def conflict(name: str, others: Sequence[str]) -> str:
     """Return why a nemesis cannot share a run with the others, or "" if it can."""
-    found = [other for other in others if NEMESES[other].needs & NEMESES[name].excludes]
-    return f"cannot share a run with {found[0]}" if found else ""
+    conflicts = [other for other in others if NEMESES[other].needs & NEMESES[name].excludes]
+    return f"cannot share a run with {conflicts[0]}" if conflicts else ""
 
 
 def expand(names: list[str], *, agents: bool = False) -> list[str]:
@@ -313,15 +313,15 @@ def expand(names: list[str], *, agents: bool = False) -> list[str]:
 
     Raises ValueError for an unknown one.
     """
-    found: list[str] = []
+    expanded: list[str] = []
     for name in names:
         matches = [n for n in NEMESES if n == name] or [
             n for n in NEMESES if n.startswith(f"{name}-") and (agents or not of_agents(n))
         ]
         if not matches and name != "none":
             raise ValueError(f"unknown nemesis {name!r}; see --list")
-        found += [m for m in matches if m not in found]
-    return found
+        expanded += [m for m in matches if m not in expanded]
+    return expanded
 
 
 def of_agents(name: str) -> bool:

@@ -63,11 +63,11 @@ class _Starvation(Nemesis):
 
     @abstractmethod
     def _strike(self, group: Group) -> None:
-        """Limit one."""
+        """Apply the limit to one cgroup."""
 
     @abstractmethod
     def _lift(self, group: Group) -> None:
-        """Take that limit away, and no other."""
+        """Remove only this limit."""
 
 
 class LittleCpu(_Starvation):
@@ -88,9 +88,9 @@ class _Memory(_Starvation):
         self._greedy: list[subprocess.Popen[bytes]] = []
 
     def _want_memory(self, group: Group) -> None:
-        """What a node has freed it uses again, and may not ask for more for long: another one asks."""
+        """Allocate from a second process, because the node may reuse freed memory for a long time."""
         for pid in group.members():
-            # Of two, the kernel is to choose the node.
+            # Make the OOM killer choose the node.
             Path(f"/proc/{pid}/oom_score_adj").write_text("1000", encoding="ascii")
         ask = ["dd", "if=/dev/zero", "of=/dev/null", f"bs={WANTED_MB}M", "count=1"]
         self._greedy.append(

@@ -133,7 +133,7 @@ class RevokeServer(_Revocation):
         (name,) = killable(cluster, targets(cluster, self._target, source))
         if len(cluster.names) < 3:
             raise NothingToStrikeError("revoking a server requires --nodes 3 or more")
-        self._server = source.choice([one for one in cluster.names if one != name])
+        self._server = source.choice([peer for peer in cluster.names if peer != name])
         self.revoke(cluster.hosts[name], self.voters.id_of(name), self._server)
         self.wait(
             lambda: (peers := self.voters.peers()) and cluster.hosts[name].rpc not in peers,

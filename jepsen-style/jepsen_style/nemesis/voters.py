@@ -23,9 +23,9 @@ class Voters:
         self.cluster = cluster
 
     def ask(self, method: str, path: str, body: Any = None, **query: str) -> Any:
-        """The leader's good answer, or another server's, None when none gives one.
+        """Return the first successful response, or None.
 
-        The leader comes first: a server that was taken out tells of the cluster as it knew it.
+        The leader is tried first, because a removed server reports stale membership.
         """
         hosts = self.cluster.hosts
         leads = self.cluster.leader()
@@ -47,8 +47,8 @@ class Voters:
 
     def peers(self) -> dict[str, dict[str, Any]]:
         """The configuration, by address."""
-        found = self.ask("GET", "/v1/operator/raft/configuration")
-        return {p["Address"]: p for p in found["Servers"]} if found else {}
+        configuration = self.ask("GET", "/v1/operator/raft/configuration")
+        return {p["Address"]: p for p in configuration["Servers"]} if configuration else {}
 
     def peer(self, name: str) -> dict[str, Any] | None:
         """A node's place in the configuration."""
@@ -89,9 +89,9 @@ class Voters:
             shutil.rmtree(folder)
 
     def await_all(self) -> None:
-        """Wait until the cluster's own servers as they are now, and nobody else, vote. Raises TimeoutError.
+        """Wait until exactly the current servers are voters. Raises TimeoutError.
 
-        A server that came back empty has another id: until the old one is out, its vote counts and nobody casts it.
+        A wiped server has a new ID, and its old ID counts toward the quorum until it is removed.
         """
         names = self.cluster.names
         until(
@@ -111,7 +111,7 @@ class Voters:
         return {p["ID"] for p in peers} == wanted and all(p["Voter"] for p in peers)
 
     def id_of(self, name: str) -> str:
-        """Who a server is at present; "" before it has said."""
+        """Return a server's current ID, or "" if it is not known yet."""
         try:
             file = raft_folder(self.cluster, name) / "server-id"
             return file.read_text(encoding="ascii").strip()

@@ -33,7 +33,7 @@ def judge(run: Run, history: History, logs: dict[str, str]) -> list[Result]:
         check_perf(history),
     ]
     if logs:
-        starved = any(what.startswith("cgroup-") for _, _, what in faults(history))
+        starved = any(description.startswith("cgroup-") for _, _, description in faults(history))
         results.append(check_logs(logs, starved=starved))
         if isinstance(workload, Soak):
             results.append(check_stalls(logs))
@@ -43,7 +43,7 @@ def judge(run: Run, history: History, logs: dict[str, str]) -> list[Result]:
 
 
 def _not_found(mutation: str) -> Result:
-    """A run on broken nodes that looks right says nothing: its workload or faults may not show what is broken."""
+    """A passing run on mutated nodes is inconclusive, because it may not have triggered the bug."""
     proof = proof_of(mutation)
     return Result(
         checker="mutation",
@@ -67,7 +67,7 @@ def _requested(run: Run) -> list[str]:
 
 
 def analyze(folder: Path, say: Say) -> list[Result]:
-    """Judge a run's folder; write results.json and report.html into it and nothing elsewhere; say the verdicts.
+    """Check a run, write results.json and report.html to its directory, and print the verdicts.
 
     Raises ValueError if the directory does not contain a run.
     """

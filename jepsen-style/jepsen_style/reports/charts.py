@@ -41,7 +41,7 @@ _LOST = re.compile(r"^(\S+Z) .*leadership lost: .*\bterm=(\d+)")
 def leader_lanes(
     history: History, nodes: Sequence[str], logs: Mapping[str, str], began_ns: int, axis: Axis
 ) -> str:
-    """Who led: by term as the nodes' logs say, and as each node answered when it was asked."""
+    """Chart leadership by term from the logs, and as each node reported it."""
     # A leader may be none of the nodes that were asked: it is shown by its address.
     answers = [str(op.value) for op in history.events(OBSERVER) if op.f == "leader"]
     leaders = dict.fromkeys([*nodes, *(a for a in answers if a not in AWAY)])
@@ -79,15 +79,15 @@ def leader_lanes(
 
 
 def _terms(logs: Mapping[str, str], began_ns: int, end_ns: int) -> list[tuple[int, int, str, str]]:
-    """(from, to, node, term): a killed leader says no farewell, so its term is shown until the next begins."""
+    """Return (start, end, node, term). A killed leader logs no step-down, so its term lasts until the next."""
     gained: list[tuple[int, str, str]] = []
     lost: dict[tuple[str, str], int] = {}
     for node, text in logs.items():
         for line in text.splitlines():
-            if found := _GAINED.match(line):
-                gained.append((_since(found[1], began_ns), node, found[2]))
-            elif found := _LOST.match(line):
-                lost[node, found[2]] = _since(found[1], began_ns)
+            if match := _GAINED.match(line):
+                gained.append((_since(match[1], began_ns), node, match[2]))
+            elif match := _LOST.match(line):
+                lost[node, match[2]] = _since(match[1], began_ns)
     gained.sort()
     spans = []
     for place, (start, node, term) in enumerate(gained):
@@ -118,14 +118,14 @@ def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
     # Each node keeps the color that it has as leader.
     nodes = [*known, *sorted(samples.keys() - set(known))]
     parts = [lines_key((f"line node{i % 7}", "", node) for i, node in enumerate(nodes))]
-    for what, unit, least in (("cpu_percent", "% CPU", 100.0), ("rss_mb", "MB", 100.0)):
-        top = max(least, *(v[what] for found in samples.values() for _, v in found))
+    for metric, unit, least in (("cpu_percent", "% CPU", 100.0), ("rss_mb", "MB", 100.0)):
+        top = max(least, *(v[metric] for series in samples.values() for _, v in series))
         top = math.ceil(top / 50) * 50
         shapes = [label(12, f"{top:g} {unit}"), label(80, "0"), *rules((6, 78))]
         for place, node in enumerate(nodes):
             shapes += [
                 f"<polyline points='{points}' class='line node{place % 7}'><title>{escape(node)}</title></polyline>"
-                for points in _pieces(axis, samples.get(node, []), what, top)
+                for points in _pieces(axis, samples.get(node, []), metric, top)
             ]
         parts.append(axis.svg(80, shapes))
     return "".join(parts)
@@ -194,7 +194,7 @@ def _moments(axis: Axis, height: float, results: Sequence[Result]) -> list[str]:
 
 
 def offence(history: History, calls: Sequence[Call], result: Result) -> str:
-    """What happened about the moments of a refutation, on the same key where there is one."""
+    """Chart the operations around a violation, on the same key if it has one."""
     if not result.moments:
         return ""
     first, last = min(result.moments), max(result.moments)
@@ -203,21 +203,21 @@ def offence(history: History, calls: Sequence[Call], result: Result) -> str:
     axis = Axis(history, window)
     near = [c for c in calls if c.done.time >= window[0] and c.start_ns <= window[1]]
     keys = {c.invoke.key for c in near if c.start_ns in result.moments}
-    mine = [c for c in near if c.invoke.key in keys] or near
+    same_key = [c for c in near if c.invoke.key in keys] or near
     # All that the verdict depends on, and of the others those that are nearest to it.
     causes = [c for c in near if c.start_ns in result.moments]
-    mine = [c for c in mine if c.start_ns not in result.moments]
-    mine.sort(key=lambda c: min(abs(c.start_ns - moment) for moment in result.moments))
+    same_key = [c for c in same_key if c.start_ns not in result.moments]
+    same_key.sort(key=lambda c: min(abs(c.start_ns - moment) for moment in result.moments))
     rows: dict[int, int] = {}
     shapes = []
-    for call in [*causes, *mine[:MAX_NEAR]]:
+    for call in [*causes, *same_key[:MAX_NEAR]]:
         y = 4 + 14 * rows.setdefault(call.invoke.process, len(rows))
         kind = f"{call.outcome} cause" if call.start_ns in result.moments else call.outcome
         shapes.append(axis.bar(call.start_ns, call.done.time, y, 11, kind, call.describe()))
     shapes += [label(13 + 14 * row, f"process {process}") for process, row in rows.items()]
     height = 8 + 14 * max(1, len(rows))
-    what = f" on {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
-    return f"<p>Operations{what} around the violation:</p>" + axis.svg(
+    key_suffix = f" on {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
+    return f"<p>Operations{key_suffix} around the violation:</p>" + axis.svg(
         height, [*shapes, *_moments(axis, height, [result])]
     )
 
@@ -226,7 +226,7 @@ _DASHES = ("", "6 2", "2 2", "8 2 2 2")
 
 
 def rate(calls: Sequence[Call], axis: Axis) -> str:
-    """Answers a second by function and outcome; below, the longest time without a write."""
+    """Chart responses per second by function and outcome, and the longest write outage."""
     counts: dict[tuple[str, str], dict[int, int]] = {}
     for call in calls:
         series = counts.setdefault((call.invoke.f, call.outcome), {})

@@ -59,9 +59,9 @@ def _by_fault(counts: Iterable[tuple[str, int]]) -> str:
 
 
 def promises(results: Sequence[Result], picture: Callable[[Result], str]) -> str:
-    """A table of all promises, with what shows that one was broken. picture: of the operations that a verdict names."""
+    """Return a table of guarantees, with evidence for violations. picture: charts a verdict's operations."""
     rows = ["<h2>Checks</h2><table>"]
-    # What is broken comes first, then what is not known.
+    # List violations first, then unknown results.
     for result in sorted(results, key=lambda r: (r.valid is not False, r.valid is not None)):
         rows.append(
             f"<tr><th class=wide>{escape(_promise(result))}<td class={CLASSES[result.valid]}>{WORDS[result.valid]}"

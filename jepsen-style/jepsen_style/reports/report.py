@@ -77,8 +77,8 @@ def headline(run: Run, valid: bool | None) -> str:
 
 
 def _title(run: Run) -> str:
-    asked = [name for name in run.options.requested or [] if name != COMBINED]
-    words = ", ".join(asked or run.options.nemeses) or "no faults"
+    requested = [name for name in run.options.requested or [] if name != COMBINED]
+    words = ", ".join(requested or run.options.nemeses) or "no faults"
     if len(words) > 70:
         words = f"{len(run.options.nemeses)} fault types"
     return f"{run.options.workload}, {'combined: ' if run.options.combined else ''}{words}{_broken(run)}"
@@ -92,7 +92,7 @@ def _broken(run: Run) -> str:
 
 
 def _began_ns(run: Run, history: History) -> int:
-    """What o'clock it was when the run's time began."""
+    """Return the run's wall-clock start time."""
     samples = [op.value for op in history.events(SCALES) if op.f == CLOCK]
     return int(samples[0]) if samples else run.began_ns
 
@@ -130,11 +130,11 @@ def write_index(store: Path) -> Path:
 
 
 def _when(name: str) -> str:
-    """A run's folder's name for people."""
-    found = re.fullmatch(r"(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)-\d+", name)
+    """Format a run directory's name for display."""
+    match = re.fullmatch(r"(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)-\d+", name)
     return (
-        f"{found[1]}-{found[2]}-{found[3]}&nbsp;{found[4]}:{found[5]}:{found[6]}"
-        if found
+        f"{match[1]}-{match[2]}-{match[3]}&nbsp;{match[4]}:{match[5]}:{match[6]}"
+        if match
         else escape(name)
     )
 
@@ -161,7 +161,7 @@ def _about(run: Run) -> str:
 
 
 def _figures(results: Sequence[Result]) -> str:
-    """How many, and how long they took."""
+    """Summarize request counts and latencies."""
     figures = next((r.facts for r in results if r.checker == "perf"), {})
     rows = {f: v for f, v in figures.items() if isinstance(v, dict)}
     if not rows:
@@ -179,8 +179,8 @@ def _figures(results: Sequence[Result]) -> str:
 def _quantile_name(column: str) -> str:
     if column == "p100_ms":
         return "slowest (ms)"
-    found = re.fullmatch(r"p([\d.]+)_ms", column)
-    return f"{float(found[1]) / 100:g} (ms)" if found else column
+    match = re.fullmatch(r"p([\d.]+)_ms", column)
+    return f"{float(match[1]) / 100:g} (ms)" if match else column
 
 
 def _outages(rows: Sequence[Longest]) -> str:
@@ -205,8 +205,8 @@ def _outages(rows: Sequence[Longest]) -> str:
 
 def _faults(history: History) -> str:
     rows = "".join(
-        f"<tr><td>{start / 1e9:.2f} s<td>{end / 1e9:.2f} s<td>{escape(what)}</tr>"
-        for start, end, what in faults(history)
+        f"<tr><td>{start / 1e9:.2f} s<td>{end / 1e9:.2f} s<td>{escape(description)}</tr>"
+        for start, end, description in faults(history)
     )
     return f"<h2>Fault log</h2><table><tr><th>start<th>end<th>fault</tr>{rows}</table>"
 
@@ -229,15 +229,15 @@ def _logs(began_ns: int, history: History, logs: dict[str, str]) -> str:
 
 
 def _between(text: str, first: str, last: str) -> list[str]:
-    """The lines of a time; those without a time of their own belong to the one before."""
-    found = []
+    """Return the log lines in a time range. Lines without a timestamp inherit the previous one."""
+    selected = []
     inside = False
     for line in text.splitlines():
         if line[:4].isdigit():
             inside = first <= line[: len(first)] <= last
         if inside:
-            found.append(line)
-    return found
+            selected.append(line)
+    return selected
 
 
 def _stamp(ns: int) -> str:

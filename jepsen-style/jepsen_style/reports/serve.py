@@ -19,7 +19,7 @@ KINDS = {
     ".log": "text/plain; charset=utf-8",
     ".txt": "text/plain; charset=utf-8",
 }
-# Reports are data of clusters: nothing in them may run or fetch anything.
+# Reports contain cluster data, so block scripts and external requests.
 HEADERS = {
     "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'",
     "X-Content-Type-Options": "nosniff",
@@ -42,7 +42,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
     def _answer(self, *, body: bool) -> None:
         if not self.server.is_own(self.headers.get("Host", "")):
-            # A page elsewhere that calls us by a name of its own shall not read what is here.
+            # Prevent DNS rebinding.
             self.send_error(HTTPStatus.MISDIRECTED_REQUEST)
             return
         file = self.server.find(self.path)
@@ -60,7 +60,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
                 self.wfile.write(chunk)
 
     def log_message(self, format: str, *args: object) -> None:
-        """Nobody reads who read what."""
+        """Disable the access log."""
 
 
 class Store(http.server.ThreadingHTTPServer):
@@ -76,7 +76,7 @@ class Store(http.server.ThreadingHTTPServer):
 
     @property
     def address(self) -> str:
-        """Where it is."""
+        """The server's URL."""
         return f"http://{HOST}:{self.server_address[1]}/"
 
     def is_own(self, host: str) -> bool:
@@ -111,4 +111,4 @@ class Store(http.server.ThreadingHTTPServer):
             self._free.release()
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """A reader that went away in the middle."""
+        """Ignore clients that disconnect mid-response."""

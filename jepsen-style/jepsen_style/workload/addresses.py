@@ -68,10 +68,10 @@ class Addresses(OnAgents):
 
 def _addresses_of(pid: int) -> list[str]:
     try:
-        found = _LOCAL_ADDRESS.findall(Path(f"/proc/{pid}/net/fib_trie").read_text())
+        addresses = _LOCAL_ADDRESS.findall(Path(f"/proc/{pid}/net/fib_trie").read_text())
     except OSError:
         return []
-    return [address for address in found if IPv4Address(address) in _POOL]
+    return [address for address in addresses if IPv4Address(address) in _POOL]
 
 
 def check_addresses(history: History) -> Result:
@@ -82,7 +82,7 @@ def check_addresses(history: History) -> Result:
         for address, owner in call.done.value if call.outcome == "ok" else ():
             if (first := owners.setdefault(address, owner)) != owner:
                 return refuted("addresses", address, (f"in use by {first} and {owner}", [call]))
-        allocations.update(one for one in owners.values() if one.startswith("allocation "))
+        allocations.update(owner for owner in owners.values() if owner.startswith("allocation "))
     return Result(
         checker="addresses",
         valid=True if len(allocations) > 1 else None,

@@ -68,16 +68,16 @@ class Capacity(OnAgents):
 
     def _job(self, client: NodeClient, request: Request) -> dict[str, Any]:
         least = self._smallest(client)
-        asked = request.value
+        spec = request.value
         ports = [{"Label": "dynamic"}]
         network: dict[str, Any] = {"Mode": "host", "DynamicPorts": ports}
-        if asked["port"]:
-            network["ReservedPorts"] = [{"Label": "fixed", "Value": asked["port"]}]
+        if spec["port"]:
+            network["ReservedPorts"] = [{"Label": "fixed", "Value": spec["port"]}]
         return self.job(
             request.key,
-            count=asked["count"],
-            cpu=max(1, least.cpu * asked["cpu"] // 100),
-            memory_mb=max(10, least.memory_mb * asked["memory"] // 100),
+            count=spec["count"],
+            cpu=max(1, least.cpu * spec["cpu"] // 100),
+            memory_mb=max(10, least.memory_mb * spec["memory"] // 100),
             Networks=[network],
         )
 

@@ -63,7 +63,7 @@ class CSI(OnAgents):
             return self.register(client, self._writer_job(request.value))
         volume = self.ask(client, self._volume_path)
         attachments = volume.body["Attachments"] if volume.status == 200 else []
-        waits = [[one["State"], one["WaitingFor"]] for one in attachments]
+        waits = [[attachment["State"], attachment["WaitingFor"]] for attachment in attachments]
         return Outcome(type="ok", value={"attachments": waits, **self._read_storage()})
 
     def finals(self) -> list[Request]:
@@ -90,8 +90,8 @@ class CSI(OnAgents):
         return self.cluster.folder / "csi-storage"
 
     def _plugins_are_healthy(self, client: NodeClient) -> bool:
-        found = self.ask(client, f"/v1/plugin/csi/{self.prefix}")
-        return found.status == 200 and found.body["NodesHealthy"] == len(self.cluster.agent_names)
+        plugin = self.ask(client, f"/v1/plugin/csi/{self.prefix}")
+        return plugin.status == 200 and plugin.body["NodesHealthy"] == len(self.cluster.agent_names)
 
     def _plugin_job(self) -> dict[str, Any]:
         job = self.job(

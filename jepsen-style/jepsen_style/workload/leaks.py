@@ -25,7 +25,7 @@ from nomadpy.runtime.entropy import Entropy
 
 REST_S = 1.5
 NETWORK_EVERY = 4
-"""Every so many clients have jobs with networks."""
+"""Every Nth worker uses jobs with networks."""
 NETWORK_REST_S = 5.0
 """Making a network takes a second or two, and longer on a busy machine."""
 BRIDGE = [{"Mode": "bridge", "DynamicPorts": [{"Label": "http", "To": 80}]}]
@@ -104,9 +104,9 @@ class Leaks(OnAgents):
             try:
                 self.clean(client)
                 client.send("PUT", "/v1/system/gc")
-                found = msgspec.structs.replace(self._remains(client), seconds=waited)
-                if found.is_clean or waited > limit_s:
-                    return found
+                remains = msgspec.structs.replace(self._remains(client), seconds=waited)
+                if remains.is_clean or waited > limit_s:
+                    return remains
             except OutcomeUnknownError as error:
                 if waited > limit_s:
                     raise NotDoneError(f"garbage collection failed: {error}") from error
@@ -117,21 +117,21 @@ class Leaks(OnAgents):
         self._allocs.update(allocs)
         agents = [self.cluster.hosts[name] for name in self.cluster.agent_names]
         folders = [agent.data for agent in agents]
-        there = objects_of(self._allocs, folders, [a.pid for a in agents if a.alive])
+        host_objects = objects_of(self._allocs, folders, [a.pid for a in agents if a.alive])
         return Remains(
             processes=[
                 f"{pid}: {_command(pid)}" for agent in agents for pid in processes_of(agent.data)
             ],
             directories=[
-                f"{agent.name}: {found.name}"
+                f"{agent.name}: {alloc_dir.name}"
                 for agent in agents
-                for found in sorted((agent.data / "alloc").glob("*-*-*-*-*"))
+                for alloc_dir in sorted((agent.data / "alloc").glob("*-*-*-*-*"))
             ],
-            mounts=there.mounts,
-            groups=there.groups,
-            namespaces=there.namespaces,
-            interfaces=there.interfaces,
-            rules=there.rules,
+            mounts=host_objects.mounts,
+            groups=host_objects.groups,
+            namespaces=host_objects.namespaces,
+            interfaces=host_objects.interfaces,
+            rules=host_objects.rules,
             allocations=allocs,
             files={agent.name: open_files(agent.pid) for agent in agents if agent.alive},
         )

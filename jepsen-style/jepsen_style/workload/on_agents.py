@@ -13,7 +13,7 @@ from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, Ou
 from nomadpy.faults.workloads.jobs_set import remove_jobs
 
 QUICK_NODES = 'server {\n  min_heartbeat_ttl      = "1s"\n  heartbeat_grace        = "2s"\n  failover_heartbeat_ttl = "4s"\n}\n'
-"""Servers give up an agent within the time of a fault."""
+"""Makes servers mark a client down within the duration of a fault."""
 SLEEP = ["/bin/sleep", "100000"]
 RESTART_SOON = {
     "Attempts": 20,
@@ -24,7 +24,7 @@ RESTART_SOON = {
 """A container that was taken away is back within seconds, on the same agent."""
 ASK_S = 3.0
 PROXY_PORTS = 21_000
-"""From here on, clients have a port each for the service of their job."""
+"""The first of the per-worker service ports."""
 TERMINAL = ("complete", "failed", "lost")
 
 
@@ -38,7 +38,7 @@ class OnAgents(Workload):
         self._cluster: OwnCluster | None = None
 
     def attach(self, cluster: OwnCluster) -> None:
-        """Give it the cluster whose machine it looks at, before the first request."""
+        """Set the cluster to observe. Call this before the first request."""
         self._cluster = cluster
 
     def set_up(self) -> None:
@@ -103,11 +103,11 @@ class OnAgents(Workload):
         return [row for row in rows if row["JobID"].startswith(self.prefix)]
 
     def look(self, client: NodeClient) -> Look:
-        """What servers say, then what really runs; allocations that are over and do not run are left out."""
+        """Read the servers' state, then the running processes. Terminal allocations without a process are omitted."""
         nodes = {n["ID"]: n["Status"] for n in self.ask(client, "/v1/nodes").body}
         rows = self.allocs(client, task_states="false")
         live = live_tasks(self.prefix)
-        running = {one.alloc for one in live}
+        running = {process.alloc for process in live}
         return Look(
             nodes=nodes,
             allocs=[row_of(r) for r in rows if not is_over(r) or r["ID"] in running],

@@ -75,15 +75,15 @@ class Placement(OnAgents):
         return [Request(f="settle" if first else "look")]
 
     def _settle(self, client: NodeClient) -> Look:
-        """Look until all that servers know runs and nothing else does, or for SETTLE_S; the last look."""
+        """Poll until the running tasks match the servers' state or SETTLE_S passes. Return the last observation."""
         clock, pause = SystemClock(), threading.Event()
         began, limit_s = clock.monotonic(), self.patience(SETTLE_S)
         while True:
             waited = clock.monotonic() - began
             try:
-                found = msgspec.structs.replace(self._count(client), seconds=waited)
-                if is_settled(found) or waited > limit_s:
-                    return found
+                observation = msgspec.structs.replace(self._count(client), seconds=waited)
+                if is_settled(observation) or waited > limit_s:
+                    return observation
             except NotDoneError:
                 if waited > limit_s:
                     raise
@@ -101,8 +101,8 @@ class Placement(OnAgents):
 
 
 def is_settled(look: Look) -> bool:
-    """Whether just what is wanted runs, and servers know it."""
+    """Whether exactly the desired tasks are running and reported."""
     wanted = {row.id for row in look.allocs if row.is_wanted and row.client == "running"}
-    running = [one.alloc for one in look.live]
-    by_job = {job: sum(one.job == job for one in look.live) for job in look.counts}
+    running = [process.alloc for process in look.live]
+    by_job = {job: sum(process.job == job for process in look.live) for job in look.counts}
     return sorted(running) == sorted(wanted) and by_job == look.counts

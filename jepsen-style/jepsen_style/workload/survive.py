@@ -45,7 +45,7 @@ class Survive(OnAgents):
 
     name: ClassVar[str] = "survive"
     about: ClassVar[str] = "tasks survive agent failures with their PIDs, exit codes and logs"
-    # What ended is asked about when all is over.
+    # Finished jobs are queried at the end of the run.
     configuration: ClassVar[Mapping[str, str]] = {
         "client": "client {\n  gc_max_allocs = 10000\n}\n"
     }
@@ -95,7 +95,7 @@ class Survive(OnAgents):
         return {"LTarget": "${node.unique.name}", "RTarget": agent, "Operand": "="}
 
     def finals(self) -> list[Request]:
-        # Each is asked about once, whichever node it is; the last look comes first.
+        # Query each job once, on any node, after the final observation.
         ends = [Request(f="end", key=key) for key in self._made if key not in self._recorded]
         self._recorded.update(self._made)
         return [Request(f="look"), *ends]
@@ -156,7 +156,7 @@ class Survive(OnAgents):
             raise NotDoneError(f"not read: {error}") from error
         if answer.status != 200:
             raise NotDoneError(f"{answer.status} {answer.body}")
-        # The client takes a single number for JSON, and what follows the last end of a line is being written.
+        # The client parses a lone number as JSON. Text after the last newline is incomplete.
         text = str(answer.body)
         return text.split("\n")[:-1] if isinstance(answer.body, str) else [text]
 

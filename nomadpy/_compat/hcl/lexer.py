@@ -66,10 +66,10 @@ class _Lexer:
             self._number(start, number.group())
             return
         for kind, pattern in ((Kind.IDENTIFIER, _NAME), (Kind.PUNCTUATION, _PUNCTUATION)):
-            found = pattern.match(self._text, self._at)
-            if found:
-                self._at = found.end()
-                self._add(kind, start, found.group())
+            match = pattern.match(self._text, self._at)
+            if match:
+                self._at = match.end()
+                self._add(kind, start, match.group())
                 return
         hint = 'Text is written in double quotes: "..."' if char in "'`“”" else ""
         raise HclError.at(
@@ -80,12 +80,12 @@ class _Lexer:
         self._at += len(text)
         unit = _NAME.match(self._text, self._at)
         if unit:
-            whole = text + unit.group()
+            literal = text + unit.group()
             raise HclError.at(
                 self._source,
-                self._span(start, len(whole)),
+                self._span(start, len(literal)),
                 f"a number cannot be followed by {unit.group()!r}",
-                f'A value with a unit is text: "{whole}"',
+                f'A value with a unit is text: "{literal}"',
             )
         self._add(Kind.NUMBER, start, text)
 
@@ -197,15 +197,15 @@ class _Lexer:
 
     def _low_surrogate(self, high: int) -> int:
         """Join the second half of a pair, as JSON writes characters above U+FFFF."""
-        found = re.compile(r"\\u([dD][c-fC-F][0-9a-fA-F]{2})").match(self._text, self._at)
-        if not found:
+        match = re.compile(r"\\u([dD][c-fC-F][0-9a-fA-F]{2})").match(self._text, self._at)
+        if not match:
             return high
-        self._at = found.end()
-        return 0x10000 + ((high - 0xD800) << 10) + (int(found[1], 16) - 0xDC00)
+        self._at = match.end()
+        return 0x10000 + ((high - 0xD800) << 10) + (int(match[1], 16) - 0xDC00)
 
     def _heredoc(self, start: Position) -> None:
         opening = _HEREDOC.match(self._text, self._at)
-        assert opening is not None  # the caller looked
+        assert opening is not None  # checked by the caller
         indented, word = opening.group(1) == "-", opening.group(2)
         self._at = opening.end() - 1
         self._advance_line()

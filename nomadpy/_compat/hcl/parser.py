@@ -197,8 +197,10 @@ class _Parser:
     def _closes(self, opening: Token, mark: str) -> bool:
         token = self._peek()
         if token.kind is Kind.END:
-            what = "list has no closing bracket" if mark == "]" else "object has no closing brace"
-            raise self._fault(opening, f"this {what}", f'Close it with "{mark}".')
+            message = (
+                "list has no closing bracket" if mark == "]" else "object has no closing brace"
+            )
+            raise self._fault(opening, f"this {message}", f'Close it with "{mark}".')
         if self._is(token, mark):
             self._next()
             return True
@@ -244,8 +246,8 @@ class _Parser:
         while self._peek().kind is Kind.NEWLINE or self._is(self._peek(), ","):
             self._at += 1
 
-    def _fault(self, token: Token, what: str, suggestion: str = "") -> HclError:
-        return HclError.at(self._source, token.span, what, suggestion)
+    def _fault(self, token: Token, message: str, suggestion: str = "") -> HclError:
+        return HclError.at(self._source, token.span, message, suggestion)
 
 
 def _number(text: str) -> int | float:

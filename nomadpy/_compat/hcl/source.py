@@ -1,4 +1,4 @@
-"""Where things stand in a text, and errors that show the place."""
+"""Source positions, and errors that point to them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Span:
 
 @dataclass(frozen=True)
 class Source:
-    """A text and what it is called."""
+    """Source text and its name."""
 
     name: str
     text: str
@@ -40,7 +40,7 @@ class Source:
 
 
 class HclError(DefiniteError):
-    """The text breaks the language; the message shows file, line, column, the line itself and a caret."""
+    """A syntax error. The message shows the file, line and column, and the source line with a caret."""
 
     code = "hcl"
     status = 400
@@ -55,7 +55,7 @@ class HclError(DefiniteError):
         shown = source.line(start.line)
         number = str(start.line)
         width = max(1, span.end.column - start.column if span.end.line == start.line else 1)
-        # Tabs stay tabs under the line, so that the caret stands where the eye expects it.
+        # Preserve tabs, so that the caret lines up.
         lead = "".join("\t" if char == "\t" else " " for char in shown[: start.column - 1])
         text = (
             f"{source.name}:{start.line},{start.column}: {what}\n"

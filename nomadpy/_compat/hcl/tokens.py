@@ -1,4 +1,4 @@
-"""The words of the language."""
+"""HCL token types."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """A piece of a string that stands for itself, escapes resolved."""
+    """A literal part of a string, with escapes resolved."""
 
     value: str
 
@@ -36,7 +36,7 @@ class Interpolation:
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """One word. text: as written. parts: of a STRING only."""
+    """A token. text: its source. parts: set only for a STRING."""
 
     kind: Kind
     text: str
@@ -44,7 +44,7 @@ class Token:
     parts: tuple[Text | Interpolation, ...] = ()
 
     def describe(self) -> str:
-        """What an error calls it."""
+        """Describe the token for an error message."""
         if self.kind in (Kind.NEWLINE, Kind.END):
             return str(self.kind.value)
         return f'"{self.text}"' if self.kind is not Kind.STRING else "text in quotes"

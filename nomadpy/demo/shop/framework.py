@@ -117,8 +117,8 @@ class _Request(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(content)
         if self.path != "/health":
-            took = f"{(time.monotonic() - started_s) * 1000:.1f}ms"
-            log("INFO", "request", method=self.command, path=self.path, status=status, took=took)
+            elapsed = f"{(time.monotonic() - started_s) * 1000:.1f}ms"
+            log("INFO", "request", method=self.command, path=self.path, status=status, took=elapsed)
 
     do_GET = do_POST = do_PUT = _respond  # noqa: N815
 

@@ -23,11 +23,11 @@ from nomadpy.runtime.clock import Clock, SystemClock
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 END_S = 5.0
-"""How long a start command that still runs may take to end after SIGTERM, before SIGKILL."""
+"""A start command's grace period between SIGTERM and SIGKILL."""
 UNDO_S = 60.0
 """How long a stop command may take. It is left running after that, for half an undo may be worse than a slow one."""
 MAX_OUTPUT = 2000
-"""Characters of a failed command's output that are told, from its end."""
+"""How many trailing characters of a failed command's output to report."""
 MAX_LINE = 1 << 20
 LENGTH = "NOMADPY_FAULT_S"
 """The variable that tells a start command how many seconds its fault lasts."""
@@ -97,7 +97,7 @@ async def launch(
 
 
 async def undo(fault: Fault) -> str:
-    """Run the stop command; return in words why the fault may still be at work, or ""."""
+    """Run the stop command. Return why the fault may still be active, or ""."""
     if not fault.stop:
         return ""
     with tempfile.TemporaryFile() as output:
@@ -142,7 +142,7 @@ class Guardian:
         self._turns: dict[str, asyncio.Lock] = collections.defaultdict(asyncio.Lock)
 
     async def run(self, lines: asyncio.StreamReader) -> None:
-        """Until the input ends or a signal comes; return when everything is undone."""
+        """Run until the input closes or a signal arrives, then undo all faults."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             loop.add_signal_handler(number, self._over.set)
@@ -155,21 +155,21 @@ class Guardian:
                 if not line.done():
                     line.cancel()
                 elif (raw := line.result()).endswith(b"\n"):
-                    asked = msgspec.json.decode(raw, type=Begin)
-                    work = self._ask_node if asked.fault.own_timer else self._carry_out
-                    tasks.create_task(work(asked), name=asked.fault.name)
+                    request = msgspec.json.decode(raw, type=Begin)
+                    work = self._ask_node if request.fault.own_timer else self._carry_out
+                    tasks.create_task(work(request), name=request.fault.name)
                 else:
-                    # The end, maybe within a line that the tool was killed over.
+                    # End of input, possibly mid-line if the CLI was killed.
                     self._over.set()
 
-    async def _carry_out(self, asked: Begin) -> None:
-        fault = asked.fault
+    async def _carry_out(self, request: Begin) -> None:
+        fault = request.fault
         try:
             with tempfile.TemporaryFile() as output:
                 at = self._clock.monotonic()
-                process = await launch(fault.start, output, asked.for_s)
+                process = await launch(fault.start, output, request.for_s)
                 self._report(fault, "began", group=process.pid, at=at)
-                await self._last(process, asked)
+                await self._last(process, request)
                 code = process.returncode
                 if code is None:
                     await self._end(process)
@@ -181,44 +181,44 @@ class Guardian:
         why = await undo(fault)
         self._report(fault, "stuck" if why else "ended", why)
 
-    async def _ask_node(self, asked: Begin) -> None:
-        fault = asked.fault
+    async def _ask_node(self, request: Begin) -> None:
+        fault = request.fault
         # A node's fault ends a little after its time, when the schedule may have asked for the same one again.
         async with self._turns[fault.name]:
             try:
-                why = "" if self._over.is_set() else await self._follow_node(asked)
+                why = "" if self._over.is_set() else await self._follow_node(request)
             except OSError as cause:
                 why = ""
                 self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
             self._report(fault, "stuck" if why else "ended", why)
 
-    async def _follow_node(self, asked: Begin) -> str:
-        """Run the command of a node's fault; return why the fault may still be at work, or ""."""
+    async def _follow_node(self, request: Begin) -> str:
+        """Run a node fault's command. Return why the fault may still be active, or ""."""
         with tempfile.TemporaryFile() as output:
             launched = self._clock.monotonic()
-            process = await launch(asked.fault.start, output, asked.for_s, piped=True)
+            process = await launch(request.fault.start, output, request.for_s, piped=True)
             assert process.stdout is not None
             async with asyncio.TaskGroup() as tasks:
                 stopping = tasks.create_task(self._stop_when_over(process), name="stop")
                 if began := await process.stdout.readline():
                     requested = _ASKED_AT.search(began)
                     at = float(requested[1]) if requested else launched
-                    self._report(asked.fault, "began", group=process.pid, at=at)
+                    self._report(request.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
                 stopping.cancel()
             why = f"the request to the cluster failed with {_describe_exit(code, output)}"
         if not began:
-            self._report(asked.fault, "missed", why)
+            self._report(request.fault, "missed", why)
         return why if began and code else ""
 
     async def _stop_when_over(self, process: asyncio.subprocess.Process) -> None:
         await self._over.wait()
         end_group(process.pid, signal.SIGTERM)
 
-    async def _last(self, process: asyncio.subprocess.Process, asked: Begin) -> None:
-        """Until the fault's time is up, or all are to end, or the start command fails."""
+    async def _last(self, process: asyncio.subprocess.Process, request: Begin) -> None:
+        """Wait until the fault expires, shutdown begins, or the start command fails."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(asked.for_s), asyncio.TaskGroup() as tasks:
+            async with asyncio.timeout(request.for_s), asyncio.TaskGroup() as tasks:
                 started = tasks.create_task(process.wait(), name="start command")
                 over = tasks.create_task(self._over.wait(), name="over")
                 await asyncio.wait((started, over), return_when=asyncio.FIRST_COMPLETED)
@@ -248,7 +248,7 @@ class Guardian:
         try:
             os.write(1, msgspec.json.encode(report) + b"\n")
         except OSError:
-            # The tool is gone; whoever looks at its terminal learns what became of its faults.
+            # The CLI has exited, so report to its terminal.
             if event in ("ended", "stuck"):
                 words = "was undone" if event == "ended" else f"may still be active: {text}"
                 with contextlib.suppress(OSError):

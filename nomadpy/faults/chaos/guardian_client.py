@@ -36,7 +36,7 @@ class GuardianClient:
     def __init__(
         self, clock: Clock, on_event: Callable[[FaultEvent], None], lost: Callable[[], None]
     ) -> None:
-        """tell: is given whatever became of a fault. lost: is called when the keeper was killed, and no fault can begin."""
+        """tell: receives status changes. lost: called if the keeper is killed, after which no fault can start."""
         self._clock = clock
         self._on_event = on_event
         self._lost = lost

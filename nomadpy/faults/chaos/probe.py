@@ -52,7 +52,7 @@ def shown_url(url: str) -> str:
 
 
 def checked_url(url: str) -> str:
-    """Return a URL that can be asked. Raises ValueError that says what is wrong with it."""
+    """Validate and return a probe URL. Raises ValueError."""
     try:
         parts = urlsplit(url)
         port = parts.port
@@ -66,7 +66,7 @@ def checked_url(url: str) -> str:
 
 
 def allow_files(count: int) -> None:
-    """Let this process have as many connections. Raises ValueError when the machine's limit is lower."""
+    """Raise the open file limit for this many connections. Raises ValueError if the hard limit is too low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = count + OWN_FILES
     if soft == resource.RLIM_INFINITY or soft >= wanted:
@@ -88,7 +88,7 @@ def session() -> aiohttp.ClientSession:
 
 
 async def ask(client: aiohttp.ClientSession, target: Target) -> str:
-    """Send one request and read the answer; return in few words why it failed, or ""."""
+    """Send a request and read the response. Return a short failure reason, or ""."""
     try:
         async with (
             asyncio.timeout(target.timeout_s),
@@ -107,7 +107,7 @@ async def ask(client: aiohttp.ClientSession, target: Target) -> str:
 
 
 def reason(error: Exception) -> str:
-    """The kind of a failure, in words that are the same for all of its kind."""
+    """Return a stable description of the failure's category."""
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return "name not found"
     if isinstance(error, (aiohttp.ClientSSLError, ssl.SSLError)):
@@ -139,7 +139,7 @@ class Prober:
         self._count = 0
 
     async def run(self, targets: Collection[Target], rate: float, over: asyncio.Event) -> None:
-        """Ask each target `rate` times a second until it is over; return when all have answered or timed out."""
+        """Probe each target `rate` times per second until the run ends, then wait for pending requests."""
         async with session() as client, asyncio.TaskGroup() as tasks:
             for place, target in enumerate(targets):
                 # Stagger the probes, so that they do not all send at the same moment.
@@ -170,7 +170,7 @@ class Prober:
                 tasks.create_task(self._one(name, send, due), name="request")
                 number += 1
                 if wait <= 0:
-                    # Late: let the requests that are due begin, and the end be seen.
+                    # Behind schedule: yield, so that due requests start and a stop is noticed.
                     await asyncio.sleep(0)
 
     async def _one(self, name: str, send: _Send, due: float) -> None:

@@ -22,7 +22,7 @@ from nomadpy.faults.schedule import MAX_S, Step
 from nomadpy.runtime.clock import Clock
 
 AFTER_S = 5.0
-"""How long a run that was given up goes on asking, to see whether the service is well again."""
+"""How long an aborted run keeps probing for recovery."""
 JUDGED_EVERY_S = 0.2
 
 
@@ -53,7 +53,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     left_behind: str = ""
 
     def history(self) -> History:
-        """The same as records, which pictures are drawn from."""
+        """The results as history records, for charts."""
         ops = [op for call in self.calls for op in (call.invoke, call.done)]
         for strike in self.strikes:
             for f, at in (("start", strike.begin_ns), ("stop", strike.end_ns)):
@@ -62,7 +62,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def not_answering(targets: Sequence[Target]) -> str:
-    """Ask each target once; name the first that does not answer as it should, with the reason, or return ""."""
+    """Probe each target once. Return the first failing target and the reason, or ""."""
     async with session() as client:
         for target in targets:
             if why := await ask(client, target):
@@ -158,7 +158,7 @@ class ChaosRun:
         await self._until(self._settings.time_limit_s)
 
     async def _until(self, moment_s: float) -> bool:
-        """Wait for a moment of the run; False when the run is over before."""
+        """Wait until a time in the run. Return False if the run ends first."""
         left = self._began + moment_s - self._clock.monotonic()
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._halt.wait(), max(0.0, left))
@@ -168,9 +168,9 @@ class ChaosRun:
         while self._watches and not self._halt.is_set():
             await asyncio.sleep(JUDGED_EVERY_S)
             for watch in self._watches:
-                found = watch.too_much()
-                if found and not self._given_up:
-                    self._given_up = f"{watch.condition.text}: {found}"
+                violation = watch.too_much()
+                if violation and not self._given_up:
+                    self._given_up = f"{watch.condition.text}: {violation}"
                     self._say(f"{self._now()}  aborted, {self._given_up}")
                     self._halt.set()
 

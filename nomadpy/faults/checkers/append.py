@@ -63,8 +63,8 @@ def _same_order(reads: list[Call], longest: Call, appends: dict[str, Call]) -> F
     for element in order:
         call = appends.get(element)
         if call is None or call.done.type == "fail":
-            what = "was never appended" if call is None else "was rejected"
-            return f"{element} {what} but is present", [*_known(appends, element), longest]
+            problem = "was never appended" if call is None else "was rejected"
+            return f"{element} {problem} but is present", [*_known(appends, element), longest]
     for read in reads:
         if read.done.value != longest.done.value[: len(read.done.value)]:
             return "two reads disagree about the order", [read, longest]
@@ -76,7 +76,7 @@ def _known(appends: dict[str, Call], element: str) -> list[Call]:
 
 
 def _unseen(appends: dict[str, Call], places: dict[str, int]) -> dict[str, int]:
-    """Places of acknowledged elements that nobody saw: after all others, in the order of versions if there are any."""
+    """Position acknowledged but unread elements after all others, in version order if known."""
     left = [e for e, call in appends.items() if call.done.type == "ok" and e not in places]
     if any(appends[element].done.version is None for element in left):
         return dict.fromkeys(left, len(places) + 1)
@@ -93,7 +93,7 @@ def _times(
     wrong = timeline.contradiction(placed)
     if wrong is None:
         return None
-    earlier, later = (one.call for one in wrong)
+    earlier, later = (item.call for item in wrong)
     involved = [earlier, later]
     if earlier.invoke.f == "read":
         if later.invoke.f == "read":
@@ -114,9 +114,9 @@ def _times(
 def _versions(reads: list[Call], appends: dict[str, Call], places: dict[str, int]) -> Fault | None:
     """Whether every length of the list has one version, and a longer list a higher one."""
     known: dict[int, Call] = {}
-    found = [(len(c.done.value), c) for c in reads if c.done.value]
-    found += [(place, appends[e]) for e, place in places.items() if appends[e].done.type == "ok"]
-    for place, call in found:
+    lengths = [(len(c.done.value), c) for c in reads if c.done.value]
+    lengths += [(place, appends[e]) for e, place in places.items() if appends[e].done.type == "ok"]
+    for place, call in lengths:
         if call.done.version is not None:
             other = known.setdefault(place, call)
             if other.done.version != call.done.version:

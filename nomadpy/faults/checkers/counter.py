@@ -68,7 +68,7 @@ def _goes_back(reads: list[Call]) -> Fault | None:
     wrong = timeline.contradiction(timeline.state(int(read.done.value), read) for read in reads)
     if wrong is None:
         return None
-    earlier, later = (one.call for one in wrong)
+    earlier, later = (item.call for item in wrong)
     return f"{later.done.value} was read after {earlier.done.value}", [earlier, later]
 
 
@@ -157,7 +157,7 @@ def _times(certain: list[Call], reads: list[Call]) -> Fault | None:
     )
     if wrong is None:
         return None
-    earlier, later = (one.call for one in wrong)
+    earlier, later = (item.call for item in wrong)
     reason = f"version {_version(later)} was returned to a request that began after version {_version(earlier)} was known"
     return reason, [earlier, later]
 
@@ -165,9 +165,9 @@ def _times(certain: list[Call], reads: list[Call]) -> Fault | None:
 def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
     """Compare, in the order of versions, each sum with the acknowledged additions up to its version."""
     certain = sorted((c for c in adds if c.done.type == "ok"), key=_version)
-    for one, other in itertools.pairwise(certain):
-        if _version(one) == _version(other):
-            return f"two additions produced version {_version(one)}", [one, other]
+    for previous, other in itertools.pairwise(certain):
+        if _version(previous) == _version(other):
+            return f"two additions produced version {_version(previous)}", [previous, other]
     versions = [_version(c) for c in certain]
     sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
     unknown = [c for c in adds if c.done.type == "info"]

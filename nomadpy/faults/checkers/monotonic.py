@@ -34,7 +34,7 @@ def check_monotonic(history: History) -> Result:
     for (node, _, key), calls in lives.items():
         wrong = timeline.contradiction(timeline.state(c.done.version or 0, c) for c in calls)
         if wrong is not None:
-            earlier, later = (one.call for one in wrong)
+            earlier, later = (item.call for item in wrong)
             reason = (
                 f"went back from version {earlier.done.version} to {later.done.version} at {node}"
             )

@@ -33,11 +33,11 @@ def check_register(history: History) -> Result:
     """Check every key; reads are `read`, writes are `cas`."""
     total = unknown = written = 0
     for key, calls in by_key(history.calls("read", "cas")):
-        found = operations(calls)
-        total += len(found)
+        ops = operations(calls)
+        total += len(ops)
         written += sum(c.done.type == "ok" and c.invoke.f == "cas" for c in calls)
         unknown += sum(c.done.type == "info" and c.invoke.f == "cas" for c in calls)
-        fault = _refused_wrongly(calls) or _versions(found) or _times(found)
+        fault = _refused_wrongly(calls) or _versions(ops) or _times(ops)
         if fault is not None:
             return refuted("register", f"{key} is not linearizable", fault, {"key": key})
     facts = {"operations": total, "unknown_writes": unknown}
@@ -53,7 +53,7 @@ def check_register(history: History) -> Result:
 
 def operations(calls: list[Call]) -> list[Operation]:
     """What is known to have happened; a write of unknown outcome is there when its value was seen."""
-    found: list[Operation] = []
+    ops: list[Operation] = []
     seen: dict[str, int] = {}
     for call in calls:
         done = call.done
@@ -61,18 +61,18 @@ def operations(calls: list[Call]) -> list[Operation]:
             continue
         value = text(done.value)
         seen.setdefault(value, done.version)
-        found.append(Operation(None, done.version, value, call))
+        ops.append(Operation(None, done.version, value, call))
     for call in calls:
         if call.invoke.f != "cas" or call.done.type == "fail":
             continue
         value = text(call.invoke.value)
         version = call.done.version if call.done.type == "ok" else seen.get(value)
         if version is not None:
-            found.append(Operation(call.invoke.cas or 0, version, value, call))
-    return found + _unseen(found, [c for c in calls if text(c.invoke.value) not in seen])
+            ops.append(Operation(call.invoke.cas or 0, version, value, call))
+    return ops + _unseen(ops, [c for c in calls if text(c.invoke.value) not in seen])
 
 
-def _unseen(found: list[Operation], calls: list[Call]) -> list[Operation]:
+def _unseen(ops: list[Operation], calls: list[Call]) -> list[Operation]:
     """Writes of unknown outcome that nobody saw and that must have happened: a later write demanded their version."""
     waiting: dict[int, Call] = {}
     for call in calls:
@@ -80,7 +80,7 @@ def _unseen(found: list[Operation], calls: list[Call]) -> list[Operation]:
             waiting.setdefault(call.invoke.cas or 0, call)
     added = []
     previous = 0
-    for op in sorted((o for o in found if o.expected is not None), key=lambda o: o.version):
+    for op in sorted((o for o in ops if o.expected is not None), key=lambda o: o.version):
         demanded = op.expected or 0
         if previous < demanded < op.version and previous in waiting:
             call = waiting[previous]
@@ -105,11 +105,11 @@ def _refused_wrongly(calls: list[Call]) -> Fault | None:
     return None
 
 
-def _versions(found: list[Operation]) -> Fault | None:
+def _versions(ops: list[Operation]) -> Fault | None:
     """Whether each version has one value and one writer, and each write follows the version it demanded."""
     values: dict[int, Operation] = {}
     writers: dict[int, Operation] = {}
-    for op in found:
+    for op in ops:
         other = values.setdefault(op.version, op)
         if other.value != op.value:
             return f"version {op.version} had two values", [other.call, op.call]
@@ -135,12 +135,12 @@ def _versions(found: list[Operation]) -> Fault | None:
     return None
 
 
-def _times(found: list[Operation]) -> Fault | None:
+def _times(ops: list[Operation]) -> Fault | None:
     placed = [
         timeline.state(op.version, op.call)
         if op.expected is None
         else timeline.change(op.version, op.call)
-        for op in found
+        for op in ops
     ]
     wrong = timeline.contradiction(placed)
     if wrong is None:

@@ -63,8 +63,8 @@ def _collect(
         for element in map(str, read.done.value):
             add = adds.get(element)
             if add is None or add.done.type == "fail":
-                what = "was never added" if add is None else "was rejected"
-                return f"{element} {what} but is present", [*([add] if add else []), read]
+                problem = "was never added" if add is None else "was rejected"
+                return f"{element} {problem} but is present", [*([add] if add else []), read]
             if having[element][-1:] == [place]:
                 return f"{element} appears twice", [add, read]
             having[element].append(place)
@@ -103,8 +103,8 @@ def _life(
 def _missing(places: Sequence[int], begin: int, reads: Sequence[Call]) -> Iterator[Call]:
     """The reads from `begin` on whose places are not among `places`."""
     borders = [begin - 1, *places[bisect.bisect_left(places, begin) :], len(reads)]
-    for one, following in itertools.pairwise(borders):
-        for place in range(one + 1, following):
+    for border, following in itertools.pairwise(borders):
+        for place in range(border + 1, following):
             yield reads[place]
 
 
@@ -127,7 +127,7 @@ def _order(reads: Sequence[Call], adds: dict[str, Call], removes: dict[str, Call
     if wrong is None:
         return None
     return "two requests contradict the order in which elements were added", [
-        one.call for one in wrong
+        item.call for item in wrong
     ]
 
 
@@ -149,13 +149,13 @@ def _versions(
             continue
         added = add.done.version
         removed = indexes[-1] + 1 if remove is None else remove.done.version or 0
-        mine = [reads[place] for place in having[element]]
-        for read in mine:
+        element_reads = [reads[place] for place in having[element]]
+        for read in element_reads:
             if not added <= (read.done.version or 0) < removed:
-                what = [add] if remove is None else [add, remove]
-                return f"{element} is in a read whose index excludes it", [*what, read]
+                writes = [add] if remove is None else [add, remove]
+                return f"{element} is in a read whose index excludes it", [*writes, read]
         due = bisect.bisect_left(indexes, removed) - bisect.bisect_left(indexes, added)
-        if len(mine) < due:
+        if len(element_reads) < due:
             places = set(having[element])
             lacking = next(
                 read

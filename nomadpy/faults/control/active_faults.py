@@ -63,8 +63,8 @@ class ActiveFaults:
     def running(self) -> list[NodeFault]:
         """By node and fault."""
         self._drop_silent()
-        found = [entry.fault for entry in self._entries.values() if not entry.ended.is_set()]
-        return sorted(found, key=lambda fault: (fault.node, fault.fault))
+        active = [entry.fault for entry in self._entries.values() if not entry.ended.is_set()]
+        return sorted(active, key=lambda fault: (fault.node, fault.fault))
 
     async def stop(self, fault_id: str) -> NodeFault:
         """Return when the node has undone the fault. Raises NotFoundError and DeadlineError."""

@@ -176,5 +176,7 @@ class SelfFaults:
 
     def _link(self) -> Link:
         host = host_network(self._config)
-        addresses = [split_address(one)[0] for one in (host.advertise("rpc"), *host.listen("rpc"))]
+        addresses = [
+            split_address(address)[0] for address in (host.advertise("rpc"), *host.listen("rpc"))
+        ]
         return link_of(addresses, self._config.ports.http, host.interfaces)

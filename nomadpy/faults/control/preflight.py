@@ -66,5 +66,5 @@ def _why_not_started_again(config: Config) -> str:
 
 
 def _may_change_network() -> bool:
-    found = re.search(rb"^CapEff:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.MULTILINE)
-    return found is not None and bool(int(found[1], 16) & _CAP_NET_ADMIN)
+    match = re.search(rb"^CapEff:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.MULTILINE)
+    return match is not None and bool(int(match[1], 16) & _CAP_NET_ADMIN)

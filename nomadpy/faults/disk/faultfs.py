@@ -126,10 +126,10 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     def getattr(self, path: str, fh: int | None = None) -> dict[str, Any]:
         self._powered()
         status = os.lstat(self._real(path)) if fh is None else os.fstat(fh)
-        found = {name: getattr(status, name) for name in _STATUS}
+        attributes = {name: getattr(status, name) for name in _STATUS}
         for name in ("atime", "mtime", "ctime"):
-            found[f"st_{name}"] = getattr(status, f"st_{name}_ns")
-        return found
+            attributes[f"st_{name}"] = getattr(status, f"st_{name}_ns")
+        return attributes
 
     def readdir(self, path: str, fh: int) -> list[str]:  # noqa: ARG002
         self._powered()
@@ -140,12 +140,12 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
 
     def statfs(self, path: str) -> dict[str, int]:  # noqa: ARG002
         status = os.statvfs(self.tree)
-        found = {name: getattr(status, name) for name in _SPACE}
+        stats = {name: getattr(status, name) for name in _SPACE}
         with self._lock:
             free = self._space.free
         if free is not None:
-            found["f_bavail"] = found["f_bfree"] = free // status.f_frsize
-        return found
+            stats["f_bavail"] = stats["f_bfree"] = free // status.f_frsize
+        return stats
 
     def read(self, path: str, size: int, offset: int, fh: int) -> bytes:
         self._meet("read", path)

@@ -176,14 +176,14 @@ class Unsynced:
     def rename(self, old: str, new: str) -> None:
         """Give a file or a directory another name, which may be another's that loses it."""
         kept = ""
-        there = self._status(new)
+        existing = self._status(new)
         moved = os.lstat(self._real(old))
-        if there is not None:
-            if (there.st_dev, there.st_ino) == (moved.st_dev, moved.st_ino):
+        if existing is not None:
+            if (existing.st_dev, existing.st_ino) == (moved.st_dev, moved.st_ino):
                 return
-            self._check_replacement(there, moved, new)
+            self._check_replacement(existing, moved, new)
             kept = self._spare_place()
-            if stat.S_ISDIR(there.st_mode):
+            if stat.S_ISDIR(existing.st_mode):
                 os.rename(self._real(new), kept)
             else:
                 # The name is never without a file, as rename promises.
@@ -207,11 +207,11 @@ class Unsynced:
             self._commit(change)
         self._close_unused()
 
-    def _check_replacement(self, there: os.stat_result, moved: os.stat_result, new: str) -> None:
-        if stat.S_ISDIR(there.st_mode) != stat.S_ISDIR(moved.st_mode):
-            code = errno.EISDIR if stat.S_ISDIR(there.st_mode) else errno.ENOTDIR
+    def _check_replacement(self, existing: os.stat_result, moved: os.stat_result, new: str) -> None:
+        if stat.S_ISDIR(existing.st_mode) != stat.S_ISDIR(moved.st_mode):
+            code = errno.EISDIR if stat.S_ISDIR(existing.st_mode) else errno.ENOTDIR
             raise OSError(code, os.strerror(code), new)
-        if stat.S_ISDIR(there.st_mode) and os.listdir(self._real(new)):
+        if stat.S_ISDIR(existing.st_mode) and os.listdir(self._real(new)):
             raise OSError(errno.ENOTEMPTY, "is not empty", new)
 
     def _remove(self, path: str) -> None:

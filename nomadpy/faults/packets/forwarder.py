@@ -172,9 +172,9 @@ def open_tun(port: Port) -> int:
     home = os.open("/proc/self/ns/net", os.O_RDONLY)
     try:
         if port.namespace:
-            there = os.open(port.namespace, os.O_RDONLY)
-            libc.setns(there, libc.CLONE_NEWNET)
-            os.close(there)
+            target_fd = os.open(port.namespace, os.O_RDONLY)
+            libc.setns(target_fd, libc.CLONE_NEWNET)
+            os.close(target_fd)
         device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         request = struct.pack("16sH22x", port.device.encode(), _IFF_TUN | _IFF_NO_PI)
         fcntl.ioctl(device, _TUNSETIFF, request)

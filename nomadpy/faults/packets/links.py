@@ -59,11 +59,11 @@ def both(one: Link, other: Link) -> Link:
 
 def laid_over(layers: Iterable[dict[Pair, Link]]) -> dict[Pair, Link]:
     """All layers as one."""
-    found: dict[Pair, Link] = {}
+    merged: dict[Pair, Link] = {}
     for layer in layers:
         for pair, link in layer.items():
-            found[pair] = both(found[pair], link) if pair in found else link
-    return found
+            merged[pair] = both(merged[pair], link) if pair in merged else link
+    return merged
 
 
 class Counters(msgspec.Struct):

@@ -17,14 +17,14 @@ def quantile(ordered: Sequence[float], q: float) -> float:
 
 def faults(history: History) -> list[tuple[int, int, str]]:
     """(beginning, end, what) of each fault, in nanoseconds."""
-    found = []
+    intervals = []
     began: dict[str, tuple[int, str]] = {}
     last = history.ops[-1].time if history.ops else 0
     for op in history.events(NEMESIS):
         if op.f == "start":
             began[op.key] = (op.time, f"{op.key} {op.value or ''}".strip())
         elif op.f == "stop" and op.key in began:
-            start, what = began.pop(op.key)
-            found.append((start, op.time, what))
-    found += [(start, last, what) for start, what in began.values()]
-    return sorted(found)
+            start, description = began.pop(op.key)
+            intervals.append((start, op.time, description))
+    intervals += [(start, last, description) for start, description in began.values()]
+    return sorted(intervals)

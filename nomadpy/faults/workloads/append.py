@@ -47,8 +47,8 @@ class Append(Workload):
             value, version = outcome.value, outcome.version
         return Outcome(type="fail", error=outcome.error)
 
-    def _key(self, asked: int | None = None) -> str:
-        return f"list-{(self._asked if asked is None else asked) // PER_KEY}"
+    def _key(self, request: int | None = None) -> str:
+        return f"list-{(self._asked if request is None else request) // PER_KEY}"
 
     def finals(self) -> list[Request]:
         lists = range(self._asked // PER_KEY + 1)

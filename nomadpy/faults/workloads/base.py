@@ -131,8 +131,8 @@ class Workload(ABC):
         if answer.status == 200:
             return Outcome(type="ok", version=int(answer.body["ModifyIndex"]))
         if answer.status == 409:
-            there, version = _held(answer)
-            return Outcome(type="fail", value=there, version=version, error="409")
+            current, version = _held(answer)
+            return Outcome(type="fail", value=current, version=version, error="409")
         return Outcome(type="fail", error=f"{answer.status} {answer.body}")
 
     def _path(self, key: str) -> str:

@@ -39,8 +39,8 @@ class Blocking(Workload):
         if (worker // 3) % 3 == 0 or source.uniform(0, 1) < 0.1:
             self._written += 1
             return Request(f="write", key=key, value={"element": self._written})
-        asked = Wait(index=self._seen.get((worker, key), 0), wait_s=WAIT_S)
-        return Request(f="wait", key=key, value=msgspec.to_builtins(asked))
+        query = Wait(index=self._seen.get((worker, key), 0), wait_s=WAIT_S)
+        return Request(f="wait", key=key, value=msgspec.to_builtins(query))
 
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f == "write":
@@ -72,8 +72,8 @@ class Blocking(Workload):
             raise NotDoneError(f"not read: {error}") from error
         if answer.status not in (200, 404):
             raise NotDoneError(f"{answer.status} {answer.body}")
-        found = _found(answer, asked, is_variable=is_variable)
-        return Outcome(type="ok", value=msgspec.to_builtins(found))
+        result = _found(answer, asked, is_variable=is_variable)
+        return Outcome(type="ok", value=msgspec.to_builtins(result))
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "wait" and outcome.type == "ok":
@@ -90,13 +90,13 @@ class Blocking(Workload):
         return self._remove_variables(client) + remove_jobs(client, f"{self._jobs}-")
 
 
-def _found(answer: Answer, asked: Wait, *, is_variable: bool) -> Wait:
+def _found(answer: Answer, query: Wait, *, is_variable: bool) -> Wait:
     if answer.status == 404:
-        return msgspec.structs.replace(asked, found=answer.index)
+        return msgspec.structs.replace(query, found=answer.index)
     body = answer.body
     held = body["Items"] if is_variable else body["Meta"]
     return msgspec.structs.replace(
-        asked,
+        query,
         found=answer.index,
         version=int(body["ModifyIndex" if is_variable else "JobModifyIndex"]),
         element=int(held["value"]),

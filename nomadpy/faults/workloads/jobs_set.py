@@ -26,11 +26,11 @@ class JobsSet(Workload):
         self._there: dict[int, list[int]] = {}
 
     def request(self, worker: int, source: Entropy) -> Request:
-        mine = self._there.setdefault(worker, [])
+        worker_jobs = self._there.setdefault(worker, [])
         roll = source.uniform(0, 1)
         many = sum(map(len, self._there.values())) > MOST
-        if mine and roll < (0.6 if many else 0.2):
-            return Request(f="remove", value=mine.pop(0))
+        if worker_jobs and roll < (0.6 if many else 0.2):
+            return Request(f="remove", value=worker_jobs.pop(0))
         if roll < 0.6:
             return Request(f="read")
         self._asked += 1
@@ -58,8 +58,8 @@ class JobsSet(Workload):
             raise NotDoneError(f"not read: {error}") from error
         if answer.status != 200:
             raise NotDoneError(f"{answer.status} {answer.body}")
-        found = sorted(int(row["ID"].rpartition("-")[2]) for row in answer.body)
-        return Outcome(type="ok", value=found, version=answer.index)
+        elements = sorted(int(row["ID"].rpartition("-")[2]) for row in answer.body)
+        return Outcome(type="ok", value=elements, version=answer.index)
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
         if request.f == "add" and outcome.type == "ok":

@@ -45,7 +45,7 @@ TIERS = {"preferred": 70, "preemptible": 40, "revocable": 20}
 
 def read(inputs: Inputs) -> list[Workload]:
     """Each file is read on its own, with those that it includes."""
-    found = []
+    workloads = []
     for path in inputs.paths:
         budget = Budget()
         jobs = names_of(inputs, path, budget).get("jobs")
@@ -57,8 +57,8 @@ def read(inputs: Inputs) -> list[Workload]:
                 inputs.reported.append(filler.fill(spec, job))
             except ValueError as cause:
                 raise spec.error(f"is too large: {cause}") from cause
-            found.append(_workload(spec, filler.ports))
-    return found
+            workloads.append(_workload(spec, filler.ports))
+    return workloads
 
 
 def _workload(spec: Field, ports: list[str]) -> Workload:
@@ -72,7 +72,7 @@ def _workload(spec: Field, ports: list[str]) -> Workload:
         network="host",
         ports={label: Port() for label in ports},
         disk_mb=task["resources"]["disk"].number(most=MAX_BYTES) / MIB,
-        meta={one["key"].required(): one["value"].text() for one in spec["metadata"]},
+        meta={entry["key"].required(): entry["value"].text() for entry in spec["metadata"]},
     )
     if spec["contact"]:
         group.meta["contact"] = spec["contact"].text()
@@ -133,13 +133,13 @@ def _guard(policy: Field, group: Group) -> None:
 def _constraints(constraints: Field, group: Group) -> None:
     for name, value in constraints.mapping().items():
         attribute = mesos.attribute(name)
-        values = [one.strip() for one in value.removeprefix("!").split(",")]
+        values = [item.strip() for item in value.removeprefix("!").split(",")]
         if value.startswith("limit:"):
             group.rules.append(
                 Rule(attribute, "distinct_property", value.removeprefix("limit:").strip())
             )
         elif value.startswith("!"):
-            group.rules += [Rule(attribute, "!=", one) for one in values]
+            group.rules += [Rule(attribute, "!=", item) for item in values]
         else:
             group.rules.append(one_of(attribute, values))
 

@@ -59,7 +59,9 @@ def library(
 
 
 def _order(*processes: Any) -> list[Struct]:
-    names = [one.fields["name"] if isinstance(one, Struct) else one for one in processes]
+    names = [
+        process.fields["name"] if isinstance(process, Struct) else process for process in processes
+    ]
     return [Struct("Constraint", {"order": names})]
 
 
@@ -80,12 +82,14 @@ def _concat(*tasks: Struct, **fields: Any) -> Struct:
 
 
 def _processes(task: Any) -> list[Struct]:
-    found = task.fields.get("processes", []) if isinstance(task, Struct) else None
-    if not isinstance(found, list) or not all(isinstance(one, Struct) for one in found):
+    processes = task.fields.get("processes", []) if isinstance(task, Struct) else None
+    if not isinstance(processes, list) or not all(
+        isinstance(process, Struct) for process in processes
+    ):
         raise TypeError("Tasks.concat and Tasks.combine take tasks with a list of processes")
-    if len(found) > MAX_MERGED:
+    if len(processes) > MAX_MERGED:
         raise ValueError(f"a merged task can have at most {MAX_MERGED} processes")
-    return [replace(one, scopes=(*one.scopes, *task.scopes)) for one in found]
+    return [replace(process, scopes=(*process.scopes, *task.scopes)) for process in processes]
 
 
 def _merge(
@@ -94,7 +98,7 @@ def _merge(
     total: Callable[[Iterable[Any]], Any],
     fields: dict[str, Any],
 ) -> Struct:
-    processes = [one for task in tasks for one in _processes(task)]
+    processes = [process for task in tasks for process in _processes(task)]
     for task in tasks:
         order += task.fields.get("constraints", [])
         order += _order(*_processes(task)) if task.kind == "SequentialTask" else []

@@ -27,12 +27,12 @@ ALL_DONE = "all_done"
 def read_processes(spec: Field) -> list[Container]:
     """The tasks of a job, each after those that it waits for."""
     task = spec["task"]
-    processes = {one["name"].required(): one for one in task["processes"]}
+    processes = {proc["name"].required(): proc for proc in task["processes"]}
     if not processes or len(processes) < len(list(task["processes"])):
         raise task["processes"].error("must have unique process names")
-    containers = {name: _container(one, spec) for name, one in processes.items()}
+    containers = {name: _container(proc, spec) for name, proc in processes.items()}
     ordered = _in_order(task, containers, service=spec["service"].flag())
-    main = [one for one in ordered if not one.stage]
+    main = [proc for proc in ordered if not proc.stage]
     if not main:
         raise task["processes"].error(
             "must have at least one process that is neither ephemeral nor final"
@@ -40,18 +40,18 @@ def read_processes(spec: Field) -> list[Container]:
     resources = task["resources"]
     main_process(ordered).gpus = resources["gpu"].integer()
     memory_mb = resources["ram"].number(most=MAX_BYTES) / MIB
-    for one in ordered:
-        sharing = _sharing(one, ordered)
-        one.cores = resources["cpu"].number() / sharing
-        one.memory_mb, one.memory_limit_mb = memory_mb / sharing, memory_mb
-        if sharing > 1 and not one.image:
+    for proc in ordered:
+        sharing = _sharing(proc, ordered)
+        proc.cores = resources["cpu"].number() / sharing
+        proc.memory_mb, proc.memory_limit_mb = memory_mb / sharing, memory_mb
+        if sharing > 1 and not proc.image:
             resources["ram"].differs(
                 "memory is split evenly among the processes unless the cluster allows oversubscription"
             )
     lasting = [
-        one
-        for name, one in containers.items()
-        if one.sidecar and not processes[name]["ephemeral"].flag()
+        proc
+        for name, proc in containers.items()
+        if proc.sidecar and not processes[name]["ephemeral"].flag()
     ]
     if len(main + lasting) > 1 and spec["service"].flag():
         task["processes"].differs("each process that has no successor is restarted when it exits")
@@ -60,14 +60,14 @@ def read_processes(spec: Field) -> list[Container]:
 
 def main_process(processes: list[Container]) -> Container:
     """The one that gets the GPUs and the health check: the first that no other follows."""
-    main = next(one for one in processes if not one.stage)
+    main = next(proc for proc in processes if not proc.stage)
     if main.name != ALL_DONE:
         return main
-    followed = {name for one in processes if not one.sidecar for name in one.after}
+    followed = {name for proc in processes if not proc.sidecar for name in proc.after}
     return next(
-        one
-        for one in processes
-        if one.stage == "prestart" and not one.sidecar and one.name not in followed
+        proc
+        for proc in processes
+        if proc.stage == "prestart" and not proc.sidecar and proc.name not in followed
     )
 
 
@@ -76,11 +76,11 @@ def _sharing(process: Container, processes: list[Container]) -> float:
 
     Stages do not overlap, so each stage gets everything that the first stage's sidecars leave.
     """
-    together = sum(one.sidecar or not one.stage for one in processes)
+    together = sum(proc.sidecar or not proc.stage for proc in processes)
     if process.sidecar or not process.stage:
         return together
-    early = sum(one.sidecar and one.stage == "prestart" for one in processes)
-    peers = sum(one.stage == process.stage and not one.sidecar for one in processes)
+    early = sum(proc.sidecar and proc.stage == "prestart" for proc in processes)
+    peers = sum(proc.stage == process.stage and not proc.sidecar for proc in processes)
     return peers * together / (together - early)
 
 
@@ -122,12 +122,14 @@ def _container(process: Field, spec: Field) -> Container:
 
 def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -> list[Container]:
     """A process that another one follows becomes a prestart task."""
-    orders = [one["order"].texts() for one in task["constraints"]]
+    orders = [constraint["order"].texts() for constraint in task["constraints"]]
     if task["sequential"].flag():
-        orders.append([name for name, one in containers.items() if not one.stage])
+        orders.append([name for name, container in containers.items() if not container.stage])
     needs: dict[str, list[str]] = {name: [] for name in containers}
     for first, second in (pair for order in orders for pair in itertools.pairwise(order)):
-        if unknown := [one for one in (first, second) if one not in containers]:
+        if unknown := [
+            process_name for process_name in (first, second) if process_name not in containers
+        ]:
             raise task["constraints"].error(
                 f'refer to "{unknown[0]}", which is not a process in this task'
             )
@@ -147,19 +149,19 @@ def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -
         _start_early(task, containers, late)
     else:
         ordered = _all_as_prestart(ordered)
-    for name, one in containers.items():
-        if one.stage == "prestart":
-            one.after = [containers[other].name for other in needs[name]]
+    for name, container in containers.items():
+        if container.stage == "prestart":
+            container.after = [containers[other].name for other in needs[name]]
     return ordered
 
 
 def _start_early(task: Field, containers: dict[str, Container], late: dict[str, set[str]]) -> None:
     """Turn delayed long-running processes into prestart sidecars. The last main task is kept as is and reported."""
-    processes = {one["name"].text(): one for one in task["processes"]}
+    processes = {proc["name"].text(): proc for proc in task["processes"]}
     for name, others in late.items():
         container = containers[name]
         if container.sidecar or any(
-            not one.stage and one is not container for one in containers.values()
+            not other.stage and other is not container for other in containers.values()
         ):
             container.stage, container.sidecar = "prestart", True
         else:
@@ -168,9 +170,9 @@ def _start_early(task: Field, containers: dict[str, Container], late: dict[str, 
 
 def _all_as_prestart(processes: list[Container]) -> list[Container]:
     """Make one-off processes wait only for their own predecessors, which requires them to be prestart tasks."""
-    for one in processes:
-        if one.stage != "poststop":
-            one.stage = "prestart"
+    for proc in processes:
+        if proc.stage != "poststop":
+            proc.stage = "prestart"
     first = processes[0]
     return [
         *processes,

@@ -72,8 +72,8 @@ class _File:
         except (ValueError, TypeError, ArithmeticError) as cause:
             raise self._error(str(cause)) from cause
 
-    def _error(self, what: str) -> InvalidRequestError:
-        return InvalidRequestError(f"{self._path}:{self._line}: {what}")
+    def _error(self, message: str) -> InvalidRequestError:
+        return InvalidRequestError(f"{self._path}:{self._line}: {message}")
 
     def _refuse(self, node: ast.AST) -> InvalidRequestError:
         return self._error(
@@ -105,9 +105,9 @@ class _File:
     def _simple(self, node: ast.stmt, scope: Scope) -> None:
         match node:
             case ast.Assign(targets, value):
-                found = self._value(value, scope)
+                result = self._value(value, scope)
                 for target in targets:
-                    self._assign(target, found, scope)
+                    self._assign(target, result, scope)
             case ast.AugAssign(target, kind, value):
                 both = self._value(target, scope), self._value(value, scope)
                 self._assign(target, calculate(kind, *both, self._budget), scope)
@@ -137,8 +137,8 @@ class _File:
             case ast.Name(name):
                 scope[name] = value
             case ast.Tuple(targets):
-                for one, item in zip(targets, value, strict=True):
-                    self._assign(one, item, scope)
+                for element, item in zip(targets, value, strict=True):
+                    self._assign(element, item, scope)
             case ast.Subscript(owner, key):
                 self._value(owner, scope)[self._value(key, scope)] = value
             case _:
@@ -148,7 +148,7 @@ class _File:
         head = node.args
         if head.kwonlyargs or head.posonlyargs:
             raise self._refuse(head)
-        names = [one.arg for one in head.args]
+        names = [arg.arg for arg in head.args]
         defaults = dict(
             zip(reversed(names), reversed(self._items(head.defaults, scope)), strict=False)
         )
@@ -186,7 +186,7 @@ class _File:
             case ast.Tuple(items):
                 return tuple(self._items(items, scope))
             case ast.Dict(keys, items) if all(keys):
-                names = self._items([one for one in keys if one], scope)
+                names = self._items([key for key in keys if key], scope)
                 return dict(zip(names, self._items(items, scope), strict=True))
             case ast.ListComp(item, loops) | ast.GeneratorExp(item, loops):
                 return [self._value(item, inner) for inner in self._loops(loops, scope.new_child())]
@@ -218,21 +218,21 @@ class _File:
                 return self._value(then if self._value(test, scope) else otherwise, scope)
             case ast.BoolOp(junction, parts):
                 for part in parts:
-                    found = self._value(part, scope)
-                    if bool(found) == isinstance(junction, ast.Or):
+                    result = self._value(part, scope)
+                    if bool(result) == isinstance(junction, ast.Or):
                         break
-                return found
+                return result
         raise self._refuse(node)
 
     def _items(self, nodes: list[ast.expr], scope: Scope) -> list[Any]:
-        found: list[Any] = []
-        for one in nodes:
-            found += (
-                self._value(one.value, scope)
-                if isinstance(one, ast.Starred)
-                else [self._value(one, scope)]
+        items: list[Any] = []
+        for element in nodes:
+            items += (
+                self._value(element.value, scope)
+                if isinstance(element, ast.Starred)
+                else [self._value(element, scope)]
             )
-        return found
+        return items
 
     def _loops(self, loops: list[ast.comprehension], scope: Scope) -> Iterator[Scope]:
         if not loops:
@@ -246,17 +246,17 @@ class _File:
     def _call(self, node: ast.Call, scope: Scope) -> Any:
         called, given = self._value(node.func, scope), self._items(node.args, scope)
         named: dict[str, Any] = {}
-        for one in node.keywords:
-            value = self._value(one.value, scope)
-            if one.arg in named:
-                raise self._error(f"{one.arg} is specified twice; remove one")
-            named |= {one.arg: value} if one.arg else value
+        for keyword in node.keywords:
+            value = self._value(keyword.value, scope)
+            if keyword.arg in named:
+                raise self._error(f"{keyword.arg} is specified twice; remove one")
+            named |= {keyword.arg: value} if keyword.arg else value
         self._line = node.lineno
         if not isinstance(called, Struct):
             return called(*given, **named)
         if given:
             raise self._error(f"{called.kind} accepts only keyword arguments")
         self._budget.spend(len(called.fields))
-        places = {one.arg or "": (self._path, one.lineno) for one in node.keywords}
+        places = {keyword.arg or "": (self._path, keyword.lineno) for keyword in node.keywords}
         places[""] = self._path, node.lineno
         return replace(called, fields=called.fields | named, places=called.places | places)

@@ -39,7 +39,7 @@ class Struct:
 
     def bind(self, *scopes: Any, **names: Any) -> Struct:
         """A copy whose `{{...}}` may use further names."""
-        given = [one.fields if isinstance(one, Struct) else dict(one) for one in scopes]
+        given = [scope.fields if isinstance(scope, Struct) else dict(scope) for scope in scopes]
         return replace(self, scopes=(names, *reversed(given), *self.scopes))
 
 
@@ -70,8 +70,8 @@ class Budget:
         if isinstance(value, dict):
             self.pay([*value, *value.values()])
         elif isinstance(value, list | tuple):
-            for one in value:
-                self.pay(one)
+            for item in value:
+                self.pay(item)
         return value
 
     def text(self, value: Any) -> str:

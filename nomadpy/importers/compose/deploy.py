@@ -60,19 +60,19 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     """Whether the service runs once, and its restarts."""
     policy = service["deploy"]["restart_policy"]
     source_field = policy["condition"] or service["restart"]
-    found = re.fullmatch(
+    match = re.fullmatch(
         r"(no|none|false)|(on[-_]failure)(?::(\d{1,6}))?|any|always|unless-stopped|",
         source_field.text().lower(),
     )
-    if found is None:
+    if match is None:
         raise source_field.invalid("one of no, always, on-failure, unless-stopped, none, any")
-    if found[1] or (is_job and not source_field and "job" not in service["deploy"]["mode"].text()):
+    if match[1] or (is_job and not source_field and "job" not in service["deploy"]["mode"].text()):
         return True, Restart(0)
-    if found[2] and not is_job:
+    if match[2] and not is_job:
         source_field.differs(
             "the task also restarts after exit code 0; to run it to completion, set deploy.mode to replicated-job"
         )
-    attempts = policy["max_attempts"].integer(int(found[3] or 0))
+    attempts = policy["max_attempts"].integer(int(match[3] or 0))
     return is_job, Restart(attempts or None, policy["delay"].seconds(5))
 
 
@@ -126,15 +126,15 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
 
 def _placement(placement: Field, group: Group) -> None:
     for entry in placement["constraints"]:
-        found = re.fullmatch(r"([^\s=!]+)\s*(==|!=)\s*(.+)", entry.text().strip())
-        if found is None:
+        match = re.fullmatch(r"([^\s=!]+)\s*(==|!=)\s*(.+)", entry.text().strip())
+        if match is None:
             raise entry.invalid("NAME==VALUE or NAME!=VALUE")
-        if attribute := _attribute(found[1], entry):
-            value = found[3]
+        if attribute := _attribute(match[1], entry):
+            value = match[3]
             if attribute.startswith("attr."):
                 # Swarm ignores case, and nodes report their platform in lower case.
                 value = ARCHITECTURES.get(value.lower(), value.lower())
-            group.rules.append(Rule(attribute, found[2].replace("==", "="), value))
+            group.rules.append(Rule(attribute, match[2].replace("==", "="), value))
     for entry in placement["preferences"]:
         if attribute := _attribute(entry["spread"].required(), entry):
             group.spreads.append(attribute)

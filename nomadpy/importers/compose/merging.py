@@ -18,8 +18,8 @@ _MAPS = ("environment", "labels", "sysctls", "depends_on", "networks")
 
 def normalize(service: Field) -> None:
     """Normalize fields that have two syntaxes, so that files using different ones can be merged."""
-    for one in (*(service[key] for key in _MAPS), service["deploy"]["labels"]):
-        _make_map(one)
+    for mapping in (*(service[key] for key in _MAPS), service["deploy"]["labels"]):
+        _make_map(mapping)
     if not service["build"].is_text:
         for key in ("args", "labels", "additional_contexts"):
             _make_map(service["build"][key])
@@ -42,7 +42,9 @@ def _make_map(field: Field) -> None:
 def _make_host_list(hosts: Field) -> None:
     """Turn a map of names and their addresses into a list of `NAME:ADDRESS`."""
     if hosts and not hosts.is_list:
-        pairs = [(name, one) for name, entry in hosts.entries().items() for one in entry.each()]
+        pairs = [
+            (name, address) for name, entry in hosts.entries().items() for address in entry.each()
+        ]
         for name, address in pairs:
             address.value = f"{name}:{address.text()}"
         hosts.value = [address for _, address in pairs]
@@ -57,9 +59,9 @@ def merge(base: Field, later: Field, keys: tuple[str, ...] = ()) -> Field:
         # Docker refuses the options of another driver.
         return later
     if isinstance(base.value, dict) and (not later or isinstance(later.value, dict)):
-        for name, one in later.entries().items():
+        for name, child in later.entries().items():
             earlier = base.value.get(name)
-            base.value[name] = one if earlier is None else merge(earlier, one, (*keys, name))
+            base.value[name] = child if earlier is None else merge(earlier, child, (*keys, name))
         return base
     if setting in _ONE_OR_MANY or (base.is_list and later.is_list and setting not in _REPLACED):
         return Field(_joined(base.each(), later.each(), setting), base.file, base.line, base.path)
@@ -83,13 +85,13 @@ def _changes_driver(base: Field, later: Field) -> bool:
 def _joined(earlier: list[Field], later: list[Field], setting: str) -> list[Field]:
     if setting == "extra_hosts":
         # Lookups use a name's first address, so remove the earlier entry.
-        replaced = {_host(one) for one in later}
-        return [one for one in earlier if _host(one) not in replaced] + later
+        replaced = {_host(item) for item in later}
+        return [item for item in earlier if _host(item) not in replaced] + later
     if setting in ("env_file", "volumes", "configs", "secrets", "tmpfs"):
         # The last item counts, so a repeated one has an effect.
         return earlier + later
-    known = {content_of(one) for one in earlier}
-    return earlier + [one for one in later if content_of(one) not in known]
+    known = {content_of(item) for item in earlier}
+    return earlier + [item for item in later if content_of(item) not in known]
 
 
 def _host(entry: Field) -> str:
@@ -99,5 +101,5 @@ def _host(entry: Field) -> str:
 def content_of(field: Field) -> object:
     """The value without its places, for comparison."""
     if isinstance(field.value, dict):
-        return frozenset((key, content_of(one)) for key, one in field.value.items())
+        return frozenset((key, content_of(item)) for key, item in field.value.items())
     return tuple(map(content_of, field)) if field.is_list else field.value

@@ -15,12 +15,17 @@ from nomadpy.models.network.service_tags import PUBLIC_PORTS_KEY
 def join_network(project: Project, workloads: dict[str, Workload]) -> None:
     """Replace the upstreams that `ports.connect` prepared with virtual addresses."""
     stack, namespace = slug(project.inputs.name), project.inputs.namespace or "default"
-    bridged = {name: one for name, one in workloads.items() if one.groups[0].network == "bridge"}
+    bridged = {
+        name: workload
+        for name, workload in workloads.items()
+        if workload.groups[0].network == "bridge"
+    }
     is_swarm = not project.inputs.compose_semantics
     for workload in workloads.values():
         workload.in_cluster_network = is_swarm
     dots = max(
-        (n.count(".") for one in bridged.values() for n in one.groups[0].own_names), default=0
+        (n.count(".") for workload in bridged.values() for n in workload.groups[0].own_names),
+        default=0,
     )
     if is_swarm:
         # For tasks.SERVICE.
@@ -53,7 +58,7 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
             names[service] = Endpoint(service, "", original=service, fallback=fallback)
         else:
             workload.origin.differs(f'the name "{name}" does not resolve; use "{service}"')
-    public = [one for one in group.endpoints if one.published or one.routes]
+    public = [endpoint for endpoint in group.endpoints if endpoint.published or endpoint.routes]
     for one in public:
         suffix = ("port", one.published or one.port, "udp" * one.udp)
         one.service = slug(workload.id, *suffix, longest=63)
@@ -70,14 +75,14 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
 
 
 def _add_policies(project: Project, namespace: str, workloads: dict[str, Workload]) -> None:
-    joined = {one.id: _networks(project, one.origin) for one in workloads.values()}
+    joined = {workload.id: _networks(project, workload.origin) for workload in workloads.values()}
     for workload in workloads.values():
         own = joined[workload.id]
         peers = [job for job, other in joined.items() if job != workload.id and own.keys() & other]
-        if external := [one for one in own.values() if _is_external(one)]:
+        if external := [network for network in own.values() if _is_external(network)]:
             peers = ["*"]
-            for one in external:
-                one.differs(
+            for network in external:
+                network.differs(
                     "every job in the namespace can connect to its services, and other projects' "
                     "services are named PROJECT-SERVICE"
                 )
@@ -86,7 +91,7 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
             workload.origin.differs(
                 f"it has more than {MAX_ENTRIES} peers, so every job in the namespace can connect"
             )
-        internal = [one["internal"].flag() for one in own.values()]
+        internal = [network["internal"].flag() for network in own.values()]
         workload.policy = NetworkPolicy(
             tuple(f"{namespace}/{job}" for job in peers),
             isolate=True,
@@ -100,15 +105,15 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
 
 def _networks(project: Project, service: Field) -> dict[str, Field]:
     """Return the definitions of a service's networks, by name."""
-    found = {}
+    networks = {}
     for name in service["networks"].entries() or ["default"]:
         if name != "default" and project.inputs.compose_semantics:
             project.declared("networks", name, service["networks"])
-        found[name] = project.root["networks"][name]
-        found[name].ignore("name", "attachable", "labels")
+        networks[name] = project.root["networks"][name]
+        networks[name].ignore("name", "attachable", "labels")
         for driver in ("bridge", "overlay"):
-            found[name].accept(driver=driver)
-    return found
+            networks[name].accept(driver=driver)
+    return networks
 
 
 def _is_external(network: Field) -> bool:

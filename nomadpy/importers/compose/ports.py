@@ -32,8 +32,10 @@ class _Mapping(NamedTuple):
 
 def connect(project: Project, workloads: dict[str, Workload]) -> None:
     """Give the workloads, by the names of their services, ports and endpoints."""
-    mentioned = {one for workload in workloads.values() for one in _mentions(workload.groups[0])}
-    links = [one.partition(":") for s in project.services.values() for one in s["links"].texts()]
+    mentioned = {
+        mention for workload in workloads.values() for mention in _mentions(workload.groups[0])
+    }
+    links = [link.partition(":") for s in project.services.values() for link in s["links"].texts()]
     routed = project.in_cluster_network
     for name, workload in workloads.items():
         service, group = workload.origin, workload.groups[0]
@@ -41,7 +43,9 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
         hosts += [alias for linked, _, alias in links if linked == name and alias]
         group.own_names = hosts
         entries = [*service["ports"], *service["expose"]]
-        mappings = {one: entry for entry in entries for one in _mappings(entry, routed=routed)}
+        mappings = {
+            mapping: entry for entry in entries for mapping in _mappings(entry, routed=routed)
+        }
         guessed = {port for host, port in mentioned if host in hosts}
         image = re.split("[:@]", service["image"].text().rpartition("/")[2])[0]
         guessed |= {USUAL_PORTS[image]} if image in USUAL_PORTS else set()
@@ -57,7 +61,7 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
                         group.ports[group.port(mapping.inside)].is_public = True
         may_serve = project.inputs.compose_semantics or workload.type in ("service", "system")
         if not routed and len(workloads) > 1 and may_serve:
-            ports = ", ".join(map(str, sorted({one.inside for one in mappings})))
+            ports = ", ".join(map(str, sorted({mapping.inside for mapping in mappings})))
             service.differs(
                 f"other services can reach it only on these ports: {ports}; add any others to `expose`"
                 if ports
@@ -119,10 +123,10 @@ def _mentions_in(container: Container) -> Iterator[tuple[str, int]]:
 
 def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
     if entry.is_text:
-        found = _SHORT.fullmatch(entry.text().strip())
-        if found is None:
+        match = _SHORT.fullmatch(entry.text().strip())
+        if match is None:
             raise entry.invalid("[[ADDRESS:]PUBLISHED:]PORT[/udp], such as 8080:80")
-        address, published, target, protocol = found.groups("")
+        address, published, target, protocol = match.groups("")
         udp, on_host = protocol.lower() == "udp", False
     else:
         entry.ignore("name", "app_protocol")
@@ -157,8 +161,8 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
 
 
 def _numbers(text: str, entry: Field) -> list[int]:
-    found = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text)
-    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    match = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text)
+    first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if not 0 < first <= last < min(65536, first + MAX_RANGE):
         raise entry.error(
             f"must be a port from 1 to 65535, or a range of at most {MAX_RANGE} ports"
@@ -172,8 +176,12 @@ def _add(mapping: _Mapping, entry: Field, workload: Workload, hosts: list[str]) 
     published = 0 if mapping.on_host or group.network == "host" else mapping.outside
     if mapping.on_host:
         group.ports[label].map_from(mapping.outside, entry)
-    same = [one for one in group.endpoints if (one.label, one.udp) == (label, mapping.udp)]
-    if same and (not published or any(one.published == published for one in same)):
+    same = [
+        endpoint
+        for endpoint in group.endpoints
+        if (endpoint.label, endpoint.udp) == (label, mapping.udp)
+    ]
+    if same and (not published or any(endpoint.published == published for endpoint in same)):
         return
     # A service has one published port, so a second one needs a second service.
     suffix = [mapping.inside, "udp" * mapping.udp, published if same else ""]

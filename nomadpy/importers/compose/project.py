@@ -93,9 +93,9 @@ class Project:
             for holder in (document, *document["services"].entries().values()):
                 holder.ignore(*(key for key in holder.entries() if key.startswith("x-")))
             self._mount_definitions.append(_mounts_digest(document))
-            for one in document.walk():
-                if isinstance(one.value, str):
-                    one.value = substitute(one.value, self.variables, one)
+            for field in document.walk():
+                if isinstance(field.value, str):
+                    field.value = substitute(field.value, self.variables, field)
             for service in document["services"].entries().values():
                 normalize(service)
         return documents
@@ -144,11 +144,11 @@ class Project:
 
     def _combine(self, documents: list[Field]) -> Field:
         """Each file resolves its own `extends`; only then does it override the earlier files."""
-        files = [one["services"].entries() for one in documents]
+        files = [document["services"].entries() for document in documents]
         # Compose refuses to extend a service that is defined only in another listed file; this importer allows it.
-        anywhere = {name: one for services in files for name, one in services.items()}
+        anywhere = {name: service for services in files for name, service in services.items()}
         resolved = [
-            {name: self._extend(one, anywhere | services) for name, one in services.items()}
+            {name: self._extend(service, anywhere | services) for name, service in services.items()}
             for services in files
         ]
         for services, extended in zip(files, resolved, strict=True):

@@ -40,7 +40,7 @@ def report_labels(service: Field) -> None:
 
 def add_routes(workloads: dict[str, Workload]) -> None:
     """Give the workloads their routes, and remove a Traefik service that the ingress replaces."""
-    proxies = {name: one for name, one in workloads.items() if _is_traefik(one)}
+    proxies = {name: workload for name, workload in workloads.items() if _is_traefik(workload)}
     unknown = next(filter(None, map(_unknown_protection, proxies.values())), "")
     # As in Traefik, any service's labels can define middleware for the others.
     shared = [
@@ -72,7 +72,7 @@ def add_routes(workloads: dict[str, Workload]) -> None:
         proxy.origin.read = True
         proxy.origin.differs("it is not deployed, because the cluster's ingress serves the routes")
         del workloads[name]
-        for group in (one.groups[0] for one in workloads.values()):
+        for group in (workload.groups[0] for workload in workloads.values()):
             group.waits = [wait for wait in group.waits if wait.job != proxy.id]
     if routed:
         _check_web_ports(workloads, "the Traefik labels' routes", "the labels")
@@ -138,16 +138,18 @@ def _check_web_ports(workloads: dict[str, Workload], routes: str, removable: str
 def _is_traefik(workload: Workload) -> bool:
     image = re.split("[:@]", workload.origin["image"].text().rpartition("/")[2])[0]
     mounts = workload.groups[0].containers[0].mounts
-    return image == "traefik" and any(one.source.endswith("/docker.sock") for one in mounts)
+    return image == "traefik" and any(mount.source.endswith("/docker.sock") for mount in mounts)
 
 
 def _unknown_protection(proxy: Workload) -> str:
     """Return why Traefik's own configuration may protect every route, or ""."""
     container = proxy.groups[0].containers[0]
     settings = " ".join([*container.args, *container.env]).lower()
-    targets = [one.target for one in container.files] + [one.target for one in container.mounts]
+    targets = [file.target for file in container.files] + [
+        mount.target for mount in container.mounts
+    ]
     if re.search("middlewares|configfile|tls[._]options|constraints", settings) or any(
-        re.search(r"^/etc/traefik|traefik\.(ya?ml|toml)$", one) for one in targets
+        re.search(r"^/etc/traefik|traefik\.(ya?ml|toml)$", target) for target in targets
     ):
         return "Traefik's own configuration may restrict it; remove the Traefik service to route it"
     return ""
@@ -172,8 +174,8 @@ def _add(
     routes = traefik_routes([*defaults, *borrowed, *tags], context)
     if unknown or not routes:
         raise TagError(unknown or "add the label traefik.enable=true")
-    ingresses = [one for route in routes for one in _ingresses(route)]
-    known = sorted(one.port for one in group.endpoints if not one.udp)
+    ingresses = [ingress for route in routes for ingress in _ingresses(route)]
+    known = sorted(endpoint.port for endpoint in group.endpoints if not endpoint.udp)
     text = next(iter(ports.values()), str(known[0]) if known else "")
     if not re.fullmatch(r"[1-9][0-9]{0,4}", text) or int(text) > 65535:
         raise TagError("set traefik.http.services.NAME.loadbalancer.server.port to a port number")

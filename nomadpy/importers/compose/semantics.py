@@ -29,7 +29,10 @@ _STARTUP_S = 5
 
 def share_networks(project: Project, workloads: dict[str, Workload]) -> None:
     """Move each service with `network_mode: service:NAME` into the group of that service."""
-    named = {f"container:{one['container_name'].text()}": n for n, one in project.services.items()}
+    named = {
+        f"container:{service['container_name'].text()}": n
+        for n, service in project.services.items()
+    }
     named |= {f"service:{name}": name for name in project.services}
     for name, guest in list(workloads.items()):
         mode = guest.origin["network_mode"]
@@ -68,10 +71,12 @@ def _move(guest: Workload, owner: Workload, workloads: dict[str, Workload]) -> N
 
 def set_lifecycle(workloads: dict[str, Workload]) -> None:
     """Choose each job's type and update strategy, once its ports are known."""
-    waits = {(w.job, w.condition) for one in workloads.values() for w in one.groups[0].waits}
+    waits = {
+        (w.job, w.condition) for workload in workloads.values() for w in workload.groups[0].waits
+    }
     for workload in workloads.values():
         group, deploy = workload.groups[0], workload.origin["deploy"]
-        checked = any(one.checks for one in group.containers)
+        checked = any(container.checks for container in group.containers)
         serves = checked or bool(group.endpoints)
         is_job = "job" in deploy["mode"].text() or (workload.id, "complete") in waits
         if workload.type == "batch" and not is_job and (serves or len(group.containers) > 1):
@@ -115,24 +120,24 @@ def _has_declared_state(container: Container) -> bool:
 def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
     """Give services without a memory limit the most that is safe for the node and the namespace's quota."""
     borrow_mb = project.inputs.cluster.borrow_mb
-    containers = (one for job in workloads.values() for one in job.groups[0].containers)
-    unlimited = [one for one in containers if one.memory_limit_mb < 0]
-    for one in unlimited:
+    containers = (container for job in workloads.values() for container in job.groups[0].containers)
+    unlimited = [container for container in containers if container.memory_limit_mb < 0]
+    for container in unlimited:
         if borrow_mb:
-            deployed_mb = project.storage.deployed.reserved_mb.get(one.name)
+            deployed_mb = project.storage.deployed.reserved_mb.get(container.name)
             default_mb = deployed_mb if deployed_mb == DEFAULT_RESERVATION_MB else None
-            one.memory_mb = one.memory_mb or default_mb or _IDLE_RESERVATION_MB
-            one.memory_limit_mb, one.borrows = max(borrow_mb, one.memory_mb), True
-            one.options["oom_score_adj"] = _BORROWER_OOM_SCORE
+            container.memory_mb = container.memory_mb or default_mb or _IDLE_RESERVATION_MB
+            container.memory_limit_mb, container.borrows = max(borrow_mb, container.memory_mb), True
+            container.options["oom_score_adj"] = _BORROWER_OOM_SCORE
         else:
-            one.memory_mb = one.memory_limit_mb = max(RESERVED_MB, one.memory_mb)
+            container.memory_mb = container.memory_limit_mb = max(RESERVED_MB, container.memory_mb)
     if unlimited:
         how = (
             f"can use up to {borrow_mb} MiB, and is killed first if its node runs out of memory"
             if borrow_mb
             else f"reserves {RESERVED_MB} MiB and is limited to that"
         )
-        names = ", ".join(one.name for one in unlimited)
+        names = ", ".join(container.name for container in unlimited)
         project.root["services"].differs(f"a service without mem_limit {how}: {names}")
 
 
@@ -145,7 +150,7 @@ def add_placement(project: Project, workload: Workload) -> None:
             machine
         )
     for container in group.containers:
-        paths = [one.source for one in container.mounts if one.kind == "host"]
+        paths = [mount.source for mount in container.mounts if mount.kind == "host"]
         for need in needs_of({**container.options, "volumes": paths}):
             if project.inputs.cluster.allowed_paths.intersection(need.allowing_paths):
                 directories = ",".join([*need.allowing_paths, "/"])
@@ -158,4 +163,4 @@ def add_placement(project: Project, workload: Workload) -> None:
 
 
 def _uses_host_paths(group: Group) -> bool:
-    return any(one.kind == "host" for task in group.containers for one in task.mounts)
+    return any(mount.kind == "host" for task in group.containers for mount in task.mounts)

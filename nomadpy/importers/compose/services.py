@@ -73,26 +73,28 @@ _PLACEHOLDERS = {
 def read(inputs: Inputs) -> list[Workload]:
     """Later files override earlier ones."""
     project = Project(inputs)
-    found: dict[str, Workload] = {}
+    workloads: dict[str, Workload] = {}
     for name, service in project.services.items():
         group = Group(
             slug(name), [_container(project, name, service)], waits=_waits(project, service)
         )
-        found[name] = Workload(project.scoped(name), service, [group])
-    waits = [wait for one in found.values() for wait in one.groups[0].waits]
-    for one in found.values():
-        awaited = Wait(one.id, "complete") in waits
-        add_deployment(one.origin, one, awaited=awaited, swarm=not inputs.compose_semantics)
+        workloads[name] = Workload(project.scoped(name), service, [group])
+    waits = [wait for workload in workloads.values() for wait in workload.groups[0].waits]
+    for workload in workloads.values():
+        awaited = Wait(workload.id, "complete") in waits
+        add_deployment(
+            workload.origin, workload, awaited=awaited, swarm=not inputs.compose_semantics
+        )
     if inputs.compose_semantics:
-        _as_in_compose(project, found)
+        _as_in_compose(project, workloads)
     else:
-        connect(project, found)
+        connect(project, workloads)
         for service in project.services.values():
             report_labels(service)
     if project.in_cluster_network:
-        join_network(project, found)
+        join_network(project, workloads)
     _omit_unused(project)
-    return list(found.values())
+    return list(workloads.values())
 
 
 def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
@@ -119,7 +121,7 @@ def _omit_unused(project: Project) -> None:
 
 
 def _waits(project: Project, service: Field) -> list[Wait]:
-    found = []
+    waits = []
     for name, entry in service["depends_on"].entries().items():
         required = entry["required"].flag(True)
         entry.accept(restart="false")
@@ -128,12 +130,12 @@ def _waits(project: Project, service: Field) -> list[Wait]:
                 "the service keeps running when its dependency is updated, and can reconnect to the same address"
             )
         if name in project.services:
-            found.append(
+            waits.append(
                 Wait(project.scoped(name), entry["condition"].choice(CONDITIONS, "running"))
             )
         elif required:
             raise entry.error("is not a service in this project, or its profile is not active")
-    return found
+    return waits
 
 
 def _container(project: Project, name: str, service: Field) -> Container:
@@ -165,28 +167,26 @@ def _container(project: Project, name: str, service: Field) -> Container:
 
 
 def _environment(project: Project, service: Field) -> dict[str, str]:
-    found: dict[str, str] = {}
+    env: dict[str, str] = {}
     for entry in service["env_file"].each():
         path = project.path((entry if entry.is_text else entry["path"]).required(), entry)
         if entry.is_text or entry["required"].flag(True) or project.inputs.size(path):
-            found |= project.env_file(path, entry)
+            env |= project.env_file(path, entry)
     for name, entry in service["environment"].entries().items():
         if ".Task.Slot" in entry.text():
             entry.differs("instance indexes start at 0, while Swarm slots start at 1")
         if entry or name in project.variables:
-            found[name] = _PLACEHOLDER.sub(
-                _placeholder, entry.text(project.variables.get(name, ""))
-            )
+            env[name] = _PLACEHOLDER.sub(_placeholder, entry.text(project.variables.get(name, "")))
         elif not PLAIN_NAME.fullmatch(name):
             entry.remarks.append((NOT_TAKEN, "list items must have the form NAME=VALUE"))
-        elif name not in found:
+        elif name not in env:
             entry.remarks.append(("differs", UNSET))
     service["environment"].asked.update(service["environment"].entries())
-    return found
+    return env
 
 
-def _placeholder(found: re.Match[str]) -> str:
-    return reference(_PLACEHOLDERS[found[1]]) if found[1] in _PLACEHOLDERS else found[0]
+def _placeholder(match: re.Match[str]) -> str:
+    return reference(_PLACEHOLDERS[match[1]]) if match[1] in _PLACEHOLDERS else match[0]
 
 
 def _options(service: Field) -> dict[str, Any]:
@@ -195,19 +195,19 @@ def _options(service: Field) -> dict[str, Any]:
         **{ours: service[key].texts() for key, ours in LISTS.items()},
         **{ours: service[key].flag() for key, ours in FLAGS.items()},
         "privileged": privileged(service["privileged"]),
-        "extra_hosts": [re.sub(r"[\[\]]", "", one.replace("=", ":")) for one in pairs],
+        "extra_hosts": [re.sub(r"[\[\]]", "", pair.replace("=", ":")) for pair in pairs],
         "labels": service["labels"].mapping(),
         "sysctl": service["sysctls"].mapping(),
         "shm_size": size_bytes(service["shm_size"]),
         "runtime": service["runtime"].text(),
-        "ulimit": {name: _ulimit(one) for name, one in service["ulimits"].entries().items()},
+        "ulimit": {name: _ulimit(limit) for name, limit in service["ulimits"].entries().items()},
         "force_pull": service["pull_policy"].value == "always",
     }
     if caps := extra_caps(options["cap_add"]):
         service["cap_add"].differs(
             f"the client's docker plugin needs {', '.join(caps)} in allow_caps"
         )
-    if any(one.endswith("unconfined") for one in options["security_opt"]):
+    if any(option.endswith("unconfined") for option in options["security_opt"]):
         service["security_opt"].differs(NEEDS_PRIVILEGED)
     for policy in ("always", "missing", "if_not_present"):
         service.accept(pull_policy=policy)
@@ -234,7 +234,7 @@ def _device(entry: Field) -> dict[str, str]:
 
 def _ulimit(limit: Field) -> str:
     parts = [limit] if limit.is_text else [limit["soft"], limit["hard"]]
-    return ":".join(str(one.integer(least=-1, most=2**53)) for one in parts)
+    return ":".join(str(part.integer(least=-1, most=2**53)) for part in parts)
 
 
 def _health(health: Field, container: Container, *, restarts: bool) -> None:

@@ -32,15 +32,15 @@ _SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | r
 
 def size_bytes(field: Field) -> int:
     """A size as Docker writes it, in units of 1024; 0 without one."""
-    found = _SIZE.fullmatch(field.text("0").strip())
-    if found is None:
+    match = _SIZE.fullmatch(field.text("0").strip())
+    if match is None:
         raise field.invalid("a size such as 512M or 1.5gb")
-    return int(float(found[1]) * (1 << 10 * " kmgt".index(found[2].lower() or " ")))
+    return int(float(match[1]) * (1 << 10 * " kmgt".index(match[2].lower() or " ")))
 
 
 def add_storage(project: Project, service: Field, container: Container) -> None:
     """Add what the service mounts. Of two mounts at one path the later one counts."""
-    in_memory = {one.partition(":")[0]: one for one in service["tmpfs"].texts()}
+    in_memory = {entry.partition(":")[0]: entry for entry in service["tmpfs"].texts()}
     container.options["tmpfs"] = list(in_memory.values())
     files = {
         file.target: file

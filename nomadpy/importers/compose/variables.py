@@ -27,15 +27,15 @@ _LETTERS = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "$": "$$"}
 def substitute(text: str, known: Mapping[str, str], where: Field, depth: int = 0) -> str:
     """The text with its variables replaced. One that is not set is empty, and reported at `where`."""
     result, at = "", 0
-    while found := _TOKEN.search(text, at):
-        result += text[at : found.start()]
-        at = found.end()
-        if found[0] == "${":
+    while match := _TOKEN.search(text, at):
+        result += text[at : match.start()]
+        at = match.end()
+        if match[0] == "${":
             end = _closing(text, at, where)
             result += _value(text[at:end], known, where, depth)
             at = end + 1
         else:
-            result += _value(found[1], known, where, depth) if found[1] else "$"
+            result += _value(match[1], known, where, depth) if match[1] else "$"
         if len(result) > MAX_LENGTH:
             raise where.error("exceeds 1 MiB after variable expansion")
     return result + text[at:]
@@ -51,12 +51,12 @@ def _closing(text: str, start: int, where: Field) -> int:
 
 
 def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> str:
-    found = _INSIDE.fullmatch(inside)
-    if found is None:
+    match = _INSIDE.fullmatch(inside)
+    if match is None:
         raise where.error("has a ${...} with no variable name; use $$ for a literal dollar sign")
     if depth > MAX_NESTING:
         raise where.error(f"has variables nested more than {MAX_NESTING} levels deep")
-    name, colon, operator, other = found.groups("")
+    name, colon, operator, other = match.groups("")
     is_set = bool(known.get(name)) if colon else name in known
     if operator == "+":
         return substitute(other, known, where, depth + 1) if is_set else ""
@@ -77,8 +77,8 @@ def read_env(
     text: str, path: str, known: Mapping[str, str], reported: list[Field]
 ) -> dict[str, str]:
     """The variables of a file. Values may use `known` and earlier lines. Its lines are added to `reported`."""
-    found: dict[str, str] = {}
-    visible = ChainMap(dict(known), found)
+    env: dict[str, str] = {}
+    visible = ChainMap(dict(known), env)
     at, line = 0, 1
     while (blank := _BLANK.match(text, at)) and blank.end() < len(text):
         line += blank[0].count("\n")
@@ -88,20 +88,20 @@ def read_env(
             raise where.error("is not in NAME=VALUE format or has an unterminated quote")
         reported.append(where)
         if (value := _entry_value(entry, visible, where)) is not None:
-            found[entry["name"]] = value
+            env[entry["name"]] = value
         else:
             # The line may be a piece of a secret, so only its number is shown.
             where.path = ""
             where.differs(UNSET)
         at, line = entry.end(), line + entry[0].count("\n")
-    return found
+    return env
 
 
 def _entry_value(entry: re.Match[str], known: Mapping[str, str], where: Field) -> str | None:
     if entry["single"] is not None:
         return entry["single"].replace("\\'", "'")
     if entry["double"] is not None:
-        plain = re.sub(r"\\(.)", lambda one: _LETTERS.get(one[1], one[0]), entry["double"])
+        plain = re.sub(r"\\(.)", lambda match: _LETTERS.get(match[1], match[0]), entry["double"])
         return substitute(plain, known, where)
     if entry["bare"] is not None:
         return substitute(entry["bare"].partition(" #")[0].strip(), known, where)

@@ -55,26 +55,26 @@ def read(inputs: Inputs) -> list[Workload]:
     services: list[Field] = []
     for document in inputs.documents():
         _lower_keys(document)
-        for one in (document["services"] or document["service"] or document).each():
-            if one["taskDefinition"].is_text:
-                services.append(one)
+        for entry in (document["services"] or document["service"] or document).each():
+            if entry["taskDefinition"].is_text:
+                services.append(entry)
                 continue
-            task = one["taskDefinition"] or one
+            task = entry["taskDefinition"] or entry
             if tasks.setdefault(task["family"].required(), task) is not task:
                 raise task["family"].error("is defined twice; keep only one revision")
-    found = [_service(one, tasks) for one in services]
-    used = {_family(one) for one in services}
-    return found + [_single_run(task) for family, task in tasks.items() if family not in used]
+    workloads = [_service(service, tasks) for service in services]
+    used = {_family(service) for service in services}
+    return workloads + [_single_run(task) for family, task in tasks.items() if family not in used]
 
 
 def _lower_keys(document: Field) -> None:
     """CloudFormation writes the same keys with a capital."""
-    for one in document.walk():
-        if isinstance(one.value, dict) and not one.path.lower().endswith("labels"):
-            lowered = {key[:1].lower() + key[1:]: value for key, value in one.value.items()}
-            if len(lowered) < len(one.value):
-                raise one.error("has two keys that differ only in capitalization")
-            one.value = lowered
+    for field in document.walk():
+        if isinstance(field.value, dict) and not field.path.lower().endswith("labels"):
+            lowered = {key[:1].lower() + key[1:]: value for key, value in field.value.items()}
+            if len(lowered) < len(field.value):
+                raise field.error("has two keys that differ only in capitalization")
+            field.value = lowered
 
 
 def _family(service: Field) -> str:
@@ -102,13 +102,13 @@ def _single_run(task: Field) -> Workload:
         "no service in the imported files uses it, so it runs once, like run-task"
     )
     routers = {
-        slug(one["name"].text())
-        for one in task["containerDefinitions"]
-        if one["firelensConfiguration"]
+        slug(spec["name"].text())
+        for spec in task["containerDefinitions"]
+        if spec["firelensConfiguration"]
     }
-    main = [one for one in group.containers if not one.stage]
+    main = [container for container in group.containers if not container.stage]
     # A log router runs until it is stopped.
-    main = [one for one in main if one.name not in routers] or main
+    main = [container for container in main if container.name not in routers] or main
     if main and len(group.containers) > 1:
         main[0].leader = True
     if len(main) > 1:
@@ -135,15 +135,15 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
         group.count = service["desiredCount"].integer(1)
     for holder in (task, service):
         _constraints(holder["placementConstraints"], group)
-    for one in service["placementStrategy"]:
-        if one["type"].text() == "spread":
-            group.spreads.append(_attribute(one["field"].required()))
+    for strategy in service["placementStrategy"]:
+        if strategy["type"].text() == "spread":
+            group.spreads.append(_attribute(strategy["field"].required()))
         else:
-            one.skip("the scheduler uses its own algorithm to choose nodes")
+            strategy.skip("the scheduler uses its own algorithm to choose nodes")
     group.update = _update(service["deploymentConfiguration"], group)
-    group.meta |= {one["key"].required(): one["value"].text() for one in service["tags"]}
+    group.meta |= {tag["key"].required(): tag["value"].text() for tag in service["tags"]}
     breaker = service["deploymentConfiguration"]["deploymentCircuitBreaker"]
-    for check in (one for container in group.containers for one in container.checks):
+    for check in (item for container in group.containers for item in container.checks):
         check.grace_s = max(check.grace_s, service["healthCheckGracePeriodSeconds"].integer())
         check.fails_update = breaker["enable"].flag()
     _endpoints(service, workload.id, group)
@@ -162,11 +162,11 @@ def _update(config: Field, group: Group) -> Update:
 
 def _endpoints(service: Field, name: str, group: Group) -> None:
     balanced = set()
-    for one in service["loadBalancers"]:
-        one.ignore("containerName", "targetGroupArn", "loadBalancerName")
-        one["containerPort"].required()
-        balanced.add(group.port(one["containerPort"].port()))
-        one.differs(
+    for balancer in service["loadBalancers"]:
+        balancer.ignore("containerName", "targetGroupArn", "loadBalancerName")
+        balancer["containerPort"].required()
+        balanced.add(group.port(balancer["containerPort"].port()))
+        balancer.differs(
             "no load balancer is configured; the nodes listen on the container's port or its hostPort"
         )
     for at, (label, port) in enumerate(group.ports.items()):
@@ -184,17 +184,20 @@ def _endpoints(service: Field, name: str, group: Group) -> None:
     if not connect["enabled"].flag():
         return
     domain = connect["namespace"].text()
-    for one in connect["services"]:
-        label = one["portName"].required().replace("-", "_")
+    for balancer in connect["services"]:
+        label = balancer["portName"].required().replace("-", "_")
         if label not in group.ports:
-            raise one["portName"].invalid("the name of a port mapping")
-        usual = f"{one['discoveryName'].text(one['portName'].text())}.{domain}".rstrip(".")
+            raise balancer["portName"].invalid("the name of a port mapping")
+        usual = f"{balancer['discoveryName'].text(balancer['portName'].text())}.{domain}".rstrip(
+            "."
+        )
         aliases = [
-            (alias["dnsName"].text(usual), alias["port"].port()) for alias in one["clientAliases"]
+            (alias["dnsName"].text(usual), alias["port"].port())
+            for alias in balancer["clientAliases"]
         ]
         for host, number in aliases or [(usual, group.ports[label].inside)]:
             if ":" in host:
-                raise one.error(
+                raise balancer.error(
                     "requires a dnsName in clientAliases because the namespace is an ARN"
                 )
             group.endpoints.append(Endpoint(slug(name, host, number), label, number, [host]))
@@ -206,18 +209,18 @@ def _attribute(name: str) -> str:
 
 
 def _constraints(constraints: Field, group: Group) -> None:
-    for one in constraints:
-        if one["type"].choice({"distinctInstance": True, "memberOf": False}, False):
+    for constraint in constraints:
+        if constraint["type"].choice({"distinctInstance": True, "memberOf": False}, False):
             group.rules.append(DISTINCT_HOSTS)
             continue
         clauses = [
             _CLAUSE.fullmatch(part.strip())
-            for part in re.split(" and |&&", one["expression"].required())
+            for part in re.split(" and |&&", constraint["expression"].required())
         ]
         if all(clauses):
             group.rules += [_rule(clause) for clause in clauses if clause]
         else:
-            one.skip("only attribute comparisons joined by `and` are supported")
+            constraint.skip("only attribute comparisons joined by `and` are supported")
 
 
 def _rule(clause: re.Match[str]) -> Rule:
@@ -226,7 +229,7 @@ def _rule(clause: re.Match[str]) -> Rule:
     if exists:
         return Rule(attribute, "is_set" if exists == "exists" else "is_not_set")
     if among:
-        return one_of(attribute, [one.strip() for one in among.split(",")])
+        return one_of(attribute, [item.strip() for item in among.split(",")])
     if operator == "=~":
         return Rule(attribute, "regexp", f"^(?:{value})$")
     return Rule(attribute, operator.replace("==", "="), value)

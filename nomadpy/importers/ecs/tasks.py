@@ -40,10 +40,10 @@ def read_task(task: Field) -> Group:
     group = Group(
         slug(task["family"].required()), network=task["networkMode"].choice(_NETWORKS, "bridge")
     )
-    specs = {one["name"].required(): one for one in task["containerDefinitions"]}
+    specs = {spec["name"].required(): spec for spec in task["containerDefinitions"]}
     if not specs or len(specs) < len(list(task["containerDefinitions"])):
         raise task["containerDefinitions"].error("must have unique container names")
-    containers = {name: _container(one, task) for name, one in specs.items()}
+    containers = {name: _container(spec, task) for name, spec in specs.items()}
     for spec in specs.values():
         _ports(spec, group, own_address=task["networkMode"].text().lower() == "awsvpc")
         group.own_names += [link.rpartition(":")[2] for link in spec["links"].texts()]
@@ -52,7 +52,7 @@ def read_task(task: Field) -> Group:
             mounts = containers[_known(source["sourceContainer"], specs)].mounts
             read_only = source["readOnly"].flag()
             containers[name].mounts += [
-                one._replace(read_only=read_only or one.read_only) for one in mounts
+                mount._replace(read_only=read_only or mount.read_only) for mount in mounts
             ]
             source.differs(
                 "the container's mount points are shared, but volumes declared by its image are not"
@@ -60,7 +60,7 @@ def read_task(task: Field) -> Group:
     _resources(task, specs, containers)
     group.containers = _in_order(specs, containers)
     group.disk_mb = task["ephemeralStorage"]["sizeInGiB"].integer() * 1024
-    group.meta = {one["key"].required(): one["value"].text() for one in task["tags"]}
+    group.meta = {tag["key"].required(): tag["value"].text() for tag in task["tags"]}
     task["runtimePlatform"].accept(operatingSystemFamily="LINUX")
     if machine := task["runtimePlatform"]["cpuArchitecture"].text().lower():
         group.rules.append(Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine)))
@@ -77,20 +77,25 @@ def _container(spec: Field, task: Field) -> Container:
     container = Container(
         slug(spec["name"].text()),
         image=spec["image"].required(),
-        entrypoint=[one.text() for one in spec["entryPoint"]],
-        args=[one.text() for one in spec["command"]],
-        env={one["name"].required(): one["value"].text() for one in spec["environment"]},
+        entrypoint=[arg.text() for arg in spec["entryPoint"]],
+        args=[arg.text() for arg in spec["command"]],
+        env={
+            variable["name"].required(): variable["value"].text()
+            for variable in spec["environment"]
+        },
         user=spec["user"].text(),
         work_dir=spec["workingDirectory"].text(),
         options=_options(spec),
         stop_wait_s=grace_period(spec["stopTimeout"], 30),
-        mounts=[_mount(one, task) for one in spec["mountPoints"]],
+        mounts=[_mount(mount, task) for mount in spec["mountPoints"]],
     )
-    for one in spec["secrets"]:
-        container.env[one["name"].required()] = container.reveal(_secret(one, container.name, task))
-    for one in spec["resourceRequirements"]:
-        if one["type"].text() == "GPU":
-            container.gpus = one["value"].integer()
+    for secret in spec["secrets"]:
+        container.env[secret["name"].required()] = container.reveal(
+            _secret(secret, container.name, task)
+        )
+    for secret in spec["resourceRequirements"]:
+        if secret["type"].text() == "GPU":
+            container.gpus = secret["value"].integer()
     health = spec["healthCheck"]
     if command := health_command(health["command"]):
         interval_s = health["interval"].integer(30)
@@ -113,8 +118,10 @@ def _container(spec: Field, task: Field) -> Container:
 def _secret(entry: Field, container: str, task: Field) -> Secret:
     """Name the secret after its variable, adding the container name if the variable has several sources."""
     name = entry["name"].required()
-    entries = [one for spec in task["containerDefinitions"] for one in spec["secrets"]]
-    sources = {one["valueFrom"].required() for one in entries if one["name"].text() == name}
+    entries = [secret for spec in task["containerDefinitions"] for secret in spec["secrets"]]
+    sources = {
+        secret["valueFrom"].required() for secret in entries if secret["name"].text() == name
+    }
     return Secret(name if len(sources) == 1 else f"{container}_{name}")
 
 
@@ -130,25 +137,26 @@ def _options(spec: Field) -> dict[str, Any]:
         "dns_search_domains": spec["dnsSearchDomains"].texts(),
         "security_opt": spec["dockerSecurityOptions"].texts(),
         "extra_hosts": [
-            f"{one['hostname'].required()}:{one['ipAddress'].required()}"
-            for one in spec["extraHosts"]
+            f"{host['hostname'].required()}:{host['ipAddress'].required()}"
+            for host in spec["extraHosts"]
         ],
         "sysctl": {
-            one["namespace"].required(): one["value"].text() for one in spec["systemControls"]
+            sysctl["namespace"].required(): sysctl["value"].text()
+            for sysctl in spec["systemControls"]
         },
         "ulimit": {
-            one["name"].required(): ":".join(
-                str(one[key].integer(least=-1)) for key in ("softLimit", "hardLimit")
+            limit["name"].required(): ":".join(
+                str(limit[key].integer(least=-1)) for key in ("softLimit", "hardLimit")
             )
-            for one in spec["ulimits"]
+            for limit in spec["ulimits"]
         },
         "init": linux["initProcessEnabled"].flag(),
         "cap_add": linux["capabilities"]["add"].texts(),
         "cap_drop": linux["capabilities"]["drop"].texts(),
         "shm_size": linux["sharedMemorySize"].integer() * MIB,
         "tmpfs": [
-            f"{one['containerPath'].required()}:size={one['size'].integer()}m"
-            for one in linux["tmpfs"]
+            f"{mount['containerPath'].required()}:size={mount['size'].integer()}m"
+            for mount in linux["tmpfs"]
         ],
         # ECS does not look at the HEALTHCHECK of an image.
         "healthchecks": {"disable": True},
@@ -157,7 +165,9 @@ def _options(spec: Field) -> dict[str, Any]:
 
 def _mount(point: Field, task: Field) -> Mount:
     name = point["sourceVolume"].required()
-    volume = next((one for one in task["volumes"] if one["name"].text() == name), None)
+    volume = next(
+        (candidate for candidate in task["volumes"] if candidate["name"].text() == name), None
+    )
     if volume is None:
         raise point["sourceVolume"].invalid("the name of one of the task's volumes")
     mount = Mount("scratch", name, point["containerPath"].required(), point["readOnly"].flag())
@@ -176,32 +186,34 @@ def _mount(point: Field, task: Field) -> Mount:
 
 def _ports(spec: Field, group: Group, *, own_address: bool) -> None:
     """own_address: whether hostPort is a port of the task's own interface, and not of the node."""
-    others = {one.inside for one in group.ports.values()}
-    for one in spec["portMappings"]:
-        inside = one["containerPort"].port()
+    others = {port.inside for port in group.ports.values()}
+    for mapping in spec["portMappings"]:
+        inside = mapping["containerPort"].port()
         if inside in others:
-            raise one.error(
+            raise mapping.error(
                 f"uses port {inside}, which conflicts with another container "
                 "because the task's containers share a network"
             )
         if inside:
-            one.ignore("appProtocol", "hostPort")
-            port = group.ports[group.port(inside, one["name"].text())]
-            port.protocols.add(one["protocol"].choice({"tcp": "tcp", "udp": "udp"}, "tcp"))
-            port.map_from(0 if own_address else one["hostPort"].port(), one["hostPort"])
+            mapping.ignore("appProtocol", "hostPort")
+            port = group.ports[group.port(inside, mapping["name"].text())]
+            port.protocols.add(mapping["protocol"].choice({"tcp": "tcp", "udp": "udp"}, "tcp"))
+            port.map_from(0 if own_address else mapping["hostPort"].port(), mapping["hostPort"])
 
 
 def _amount(field: Field, unit: str) -> float:
     """CPU units or MiB, which may be written as `1 vCPU` and `2 GB`."""
-    found = re.fullmatch(rf"(\d{{0,6}}\.?\d{{1,6}}) ?{unit}", field.text().strip(), re.IGNORECASE)
-    return float(found[1]) * 1024 if found else field.number()
+    match = re.fullmatch(rf"(\d{{0,6}}\.?\d{{1,6}}) ?{unit}", field.text().strip(), re.IGNORECASE)
+    return float(match[1]) * 1024 if match else field.number()
 
 
 def _resources(task: Field, specs: dict[str, Field], containers: dict[str, Container]) -> None:
     """Split the task's remaining resources among containers that specify none."""
     total_mb = _amount(task["memory"], "GB")
-    units = _shares(_amount(task["cpu"], "vCPU"), [one["cpu"].number() for one in specs.values()])
-    named = [one["memoryReservation"].number() or one["memory"].number() for one in specs.values()]
+    units = _shares(_amount(task["cpu"], "vCPU"), [spec["cpu"].number() for spec in specs.values()])
+    named = [
+        spec["memoryReservation"].number() or spec["memory"].number() for spec in specs.values()
+    ]
     for (name, spec), cpu, memory_mb in zip(
         specs.items(), units, _shares(total_mb, named), strict=True
     ):
@@ -211,16 +223,16 @@ def _resources(task: Field, specs: dict[str, Field], containers: dict[str, Conta
 
 def _shares(total: float, named: list[float]) -> list[float]:
     left = max(1, total - sum(named)) if total else 0
-    return [one or left / named.count(0) for one in named]
+    return [share or left / named.count(0) for share in named]
 
 
 def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list[Container]:
     """Containers that others depend on become prestart tasks; others that are not essential, poststart tasks."""
     needs: dict[str, list[str]] = {name: [] for name in specs}
     for name, spec in specs.items():
-        for one in spec["dependsOn"]:
-            needs[name].append(_known(one["containerName"], specs))
-            needed, condition = containers[needs[name][-1]], one["condition"]
+        for dependency in spec["dependsOn"]:
+            needs[name].append(_known(dependency["containerName"], specs))
+            needed, condition = containers[needs[name][-1]], dependency["condition"]
             stays = condition.choice(
                 {"START": True, "HEALTHY": True, "COMPLETE": False, "SUCCESS": False}, True
             )
@@ -234,7 +246,7 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
             container.stage, container.restart = "poststart", Restart()
             essential.differs("the container is restarted when it fails")
         if container.stage == "prestart":
-            container.after = [containers[one].name for one in needs[name]]
+            container.after = [containers[dependency].name for dependency in needs[name]]
     _keep_a_main_task(specs, containers)
     try:
         for name, others in held_back(containers, needs).items():
@@ -250,7 +262,9 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
 def _keep_a_main_task(specs: dict[str, Field], containers: dict[str, Container]) -> None:
     """An essential container that only poststart tasks wait for is a main task."""
     early = [spec for name, spec in specs.items() if containers[name].stage != "poststart"]
-    awaited = {one["containerName"].text() for spec in early for one in spec["dependsOn"]}
+    awaited = {
+        dependency["containerName"].text() for spec in early for dependency in spec["dependsOn"]
+    }
     for name, container in containers.items():
         if (
             container.stage == "prestart"

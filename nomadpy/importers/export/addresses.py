@@ -44,7 +44,7 @@ def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
             lost = [
                 f"{host}:{port}"
                 for host in hosts[bound]
-                if not sum(keep(Address(unit, host, port, *one)) for one in targets)
+                if not sum(keep(Address(unit, host, port, *target)) for target in targets)
             ]
             if lost:
                 why = "" if targets else " because the service is not exported"
@@ -59,13 +59,13 @@ def own_names(unit: Unit) -> list[str]:
 
 def _hosts(unit: Unit) -> dict[str, list[str]]:
     """The names of each address in `extra_hosts`."""
-    found: dict[str, list[str]] = {}
+    hosts: dict[str, list[str]] = {}
     for entry in sorted(
-        {one for task in unit.tasks for one in task["Config"]["extra_hosts"].texts()}
+        {host for task in unit.tasks for host in task["Config"]["extra_hosts"].texts()}
     ):
         name, _, address = entry.partition(":")
-        found.setdefault(address, []).append(name)
-    return found
+        hosts.setdefault(address, []).append(name)
+    return hosts
 
 
 def _upstreams(unit: Unit) -> Iterator[Field]:

@@ -22,7 +22,7 @@ def documents(units: list[Unit]) -> list[Block]:
     names = _names(units)
     hosts, taken = _host_names(names), TakenNames()
     for unit in units:
-        first, *others = (one for one in unit.tasks if not one["Lifecycle"])
+        first, *others = (task for task in unit.tasks if not task["Lifecycle"])
         name = names[unit]
         taken.take("service", name, unit.name, first)
         service = _service(unit, first, project) | _network(unit, name, hosts[unit])
@@ -41,13 +41,15 @@ def documents(units: list[Unit]) -> list[Block]:
 
 def _names(units: list[Unit]) -> dict[Unit, str]:
     """Services of a stack get their names back, unless two would be the same."""
-    short = {one: one.name.removeprefix(f"{one.job['Meta'][STACK_KEY].text()}-") for one in units}
-    return short if len(set(short.values())) == len(units) else {one: one.name for one in units}
+    short = {
+        unit: unit.name.removeprefix(f"{unit.job['Meta'][STACK_KEY].text()}-") for unit in units
+    }
+    return short if len(set(short.values())) == len(units) else {unit: unit.name for unit in units}
 
 
 def _host_names(names: dict[Unit, str]) -> dict[Unit, set[str]]:
     """The names by which each group is called. A project has no namespaces, and its network maps no ports."""
-    found = {unit: set(own_names(unit)) for unit in names}
+    host_names = {unit: set(own_names(unit)) for unit in names}
     namespaces: dict[str, str] = {}
 
     def keep(one: Address) -> bool:
@@ -55,18 +57,18 @@ def _host_names(names: dict[Unit, str]) -> dict[Unit, set[str]]:
             return False
         if namespaces.setdefault(one.host, one.target.namespace) != one.target.namespace:
             return False
-        found[one.target].add(one.host)
+        host_names[one.target].add(one.host)
         return one.port == one.inside
 
     carry_addresses(list(names), keep)
-    return found
+    return host_names
 
 
 def _escaped(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _escaped(one) for key, one in value.items()}
+        return {key: _escaped(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_escaped(one) for one in value]
+        return [_escaped(item) for item in value]
     return value.replace("$", "$$") if isinstance(value, str) else value
 
 
@@ -95,16 +97,16 @@ def _service(unit: Unit, task: Field, project: Block) -> Block:
 
 
 def _health(unit: Unit, task: Field) -> Block:
-    found = given(
-        disable=any(one["disable"].flag() for one in task["Config"]["healthchecks"].each())
+    healthcheck = given(
+        disable=any(check["disable"].flag() for check in task["Config"]["healthchecks"].each())
     )
     for check, _ in unit.checks(task):
-        if "test" in found or check["Type"].text() != "script":
+        if "test" in healthcheck or check["Type"].text() != "script":
             check.skip("a Compose service supports only one health check, and it must be a command")
             continue
         check.ignore("FailDeployment")
         start_s = max(seconds(check["StartPeriod"]), seconds(check["CheckRestart"]["Grace"]))
-        found = {
+        healthcheck = {
             "test": ["CMD", *unit.words(check["Command"], check["Args"])],
             "interval": f"{seconds(check['Interval'])}s",
             "timeout": f"{seconds(check['Timeout'])}s",
@@ -115,7 +117,7 @@ def _health(unit: Unit, task: Field) -> Block:
                 check["FailuresBeforeCritical"].integer(),
             ),
         }
-    return found
+    return healthcheck
 
 
 def _storage(unit: Unit, task: Field, project: Block) -> Block:
@@ -145,7 +147,7 @@ def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
         for label, port in unit.static.items()
         if port
     ]
-    served = [one for one in unit.services if unit.port(one["PortLabel"])]
+    served = [service for service in unit.services if unit.port(service["PortLabel"])]
     for service in served:
         proxy = service["Proxy"]
         if published := proxy["Port"].port():
@@ -159,12 +161,14 @@ def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
                     host_ip=address,
                 )
             )
-    registered = {one["Name"].text() for one in served if "${" not in one["Name"].text()}
+    registered = {
+        service["Name"].text() for service in served if "${" not in service["Name"].text()
+    }
     aliases = sorted((registered | hosts) - {name})
-    if any(one["Config"]["network_mode"] for one in unit.tasks):
+    if any(task["Config"]["network_mode"] for task in unit.tasks):
         aliases = []
     return given(
-        expose=[str(one) for one in unit.ports.values()],
+        expose=[str(port) for port in unit.ports.values()],
         ports=ports,
         networks={"default": {"aliases": aliases}} if aliases else None,
     )
@@ -172,22 +176,22 @@ def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
 
 def _dependencies(unit: Unit, names: dict[Unit, str]) -> Block:
     conditions = {ours: key for key, ours in CONDITIONS.items()}
-    found = {}
+    dependencies = {}
     for wait in (*unit.job["DependsOn"], *unit.group["DependsOn"]):
         job, group = wait["Job"].text() or unit.job["ID"].text(), wait["Group"].text()
         others = [
-            one
-            for one in names
-            if one.job["ID"].text() == job and group in ("", one.group["Name"].text())
+            name
+            for name in names
+            if name.job["ID"].text() == job and group in ("", name.group["Name"].text())
         ]
         if not others:
             wait.skip("the other job is not part of this export")
         for other in others:
             usual = "complete" if "batch" in other.job["Type"].text() else "running"
-            found[names[other]] = {
+            dependencies[names[other]] = {
                 "condition": wait["Condition"].choice(conditions, conditions[usual])
             }
-    return found
+    return dependencies
 
 
 def _deploy(unit: Unit, task: Field) -> Block:
@@ -226,7 +230,7 @@ def _restart(policy: Field, *, ends: bool) -> Block:
 
 def _placement(unit: Unit) -> Block:
     names = {ours: key for key, ours in ATTRIBUTES.items() if ours != "attr.cpu.arch"}
-    found: Block = {}
+    placement: Block = {}
     for field, attribute, operator, value in unit.constraints():
         name = (
             f"node.labels.{attribute[5:]}"
@@ -234,11 +238,11 @@ def _placement(unit: Unit) -> Block:
             else names.get(attribute)
         )
         if operator == "distinct_hosts" and value != "false":
-            found["max_replicas_per_node"] = 1
+            placement["max_replicas_per_node"] = 1
         elif name and operator in ("=", "==", "!="):
-            found.setdefault("constraints", []).append(f"{name}{operator[0]}={value}")
+            placement.setdefault("constraints", []).append(f"{name}{operator[0]}={value}")
         else:
             field.skip(
                 "Swarm supports only equality constraints on a node's name, platform, and labels"
             )
-    return found
+    return placement

@@ -22,8 +22,14 @@ _CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage"
 def documents(units: list[Unit]) -> list[Block]:
     """An object that several groups need is written once."""
     services = Services(units).specs
-    found = (one for unit in units for one in _Manifests(unit).objects(services[unit]))
-    return list({(one["kind"], *one["metadata"].values()): one for one in found}.values())
+    manifests = (
+        manifest for unit in units for manifest in _Manifests(unit).objects(services[unit])
+    )
+    return list(
+        {
+            (manifest["kind"], *manifest["metadata"].values()): manifest for manifest in manifests
+        }.values()
+    )
 
 
 def _escaped(text: str) -> str:
@@ -73,7 +79,8 @@ class _Manifests:
         spec = {"replicas": group["Count"].integer(), **spec}
         if self._member_claims:
             claims = [
-                {"metadata": {"name": one}, "spec": _CLAIM} for one in sorted(self._member_claims)
+                {"metadata": {"name": claim}, "spec": _CLAIM}
+                for claim in sorted(self._member_claims)
             ]
             spec |= {
                 "serviceName": self._unit.name,
@@ -144,27 +151,27 @@ class _Manifests:
                 for label, port in unit.ports.items()
             ]
         )
-        hosts = sorted({one.partition(":") for task in unit.tasks for one in extra_hosts(task)})
+        hosts = sorted({host.partition(":") for task in unit.tasks for host in extra_hosts(task)})
         return given(
             initContainers=early,
             containers=main,
             volumes=[{"name": name, **source} for name, source in self._volumes.items()],
             nodeSelector=self._node_selector(),
-            hostNetwork=any(one["Config"]["network_mode"].value == "host" for one in unit.tasks),
+            hostNetwork=any(task["Config"]["network_mode"].value == "host" for task in unit.tasks),
             hostAliases=[{"ip": address, "hostnames": [name]} for name, _, address in hosts],
-            terminationGracePeriodSeconds=max(seconds(one["KillTimeout"]) for one in unit.tasks),
+            terminationGracePeriodSeconds=max(seconds(task["KillTimeout"]) for task in unit.tasks),
         )
 
     def _node_selector(self) -> Block:
         labels = {ours: key for key, ours in ATTRIBUTES.items()}
-        found = {}
+        selector = {}
         for field, attribute, operator, value in self._unit.constraints():
             label = attribute[5:] if attribute.startswith("meta.") else labels.get(attribute)
             if label and operator in ("=", "=="):
-                found[label] = value
+                selector[label] = value
             else:
                 field.skip("only constraints that map to a nodeSelector are exported")
-        return found
+        return selector
 
     def _container(self, task: Field) -> Block:
         unit, config = self._unit, task["Config"]
@@ -192,13 +199,13 @@ class _Manifests:
         )
 
     def _mounts(self, task: Field) -> list[Block]:
-        unit, found = self._unit, []
+        unit, mounts = self._unit, []
         files, binds = unit.storage(task)
         for target, content in files.items():
             key = slug(len(self._files), target)
             self._files[key] = content
             self._volumes["config-files"] = {"configMap": {"name": unit.name}}
-            found.append(given(name="config-files", mountPath=target, subPath=key))
+            mounts.append(given(name="config-files", mountPath=target, subPath=key))
         for bind in binds:
             if not bind.source.startswith(("/", "../alloc/")):
                 bind.origin.skip("pods have no task directory")
@@ -208,14 +215,14 @@ class _Manifests:
             self._volumes[name] = (
                 {"hostPath": {"path": bind.source}} if on_node else {"emptyDir": {}}
             )
-            found.append(given(name=name, mountPath=bind.target, readOnly=bind.read_only))
-        return found + [
+            mounts.append(given(name=name, mountPath=bind.target, readOnly=bind.read_only))
+        return mounts + [
             given(
-                name=self._claim(one),
-                mountPath=unit.text(one["Destination"]),
-                readOnly=one["ReadOnly"].flag(),
+                name=self._claim(mount),
+                mountPath=unit.text(mount["Destination"]),
+                readOnly=mount["ReadOnly"].flag(),
             )
-            for one in task["VolumeMounts"]
+            for mount in task["VolumeMounts"]
         ]
 
     def _claim(self, mount: Field) -> str:
@@ -231,7 +238,7 @@ class _Manifests:
         return name
 
     def _probes(self, task: Field) -> Block:
-        found: Block = {}
+        probes: Block = {}
         for check, port in self._unit.checks(task):
             restart = check["CheckRestart"]
             limits = {
@@ -241,7 +248,7 @@ class _Manifests:
             new = {
                 key: self._probe(check, port, limit)
                 for key, limit in limits.items()
-                if limit and key not in found
+                if limit and key not in probes
             }
             if "livenessProbe" in new:
                 check.accept(InitialStatus="passing")
@@ -254,8 +261,8 @@ class _Manifests:
                 )
             if not new:
                 check.skip("a container supports only one probe of each kind")
-            found |= new
-        return found
+            probes |= new
+        return probes
 
     def _probe(self, check: Field, port: int, failures: int) -> Block:
         actions: dict[str, Block] = {
@@ -292,9 +299,10 @@ def _security(task: Field) -> Block:
     ids = re.fullmatch(r"(\d{1,10})?(?::(\d{1,10}))?", task["User"].text())
     if ids is None:
         task["User"].skip("Kubernetes requires a numeric user ID, not a name")
-    user, group = (int(one) if one else None for one in (ids.groups() if ids else ("", "")))
+    user, group = (int(part) if part else None for part in (ids.groups() if ids else ("", "")))
     capabilities = {
-        key: [one.upper() for one in config[f"cap_{key}"].texts()] for key in ("add", "drop")
+        key: [capability.upper() for capability in config[f"cap_{key}"].texts()]
+        for key in ("add", "drop")
     }
     return given(
         runAsUser=user,

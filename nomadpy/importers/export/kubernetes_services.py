@@ -27,7 +27,7 @@ class Services:
                 self._register(unit, service)
         carry_addresses(units, self._keep)
         for unit in units:
-            if lost := [one for one in own_names(unit) if one not in self.specs[unit]]:
+            if lost := [name for name in own_names(unit) if name not in self.specs[unit]]:
                 unit.group.differs(f"the pod cannot reach itself as {', '.join(lost)}")
 
     def _register(self, unit: Unit, service: Field) -> None:
@@ -56,6 +56,6 @@ class Services:
         new = given(
             name=f"p{port}{'-udp' * udp}", port=port, targetPort=inside, protocol=udp and "UDP"
         )
-        if all(one["name"] != new["name"] for one in ports):
+        if all(existing["name"] != new["name"] for existing in ports):
             ports.append(new)
         return new in ports

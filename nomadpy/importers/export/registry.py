@@ -32,7 +32,7 @@ def export(name: str, jobs: list[dict[str, Any]]) -> tuple[str, list[Finding]]:
     write = TARGETS.get(ALIASES.get(name.lower(), name.lower()))
     if write is None:
         raise InvalidRequestError(f'unknown format "{name}"; use one of {", ".join(TARGETS)}')
-    fields = [job_fields(one) for one in jobs]
+    fields = [job_fields(job) for job in jobs]
     units = units_of(fields)
     if not units:
         raise InvalidRequestError(

@@ -30,46 +30,46 @@ class NeededVolume(NamedTuple):
 
     def request(self) -> dict[str, Any]:
         """The volume as the API takes it."""
-        one = self.volume
+        volume = self.volume
         return {
             "ID": self.id,
             "Name": self._name,
-            "PluginID": one.plugin,
-            "ExternalID": one.external_id,
-            "RequestedCapacityMin": 0 if one.external_id else one.size_bytes,
+            "PluginID": volume.plugin,
+            "ExternalID": volume.external_id,
+            "RequestedCapacityMin": 0 if volume.external_id else volume.size_bytes,
             "RequestedCapabilities": [
-                {"AccessMode": one.access_mode, "AttachmentMode": ATTACHMENT}
+                {"AccessMode": volume.access_mode, "AttachmentMode": ATTACHMENT}
             ],
-            "Parameters": dict(one.parameters),
-            "Context": dict(one.context),
-            "MountOptions": {"FSType": one.fs_type, "MountFlags": list(one.mount_flags)},
+            "Parameters": dict(volume.parameters),
+            "Context": dict(volume.context),
+            "MountOptions": {"FSType": volume.fs_type, "MountFlags": list(volume.mount_flags)},
         }
 
     def specification(self) -> str:
         """The volume as its command takes it."""
-        one = self.volume
+        volume = self.volume
         body = Block("", type="csi", id=self.id, name=self._name, namespace=self.namespace)
-        body.attributes.update(plugin_id=one.plugin)
-        if one.external_id:
-            body.attributes["external_id"] = Verbatim(one.external_id)
-        elif one.size_bytes:
-            body.attributes["capacity_min"] = one.size_bytes
-        for name, items in (("parameters", one.parameters), ("context", one.context)):
+        body.attributes.update(plugin_id=volume.plugin)
+        if volume.external_id:
+            body.attributes["external_id"] = Verbatim(volume.external_id)
+        elif volume.size_bytes:
+            body.attributes["capacity_min"] = volume.size_bytes
+        for name, items in (("parameters", volume.parameters), ("context", volume.context)):
             if items:
                 body.attributes[name] = {key: Verbatim(value) for key, value in items.items()}
-        body.add("capability", access_mode=one.access_mode, attachment_mode=ATTACHMENT)
-        if one.fs_type or one.mount_flags:
-            body.add("mount_options", fs_type=one.fs_type, mount_flags=list(one.mount_flags))
+        body.add("capability", access_mode=volume.access_mode, attachment_mode=ATTACHMENT)
+        if volume.fs_type or volume.mount_flags:
+            body.add("mount_options", fs_type=volume.fs_type, mount_flags=list(volume.mount_flags))
         return body.text()
 
 
 def csi_volumes(workloads: list[Workload]) -> list[NeededVolume]:
     """Return each volume once. Raises InvalidRequestError for too many."""
-    found: dict[tuple[str, str], NeededVolume] = {}
+    volumes: dict[tuple[str, str], NeededVolume] = {}
     for job in workloads:
         for group in job.groups:
             count = group.scaling.most if group.scaling else group.count
-            kinds = {one.source: one.kind for task in group.containers for one in task.mounts}
+            kinds = {mount.source: mount.kind for task in group.containers for mount in task.mounts}
             for name, volume in group.csi.items():
                 if name not in kinds:
                     continue
@@ -77,7 +77,7 @@ def csi_volumes(workloads: list[Workload]) -> list[NeededVolume]:
                     raise job.origin.error(
                         f"has more than {MAX_MEMBERS} instances with their own volumes"
                     )
-                is_shared = (job.namespace, name) in found or (
+                is_shared = (job.namespace, name) in volumes or (
                     count > 1 and kinds[name] != "member"
                 )
                 if is_shared and volume.access_mode.startswith("single"):
@@ -85,7 +85,10 @@ def csi_volumes(workloads: list[Workload]) -> list[NeededVolume]:
                 ids = (
                     [f"{name}[{at}]" for at in range(count)] if kinds[name] == "member" else [name]
                 )
-                found.update(
-                    {(job.namespace, one): NeededVolume(job.namespace, one, volume) for one in ids}
+                volumes.update(
+                    {
+                        (job.namespace, volume_id): NeededVolume(job.namespace, volume_id, volume)
+                        for volume_id in ids
+                    }
                 )
-    return list(found.values())
+    return list(volumes.values())

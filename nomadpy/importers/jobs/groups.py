@@ -91,8 +91,8 @@ def rule_block(rule: Rule) -> Block:
 
 def _agent_features(group: Group, workload: Workload, names: Names) -> list[Rule]:
     """Return the constraint that keeps a group off clients that would run it incorrectly."""
-    needed = [ORDERED_PRESTART] if any(one.after for one in group.containers) else []
-    if any(one.seeded for task in group.containers for one in task.mounts):
+    needed = [ORDERED_PRESTART] if any(container.after for container in group.containers) else []
+    if any(mount.seeded for task in group.containers for mount in task.mounts):
         needed.append(SEEDED_VOLUMES)
     if workload.in_cluster_network:
         needed.append(CLUSTER_NAMES)
@@ -119,8 +119,8 @@ def _policies(group: Group, workload: Workload) -> Iterator[Block]:
 
 def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
     # A second instance cannot start while the first holds a dedicated volume or port.
-    exclusive = any(one.kind == "member" for task in group.containers for one in task.mounts)
-    exclusive |= any(one.access_mode.startswith("single") for one in group.csi.values())
+    exclusive = any(mount.kind == "member" for task in group.containers for mount in task.mounts)
+    exclusive |= any(volume.access_mode.startswith("single") for volume in group.csi.values())
     exclusive |= everywhere or any(port.static for port in group.ports.values())
     canaries = 0 if exclusive else min(update.extra, group.count)
     block = Block(
@@ -164,7 +164,9 @@ def _storage(group: Group) -> Iterator[Block]:
     size_mb = math.ceil(disk_mb) + _LOGS_MB * len(group.containers)
     if disk_mb and size_mb > _USUAL_DISK_MB:
         yield Block("ephemeral_disk", size=size_mb)
-    for name, kind in {one.source: one.kind for one in mounts if one.kind in VOLUME_KINDS}.items():
+    for name, kind in {
+        mount.source: mount.kind for mount in mounts if mount.kind in VOLUME_KINDS
+    }.items():
         block = Block("volume", name, type="host", source=name, per_alloc=kind == "member" or None)
         if csi := group.csi.get(name):
             block.attributes.update(
@@ -189,7 +191,7 @@ def _network(group: Group) -> Block:
 
 
 def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]:
-    checks = [(task.name, one) for task in group.containers for one in task.checks]
+    checks = [(task.name, check) for task in group.containers for check in task.checks]
     name = workload.id if len(workload.groups) == 1 else slug(workload.id, group.name)
     for at, endpoint in enumerate(group.endpoints or ([Endpoint(name, "")] if checks else [])):
         address = {"port": endpoint.label, "address_mode": "alloc" * endpoint.label.isdigit()}

@@ -51,7 +51,7 @@ class Block:
     def _body(self) -> str:
         given = {k: v for k, v in self.attributes.items() if v not in (None, "", [], {})}
         lines = "\n".join(f"{_key(key)} = {_value(value)}" for key, value in given.items())
-        return "\n\n".join(filter(None, [lines, *(one._whole() for one in self.blocks)]))
+        return "\n\n".join(filter(None, [lines, *(block._whole() for block in self.blocks)]))
 
 
 def duration(seconds: float) -> str:
@@ -65,7 +65,7 @@ def _value(value: Any) -> str:
     if isinstance(value, str):
         return _quoted(value)
     if isinstance(value, list):
-        items = [_value(one) for one in value]
+        items = [_value(item) for item in value]
         line = ", ".join(items)
         return f"[{line}]" if len(line) <= _WIDTH else "[\n" + ",\n".join(items) + ",\n]"
     if isinstance(value, dict):

@@ -43,55 +43,55 @@ def member_service(service: str, index: object) -> str:
 
 def routes_of(workloads: list[Workload]) -> list[Route]:
     """All routes, sorted, so that the order in the files changes no job."""
-    found: set[Route] = set()
+    routes: set[Route] = set()
     services: set[str] = set()
     for workload in workloads:
         for route in _routes(workload):
-            found.add(route)
+            routes.add(route)
             services.add(route.service)
             if len(services) > MAX_ROUTES:
                 raise InvalidRequestError(
                     f"more than {MAX_ROUTES} ports are accessed by name; import the files in smaller batches"
                 )
-    return sorted(found)
+    return sorted(routes)
 
 
 def _routes(workload: Workload) -> Iterator[Route]:
     for group in workload.groups:
-        for one in group.endpoints:
-            if one.udp:
+        for endpoint in group.endpoints:
+            if endpoint.udp:
                 continue
-            for host in one.hosts:
-                yield Route(host, one.port, workload.namespace, one.service)
-            for host in one.members:
+            for host in endpoint.hosts:
+                yield Route(host, endpoint.port, workload.namespace, endpoint.service)
+            for host in endpoint.members:
                 for index in range(group.count):
-                    service = member_service(one.service, index)
+                    service = member_service(endpoint.service, index)
                     yield Route(
-                        host.replace("{}", str(index)), one.port, workload.namespace, service
+                        host.replace("{}", str(index)), endpoint.port, workload.namespace, service
                     )
 
 
 def names_for(group: Group, namespace: str, routes: list[Route]) -> Names:
     """The names that a group resolves. A name without a dot counts in its own namespace only."""
-    if group.network != "bridge" or not any(one.image for one in group.containers):
+    if group.network != "bridge" or not any(container.image for container in group.containers):
         return Names([], {})
     by_host: dict[str, dict[int, Route]] = {}
-    for route in sorted(routes, key=lambda one: one.namespace != namespace):
+    for route in sorted(routes, key=lambda candidate: candidate.namespace != namespace):
         near = route.namespace == namespace or "." in route.host
         if near and route.host not in group.own_names:
             by_host.setdefault(route.host, {}).setdefault(route.port, route)
-    found = Names([], {})
+    result = Names([], {})
     addresses: dict[frozenset[object], str] = {}
     for host, ports in by_host.items():
         high, low = divmod(len(addresses), 250)
         # Names that lead to the same services share an address.
-        leads_to = frozenset(one._replace(host="") for one in ports.values())
+        leads_to = frozenset(target._replace(host="") for target in ports.values())
         address = addresses.setdefault(leads_to, f"{REDIRECTED_PREFIX}{high}.{low + 1}")
-        found.hosts.append(f"{host}:{address}")
-        found.upstreams.update({(address, port): route for port, route in ports.items()})
-    if found.hosts or group.own_names:
-        found.hosts.extend(_own_hosts(group))
-    return found
+        result.hosts.append(f"{host}:{address}")
+        result.upstreams.update({(address, port): route for port, route in ports.items()})
+    if result.hosts or group.own_names:
+        result.hosts.extend(_own_hosts(group))
+    return result
 
 
 def _own_hosts(group: Group) -> list[str]:

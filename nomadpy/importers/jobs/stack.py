@@ -95,14 +95,16 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
 def _ordered(workloads: list[Workload]) -> list[Workload]:
     known: dict[tuple[str, str], Workload] = {}
     order: TopologicalSorter[tuple[str, str]] = TopologicalSorter()
-    for one in workloads:
-        first = known.setdefault((one.namespace, one.id), one)
-        if first is not one:
-            raise one.origin.error(
-                f'and {first.origin.place} both become job "{one.id}"; rename one'
+    for workload in workloads:
+        first = known.setdefault((workload.namespace, workload.id), workload)
+        if first is not workload:
+            raise workload.origin.error(
+                f'and {first.origin.place} both become job "{workload.id}"; rename one'
             )
-        waits = [(one.namespace, wait.job) for group in one.groups for wait in group.waits]
-        order.add((one.namespace, one.id), *waits)
+        waits = [
+            (workload.namespace, wait.job) for group in workload.groups for wait in group.waits
+        ]
+        order.add((workload.namespace, workload.id), *waits)
     try:
         return [known[key] for key in order.static_order() if key in known]
     except CycleError as cause:
@@ -114,11 +116,15 @@ def _ordered(workloads: list[Workload]) -> list[Workload]:
 def _check_published(workloads: list[Workload]) -> None:
     holders: dict[tuple[int, bool], tuple[str, str]] = {}
     for job in workloads:
-        for one in (one for group in job.groups for one in group.endpoints if one.published):
-            holder = holders.setdefault((one.published, one.udp), (job.namespace, one.service))
-            if holder != (job.namespace, one.service):
+        for endpoint in (
+            endpoint for group in job.groups for endpoint in group.endpoints if endpoint.published
+        ):
+            holder = holders.setdefault(
+                (endpoint.published, endpoint.udp), (job.namespace, endpoint.service)
+            )
+            if holder != (job.namespace, endpoint.service):
                 raise job.origin.error(
-                    f'publishes port {one.published}, which "{holder[1]}" also publishes; '
+                    f'publishes port {endpoint.published}, which "{holder[1]}" also publishes; '
                     "every node listens on a published port, so choose a different one"
                 )
 
@@ -126,8 +132,10 @@ def _check_published(workloads: list[Workload]) -> None:
 def _adapt(workload: Workload) -> None:
     """Report what the intermediate form can say and a job cannot."""
     for group in workload.groups:
-        if workload.type == "system" and (group.spreads or any(one.weight for one in group.rules)):
-            group.spreads, group.rules = [], [one for one in group.rules if not one.weight]
+        if workload.type == "system" and (
+            group.spreads or any(rule.weight for rule in group.rules)
+        ):
+            group.spreads, group.rules = [], [rule for rule in group.rules if not rule.weight]
             workload.origin.differs(
                 "the job runs on every node, so placement preferences are omitted"
             )

@@ -94,20 +94,20 @@ def task_block(
     if container.stage:
         task.add("lifecycle", hook=container.stage, sidecar=container.sidecar or None)
     task.blocks.append(_docker(container, group, hosts) if container.image else _exec(container))
-    for path in sorted({variables.keep(one) for one in container.secrets}):
+    for path in sorted({variables.keep(secret) for secret in container.secrets}):
         name = "supplied" if path == variables.supplied_path else "imported"
         mode = supplied_mode if name == "supplied" else ""
         task.add("secret", name, provider="nomad", path=path, change_mode=mode)
     task.blocks += [
-        _template(one, at, variables, supplied_mode) for at, one in enumerate(container.files)
+        _template(file, at, variables, supplied_mode) for at, file in enumerate(container.files)
     ]
-    for one in container.mounts:
-        if one.kind in VOLUME_KINDS and one.target:
+    for mount in container.mounts:
+        if mount.kind in VOLUME_KINDS and mount.target:
             task.add(
                 "volume_mount",
-                volume=one.source,
-                destination=one.target,
-                read_only=one.read_only or None,
+                volume=mount.source,
+                destination=mount.target,
+                read_only=mount.read_only or None,
             )
     for download in container.downloads:
         folder, name = posixpath.split(download.name)
@@ -158,7 +158,7 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
         work_dir=container.work_dir,
         network_mode="host" if group.network == "host" else "",
         volumes=_binds(container, group),
-        seed_volumes=[one.target for one in container.mounts if one.seeded],
+        seed_volumes=[mount.target for mount in container.mounts if mount.seeded],
         **options,
     )
     for mount in container.mounts:
@@ -169,19 +169,19 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
 
 def scratch_names(group: Group) -> list[str]:
     """The folders that the tasks of a group share."""
-    mounts = (one for container in group.containers for one in container.mounts)
-    return list(dict.fromkeys(one.source for one in mounts if one.kind == "scratch"))
+    mounts = (mount for container in group.containers for mount in container.mounts)
+    return list(dict.fromkeys(mount.source for mount in mounts if mount.kind == "scratch"))
 
 
 def _binds(container: Container, group: Group) -> list[str]:
     folders = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
-    binds = list(dict.fromkeys(_file_bind(one, at) for at, one in enumerate(container.files)))
-    for one in container.mounts:
-        if one.kind in ("host", "sandbox"):
-            binds.append((one.source, one.target, one.read_only))
-        elif one.kind == "scratch":
-            folder = folders.get(one.source) or slug("scratch", identifier(one.source))
-            binds.append((f"../alloc/{folder}", one.target, one.read_only))
+    binds = list(dict.fromkeys(_file_bind(file, at) for at, file in enumerate(container.files)))
+    for mount in container.mounts:
+        if mount.kind in ("host", "sandbox"):
+            binds.append((mount.source, mount.target, mount.read_only))
+        elif mount.kind == "scratch":
+            folder = folders.get(mount.source) or slug("scratch", identifier(mount.source))
+            binds.append((f"../alloc/{folder}", mount.target, mount.read_only))
     for source, target, _ in binds:
         if ":" in source + target:
             raise InvalidRequestError(f"invalid mount {target}: mount paths cannot contain a colon")

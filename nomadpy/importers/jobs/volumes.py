@@ -26,8 +26,8 @@ class VolumeSet(NamedTuple):
     def request(self, name: str) -> dict[str, Any]:
         """One of them as the API takes it."""
         constraints = [
-            {"LTarget": f"${{{one.attribute}}}", "Operand": one.operator, "RTarget": one.value}
-            for one in sorted(self.rules)
+            {"LTarget": f"${{{rule.attribute}}}", "Operand": rule.operator, "RTarget": rule.value}
+            for rule in sorted(self.rules)
         ]
         return {
             "Name": name,
@@ -55,28 +55,34 @@ class VolumeSet(NamedTuple):
 
 def volume_sets(workloads: list[Workload]) -> list[VolumeSet]:
     """Sets that share no volume."""
-    found: list[VolumeSet] = []
-    for new in (one for job in workloads for group in job.groups for one in _needed(job, group)):
-        joined = [one for one in found if one.namespace == new.namespace and one.names & new.names]
-        found = [one for one in found if one not in joined]
-        names = new.names.union(*(one.names for one in joined))
-        rules = new.rules.union(*(one.rules for one in joined))
-        everywhere = any(one.everywhere for one in (new, *joined))
-        found.append(
+    sets: list[VolumeSet] = []
+    for new in (
+        volume for job in workloads for group in job.groups for volume in _needed(job, group)
+    ):
+        joined = [
+            volume
+            for volume in sets
+            if volume.namespace == new.namespace and volume.names & new.names
+        ]
+        sets = [volume for volume in sets if volume not in joined]
+        names = new.names.union(*(volume.names for volume in joined))
+        rules = new.rules.union(*(volume.rules for volume in joined))
+        everywhere = any(volume.everywhere for volume in (new, *joined))
+        sets.append(
             VolumeSet(new.namespace, names, frozenset() if everywhere else rules, everywhere)
         )
-    return found
+    return sets
 
 
 def _needed(workload: Workload, group: Group) -> Iterator[VolumeSet]:
     mounts = [
-        one for task in group.containers for one in task.mounts if one.source not in group.csi
+        mount for task in group.containers for mount in task.mounts if mount.source not in group.csi
     ]
-    shared = frozenset(one.source for one in mounts if one.kind == "volume")
-    own = {one.source for one in mounts if one.kind == "member"}
-    rules = {one for one in group.rules if not one.weight and "distinct" not in one.operator}
-    drivers = {"docker" if one.image else "exec" for one in group.containers}
-    rules |= {Rule(f"attr.driver.{one}", "is_set") for one in drivers}
+    shared = frozenset(mount.source for mount in mounts if mount.kind == "volume")
+    own = {mount.source for mount in mounts if mount.kind == "member"}
+    rules = {rule for rule in group.rules if not rule.weight and "distinct" not in rule.operator}
+    drivers = {"docker" if container.image else "exec" for container in group.containers}
+    rules |= {Rule(f"attr.driver.{driver}", "is_set") for driver in drivers}
     members = (group.scaling.most if group.scaling else group.count) if own else 1
     if members > MAX_MEMBERS:
         raise workload.origin.error(f"has more than {MAX_MEMBERS} instances with their own volumes")

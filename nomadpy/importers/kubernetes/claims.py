@@ -33,7 +33,7 @@ def read_claim(objects: Objects, claim: Field) -> CsiVolume | None:
     if volume := _bound(objects, claim) or _provisioned(objects, spec):
         spec.ignore("volumeName", "storageClassName")
         spec.differs(f'a CSI plugin with the ID "{volume.plugin}" must be running')
-        modes = [one.choice(_ACCESS, "") for one in spec["accessModes"]]
+        modes = [mode.choice(_ACCESS, "") for mode in spec["accessModes"]]
         size = math.ceil(quantity(spec["resources"]["requests"]["storage"]))
         # A volume has one mode here: prefer one that can write, and then one for several nodes.
         modes.sort(key=lambda mode: (mode.endswith("reader-only"), mode))
@@ -91,20 +91,20 @@ def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
 
 def _provisioned(objects: Objects, spec: Field) -> CsiVolume | None:
     wanted = spec["storageClassName"]
-    for one in objects.peek("StorageClass"):
-        is_default = one["metadata"]["annotations"][_DEFAULT_CLASS].flag()
-        plugin = one["provisioner"].text()
-        if (name_of(one) == wanted.value if wanted else is_default) and "/" not in plugin:
-            objects.use(one)
-            one.ignore("allowVolumeExpansion", "volumeBindingMode")
-            one.accept(reclaimPolicy="Retain")
-            parameters = one["parameters"].entries()
+    for storage_class in objects.peek("StorageClass"):
+        is_default = storage_class["metadata"]["annotations"][_DEFAULT_CLASS].flag()
+        plugin = storage_class["provisioner"].text()
+        if (name_of(storage_class) == wanted.value if wanted else is_default) and "/" not in plugin:
+            objects.use(storage_class)
+            storage_class.ignore("allowVolumeExpansion", "volumeBindingMode")
+            storage_class.accept(reclaimPolicy="Retain")
+            parameters = storage_class["parameters"].entries()
             return CsiVolume(
-                one["provisioner"].required(),
+                storage_class["provisioner"].required(),
                 parameters={
                     k: v.text() for k, v in parameters.items() if not k.startswith(_RESERVED)
                 },
-                fs_type=one["parameters"][f"{_RESERVED}fstype"].text(),
-                mount_flags=one["mountOptions"].texts(),
+                fs_type=storage_class["parameters"][f"{_RESERVED}fstype"].text(),
+                mount_flags=storage_class["mountOptions"].texts(),
             )
     return None

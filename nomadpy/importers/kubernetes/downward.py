@@ -44,7 +44,9 @@ def _resource(pod: Pod, source: Field, container: Field) -> str | None:
     """An unset limit stands for the node's capacity, which is not known here."""
     if name := source["containerName"].text():
         known = (*pod.spec["containers"], *pod.spec["initContainers"])
-        container = next((one for one in known if one["name"].text() == name), container)
+        container = next(
+            (candidate for candidate in known if candidate["name"].text() == name), container
+        )
     kind, _, resource = source["resource"].required().partition(".")
     resources = container["resources"]
     amount = resources[kind][resource] or resources["limits"][resource]

@@ -26,8 +26,8 @@ def add_ingress(ingress: Field, targets: Targets) -> None:
     settings = _settings(annotations)
     unknown = [
         name
-        for name, one in annotations.entries().items()
-        if not one.read and not _HARMLESS.fullmatch(name)
+        for name, annotation in annotations.entries().items()
+        if not annotation.read and not _HARMLESS.fullmatch(name)
     ]
     if unknown:
         ingress.skip(
@@ -37,9 +37,9 @@ def add_ingress(ingress: Field, targets: Targets) -> None:
     annotations.read = True
     if spec["ingressClassName"].text() or annotations["kubernetes.io/ingress.class"]:
         ingress.differs("there are no ingress classes, so an internal route is public too")
-    secured = {host for one in spec["tls"] for host in one["hosts"].texts()}
-    for one in spec["tls"]:
-        one["secretName"].skip(
+    secured = {host for tls in spec["tls"] for host in tls["hosts"].texts()}
+    for tls in spec["tls"]:
+        tls["secretName"].skip(
             "the route gets an automatic certificate; to use your own, see `nomadpy ingress certificate upload`"
         )
     (spec["defaultBackend"] or spec["backend"]).skip("a route needs a host name; add a rule")
@@ -82,10 +82,10 @@ def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
     port = backend["service"]["port"]
     wanted = (port["number"] or port["name"] or backend["servicePort"]).text()
     endpoints = [
-        one
+        endpoint
         for _, pod in targets
-        for one in pod.group.endpoints
-        if one.original == name and _is_port(one, wanted)
+        for endpoint in pod.group.endpoints
+        if endpoint.original == name and _is_port(endpoint, wanted)
     ]
     if not endpoints:
         path.skip("its service port is not in the imported files")
@@ -94,8 +94,8 @@ def _add_path(path: Field, route: Ingress, targets: Targets) -> None:
     elif path["pathType"].text() == "Exact":
         path.skip("a route would also expose the paths below it; use pathType Prefix")
     else:
-        for one in endpoints:
-            one.routes.append(route._replace(paths=() if prefix == "/" else (prefix,)))
+        for endpoint in endpoints:
+            endpoint.routes.append(route._replace(paths=() if prefix == "/" else (prefix,)))
 
 
 def _is_port(endpoint: Endpoint, wanted: str) -> bool:

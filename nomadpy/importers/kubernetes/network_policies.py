@@ -23,28 +23,28 @@ def add_network_policies(objects: Objects, targets: Targets, *, has_network: boo
     """Give each job the union of the policies that select its pod. `targets` spans all namespaces."""
     policies = objects.of_kind("NetworkPolicy")
     labels = {
-        name_of(one): one["metadata"]["labels"].mapping()
-        for one in (objects.of_kind("Namespace") if policies else ())
+        name_of(manifest): manifest["metadata"]["labels"].mapping()
+        for manifest in (objects.of_kind("Namespace") if policies else ())
     }
     unused = set(policies)
     for workload, pod in targets:
         own = [
-            one
-            for one in policies
-            if objects.namespace(one) == pod.namespace
-            and _matches(one["spec"]["podSelector"], pod.labels)
+            policy
+            for policy in policies
+            if objects.namespace(policy) == pod.namespace
+            and _matches(policy["spec"]["podSelector"], pod.labels)
         ]
         if own and pod.group.network != "host":
             unused.difference_update(own)
             _apply(own, workload, pod, _Peers(pod.namespace, targets, labels))
             workload.policy = workload.policy if has_network else None
-    for one in policies:
-        if one in unused:
-            one.skip("it selects no pod in the imported files, other than host network pods")
+    for policy in policies:
+        if policy in unused:
+            policy.skip("it selects no pod in the imported files, other than host network pods")
         elif has_network:
-            one.differs("its jobs run only on nodes in the cluster network")
+            policy.differs("its jobs run only on nodes in the cluster network")
         else:
-            one.differs("without the cluster network, it restricts only who can use a Service")
+            policy.differs("without the cluster network, it restricts only who can use a Service")
 
 
 class _Peers:
@@ -67,14 +67,14 @@ class _Peers:
             if self._is_routed and (entries := self._whole_namespaces(peer)):
                 yield from entries
                 continue
-            found = [
+            matching = [
                 f"{job.namespace}/{job.id}" for job, pod in self._targets if self._is(peer, pod)
             ]
-            if not found:
+            if not matching:
                 peer.skip("it selects no pod in the imported files")
             elif not peer["podSelector"].entries():
                 peer.differs("only the pods in the imported files are allowed")
-            yield from found
+            yield from matching
 
     def jobs(self, entries: set[str]) -> set[str]:
         """Return the imported jobs that `allow_from` entries match."""
@@ -110,22 +110,29 @@ def _matches(selector: Field, labels: dict[str, str]) -> bool:
 
 
 def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -> None:
-    inbound = [one for one in policies if _has_type(one["spec"], "Ingress")]
-    outbound = [one for one in policies if _has_type(one["spec"], "Egress")]
+    inbound = [policy for policy in policies if _has_type(policy["spec"], "Ingress")]
+    outbound = [policy for policy in policies if _has_type(policy["spec"], "Egress")]
     callers = {
-        name for one in inbound for rule in one["spec"]["ingress"] for name in peers.callers(rule)
+        name
+        for policy in inbound
+        for rule in policy["spec"]["ingress"]
+        for name in peers.callers(rule)
     }
-    egress = _egress([rule for one in outbound for rule in one["spec"]["egress"]])
+    egress = _egress([rule for policy in outbound for rule in policy["spec"]["egress"]])
     is_open = not inbound or EVERYONE in callers
     workload.policy = NetworkPolicy(
         allow_from=(EVERYONE,) if is_open else tuple(sorted(callers)),
         isolate=not is_open,
         egress=egress if outbound else None,
     )
-    for one in outbound:
-        one["spec"].differs("egress rules restrict only connections that leave the cluster")
+    for policy in outbound:
+        policy["spec"].differs("egress rules restrict only connections that leave the cluster")
     endpoints = [] if is_open else pod.group.endpoints
-    public = {one.label for one in endpoints if one.published or one.routes or one.udp}
+    public = {
+        endpoint.label
+        for endpoint in endpoints
+        if endpoint.published or endpoint.routes or endpoint.udp
+    }
     for endpoint in endpoints:
         if endpoint.label not in public:
             endpoint.allow = sorted(peers.jobs(callers) | {f"{workload.namespace}/{workload.id}"})
@@ -154,9 +161,9 @@ def _egress(rules: list[Field]) -> tuple[str, ...] | None:
     blocks: list[ipaddress.IPv4Network] = []
     is_open = False
     for rule in rules:
-        ports = [one["port"].text() for one in rule["ports"]]
+        ports = [port["port"].text() for port in rule["ports"]]
         rule["ports"].read = True
-        if ports and set(ports) <= {"53"} and not any(one["ipBlock"] for one in rule["to"]):
+        if ports and set(ports) <= {"53"} and not any(peer["ipBlock"] for peer in rule["to"]):
             # DNS is always allowed.
             rule.read = True
             continue
@@ -170,12 +177,12 @@ def _egress(rules: list[Field]) -> tuple[str, ...] | None:
 
 def _blocks(block: Field) -> list[ipaddress.IPv4Network]:
     left = _ipv4(block["cidr"])
-    for hole in (network for one in block["except"] for network in _ipv4(one)):
-        kept = [one for one in left if not one.subnet_of(hole)]
+    for hole in (network for cidr in block["except"] for network in _ipv4(cidr)):
+        kept = [subnet for subnet in left if not subnet.subnet_of(hole)]
         left = [
             part
-            for one in kept
-            for part in (one.address_exclude(hole) if hole.subnet_of(one) else [one])
+            for subnet in kept
+            for part in (subnet.address_exclude(hole) if hole.subnet_of(subnet) else [subnet])
         ]
     return left
 

@@ -52,8 +52,8 @@ class Objects:
             return
         name = (metadata["name"] or metadata["generateName"]).text()
         start = len(document.path)
-        for one in document.walk():
-            one.path = f"{kind}/{name} {one.path[start:].lstrip('.')}".strip()
+        for field in document.walk():
+            field.path = f"{kind}/{name} {field.path[start:].lstrip('.')}".strip()
         if hooks := _helm_hooks(metadata):
             if hooks.isdisjoint(_DEPLOY_HOOKS):
                 document.omit("Helm does not create this hook when it installs or upgrades a chart")
@@ -70,13 +70,13 @@ class Objects:
 
     def of_kind(self, *kinds: str) -> list[Field]:
         """The objects of these kinds, which count as used."""
-        found = [one for key, one in self._all.items() if key[0] in kinds]
-        self._used.update(found)
-        return found
+        manifests = [manifest for key, manifest in self._all.items() if key[0] in kinds]
+        self._used.update(manifests)
+        return manifests
 
     def peek(self, kind: str) -> list[Field]:
         """The objects of a kind, which count as used only after `use`."""
-        return [one for key, one in self._all.items() if key[0] == kind]
+        return [manifest for key, manifest in self._all.items() if key[0] == kind]
 
     def use(self, document: Field) -> None:
         """Count an object as used."""
@@ -84,10 +84,10 @@ class Objects:
 
     def find(self, kind: str, namespace: str, name: str) -> Field | None:
         """One object, which counts as used."""
-        found = self._all.get((kind, namespace, name))
-        if found is not None:
-            self._used.add(found)
-        return found
+        manifest = self._all.get((kind, namespace, name))
+        if manifest is not None:
+            self._used.add(manifest)
+        return manifest
 
     def used(self) -> list[Field]:
         """Return the objects that count as used."""
@@ -95,9 +95,9 @@ class Objects:
 
     def report_unused(self) -> None:
         """Report every object that nothing references."""
-        for (kind, _, _), one in self._all.items():
-            if one not in self._used:
-                one.skip(_UNUSED.get(kind, "this kind is not supported"))
+        for (kind, _, _), manifest in self._all.items():
+            if manifest not in self._used:
+                manifest.skip(_UNUSED.get(kind, "this kind is not supported"))
 
 
 def _helm_hooks(metadata: Field) -> set[str]:
@@ -117,43 +117,43 @@ def data_of(document: Field) -> dict[str, bytes]:
     document.ignore("type", "immutable")
     secret = document["kind"].text() == "Secret"
     encoded, plain = ("data", "stringData") if secret else ("binaryData", "data")
-    found = {}
+    data = {}
     for key, item in document[encoded].entries().items():
         try:
-            found[key] = base64.b64decode("".join(item.text().split()), validate=True)
+            data[key] = base64.b64decode("".join(item.text().split()), validate=True)
         except ValueError:
             raise item.error(f"is not valid base64; encode it or move it to {plain}") from None
-    return found | {key: value.encode() for key, value in document[plain].mapping().items()}
+    return data | {key: value.encode() for key, value in document[plain].mapping().items()}
 
 
 def quantity(field: Field) -> float:
     """Cores or bytes; 0 without a value."""
-    found = _QUANTITY.fullmatch(field.text("0").strip())
-    if found is None:
+    match = _QUANTITY.fullmatch(field.text("0").strip())
+    if match is None:
         raise field.invalid("a quantity such as 250m, 2 or 128Mi")
-    return float(found[1] + (found[2] or "")) * _UNITS[found[3] or ""]
+    return float(match[1] + (match[2] or "")) * _UNITS[match[3] or ""]
 
 
 def share(field: Field, total: int, default: str, *, up: bool) -> int:
     """A number, or a percentage of `total` that is rounded up or down."""
-    found = re.fullmatch(r"(\d{1,6})(%?)", field.text(default))
-    if found is None:
+    match = re.fullmatch(r"(\d{1,6})(%?)", field.text(default))
+    if match is None:
         raise field.invalid("a number or a percentage")
-    exact = int(found[1]) * total / 100 if found[2] else int(found[1])
+    exact = int(match[1]) * total / 100 if match[2] else int(match[1])
     return math.ceil(exact) if up else math.floor(exact)
 
 
 def selects(selector: Field, labels: dict[str, str]) -> bool:
     """Whether a label selector matches."""
     results = [selector["matchLabels"].mapping().items() <= labels.items()]
-    for one in selector["matchExpressions"]:
-        key = one["key"].required()
-        among = labels.get(key) in one["values"].texts()
+    for expression in selector["matchExpressions"]:
+        key = expression["key"].required()
+        among = labels.get(key) in expression["values"].texts()
         meanings = {
             "In": among,
             "NotIn": not among,
             "Exists": key in labels,
             "DoesNotExist": key not in labels,
         }
-        results.append(one["operator"].choice(meanings, False))
+        results.append(expression["operator"].choice(meanings, False))
     return bool(selector) and all(results)

@@ -63,20 +63,20 @@ def _node_affinity(affinity: Field, group: Group) -> None:
             group.rules += _rules(term)
     for entry in affinity[_PREFERRED]:
         rules = _rules(entry["preference"])
-        if all(one.value for one in rules):
+        if all(rule.value for rule in rules):
             weight = entry["weight"].integer(50, least=1, most=100)
-            group.rules += [one._replace(weight=weight) for one in rules]
+            group.rules += [rule._replace(weight=weight) for rule in rules]
         else:
             entry.skip("an affinity requires a value to compare against")
 
 
 def _rules(term: Field) -> list[Rule]:
-    found = []
-    for one in term["matchExpressions"]:
-        attribute, values = _attribute(one["key"].required()), one["values"].texts()
-        operator = one["operator"].choice(_OPERATORS, "=")
+    rules = []
+    for expression in term["matchExpressions"]:
+        attribute, values = _attribute(expression["key"].required()), expression["values"].texts()
+        operator = expression["operator"].choice(_OPERATORS, "=")
         if operator == "=":
-            found.append(one_of(attribute, values))
+            rules.append(one_of(attribute, values))
         else:
-            found += [Rule(attribute, operator, value) for value in values or [""]]
-    return found
+            rules += [Rule(attribute, operator, value) for value in values or [""]]
+    return rules

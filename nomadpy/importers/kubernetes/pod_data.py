@@ -23,7 +23,7 @@ def expand(text: Field, env: dict[str, str]) -> str:
     if sum(len(env.get(name, "")) for name in _VARIABLE.findall(text.text())) > MAX_VALUE:
         raise text.error("exceeds 1 MiB after variable expansion")
     return _VARIABLE.sub(
-        lambda one: "$" if one[1] is None else env.get(one[1], one[0]), text.text()
+        lambda match: "$" if match[1] is None else env.get(match[1], match[0]), text.text()
     )
 
 
@@ -58,7 +58,7 @@ def _as_text(item: bytes | Secret, container: Container, entry: Field) -> str:
 
 def add_mounts(pod: Pod, spec: Field, container: Container) -> None:
     """`volumeMounts`."""
-    volumes = {one["name"].required(): one for one in pod.spec["volumes"]}
+    volumes = {volume["name"].required(): volume for volume in pod.spec["volumes"]}
     for entry in spec["volumeMounts"]:
         name, target = entry["name"].required(), entry["mountPath"].required()
         mount = Mount("scratch", name, target, entry["readOnly"].flag())
@@ -85,7 +85,7 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
         container.files += _mounted(_contents(pod, volume, 0o644), entry, mount, pod)
     elif projected := volume["projected"]:
         mode = projected["defaultMode"].file_mode(0o644)
-        files = [one for source in projected["sources"] for one in _contents(pod, source, mode)]
+        files = [file for source in projected["sources"] for file in _contents(pod, source, mode)]
         container.files += _mounted(files, entry, mount, pod)
     elif claim := volume["persistentVolumeClaim"]:
         name = claim["claimName"].required()
@@ -110,7 +110,9 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
         # Pods that name the same storage share one volume.
         name = slug(csi.plugin.partition(".")[0], identifier(csi.external_id))
         pod.group.csi[name] = csi
-        read_only = any(one["readOnly"].flag() for one in volume.children() if not one.is_text)
+        read_only = any(
+            child["readOnly"].flag() for child in volume.children() if not child.is_text
+        )
         mount = Mount("external", name, mount.target, mount.read_only or read_only)
         container.mounts.append(_part(mount, entry, pod))
     elif set(volume.entries()) <= {"name", "emptyDir"}:
@@ -139,9 +141,9 @@ def _contents(pod: Pod, volume: Field, mode: int) -> list[File]:
         volume.skip("there is no Kubernetes API; tasks have workload identities instead")
         return []
     mode = source["defaultMode"].file_mode(mode)
-    chosen = {_relative(one["path"]): one for one in source["items"]}
+    chosen = {_relative(item["path"]): item for item in source["items"]}
     if volume["downwardAPI"]:
-        facts = {path: fact(pod, one, pod.spec) for path, one in chosen.items()}
+        facts = {path: fact(pod, item, pod.spec) for path, item in chosen.items()}
         for path in (path for path, value in facts.items() if value is None):
             chosen[path].skip("this value is not available to tasks")
         return [
@@ -149,14 +151,14 @@ def _contents(pod: Pod, volume: Field, mode: int) -> list[File]:
             for path, value in facts.items()
             if value is not None
         ]
-    keys = [one["key"].required() for one in chosen.values()]
+    keys = [item["key"].required() for item in chosen.values()]
     items = pod.items("Secret" if volume["secret"] else "ConfigMap", source, keys)
     if not chosen:
         return [File(_relative(source, key), item, mode) for key, item in items.items()]
     return [
-        File(path, items[one["key"].text()], one["mode"].file_mode(mode))
-        for path, one in chosen.items()
-        if one["key"].text() in items
+        File(path, items[item["key"].text()], item["mode"].file_mode(mode))
+        for path, item in chosen.items()
+        if item["key"].text() in items
     ]
 
 
@@ -170,24 +172,33 @@ def _relative(origin: Field, path: str = "") -> str:
 def _mounted(files: list[File], entry: Field, mount: Mount, pod: Pod) -> list[File]:
     """Mount the files as one read-only directory, which hides what the image has there."""
     if part := entry["subPath"].text():
-        found = [one._replace(target=mount.target) for one in files if one.target == part]
-        if not found:
+        selected = [file._replace(target=mount.target) for file in files if file.target == part]
+        if not selected:
             entry.skip("subPath does not match any item in the volume")
-        return found
+        return selected
     target = posixpath.normpath(mount.target)
     containers = (*pod.spec["containers"], *pod.spec["initContainers"])
-    siblings = next(list(one["volumeMounts"]) for one in containers if entry in one["volumeMounts"])
+    siblings = next(
+        list(container["volumeMounts"])
+        for container in containers
+        if entry in container["volumeMounts"]
+    )
     # Docker cannot create a mount point in a read-only directory.
     has_nested = any(
-        one["mountPath"].text().startswith(f"{target}/") for one in siblings if one is not entry
+        sibling["mountPath"].text().startswith(f"{target}/")
+        for sibling in siblings
+        if sibling is not entry
     )
     is_large = (
-        sum(len(one.content) for one in files if isinstance(one.content, bytes)) > MAX_DIRECTORY
+        sum(len(file.content) for file in files if isinstance(file.content, bytes)) > MAX_DIRECTORY
     )
-    whole = None if has_nested or is_large else mount._replace(target=target, read_only=True)
-    if whole is None:
+    directory_mount = (
+        None if has_nested or is_large else mount._replace(target=target, read_only=True)
+    )
+    if directory_mount is None:
         reason = "another volume is mounted inside it" if has_nested else "it is over 256 KiB"
         entry.differs(f"the image's files in this directory stay visible, because {reason}")
     return [
-        one._replace(target=posixpath.join(target, one.target), copied_with=whole) for one in files
+        file._replace(target=posixpath.join(target, file.target), copied_with=directory_mount)
+        for file in files
     ]

@@ -38,16 +38,18 @@ def read_pod(pod: Pod) -> None:
     if not list(spec["containers"]):
         raise spec["containers"].error("is missing")
     for port in (
-        port for one in (*spec["containers"], *spec["initContainers"]) for port in one["ports"]
+        port
+        for container_spec in (*spec["containers"], *spec["initContainers"])
+        for port in container_spec["ports"]
     ):
         _add_port(pod, port)
-    for one in spec["initContainers"]:
-        container = _container(pod, one)
+    for container_spec in spec["initContainers"]:
+        container = _container(pod, container_spec)
         container.stage = "prestart"
-        container.sidecar = one["restartPolicy"].choice({"Always": True}, False)
+        container.sidecar = container_spec["restartPolicy"].choice({"Always": True}, False)
         container.after = [before.name for before in group.containers[-1:]]
         group.containers.append(container)
-    group.containers += [_container(pod, one) for one in spec["containers"]]
+    group.containers += [_container(pod, container_spec) for container_spec in spec["containers"]]
     add_placement(spec, group, pod.labels)
 
 
@@ -69,8 +71,8 @@ def _container(pod: Pod, spec: Field) -> Container:
     )
     spec.accept(terminationMessagePath="/dev/termination-log", terminationMessagePolicy="File")
     add_environment(pod, spec, container)
-    container.entrypoint = [expand(one, container.env) for one in spec["command"]]
-    container.args = [expand(one, container.env) for one in spec["args"]]
+    container.entrypoint = [expand(arg, container.env) for arg in spec["command"]]
+    container.args = [expand(arg, container.env) for arg in spec["args"]]
     aliases = pod.spec["hostAliases"]
     container.options = {
         "force_pull": spec["imagePullPolicy"].choice(
@@ -79,7 +81,9 @@ def _container(pod: Pod, spec: Field) -> Container:
         "tty": spec["tty"].flag(),
         "interactive": spec["stdin"].flag(),
         "extra_hosts": [
-            f"{name}:{one['ip'].required()}" for one in aliases for name in one["hostnames"].texts()
+            f"{name}:{alias['ip'].required()}"
+            for alias in aliases
+            for name in alias["hostnames"].texts()
         ],
         # Kubernetes does not run the HEALTHCHECK of an image.
         "healthchecks": {"disable": True},
@@ -105,7 +109,7 @@ def _pre_stop(pod: Pod, hook: Field) -> None:
 def _security(own: Field, shared: Field, container: Container) -> None:
     if user := own["runAsUser"] or shared["runAsUser"]:
         group = own["runAsGroup"] or shared["runAsGroup"]
-        container.user = ":".join(str(one.integer()) for one in (user, group) if one)
+        container.user = ":".join(str(field.integer()) for field in (user, group) if field)
     for context in (own, shared):
         context["seccompProfile"].accept(type="RuntimeDefault")
         context.accept(runAsNonRoot="false", procMount="Default")
@@ -138,7 +142,7 @@ def _resources(spec: Field, container: Container) -> None:
         if 0 < quantity(memory) < MIB:
             raise memory.invalid("at least 1Mi (a lowercase m means thousandths of a byte)")
     container.set_memory(quantity(requests["memory"]) / MIB, quantity(limits["memory"]) / MIB, spec)
-    container.gpus = max(one["nvidia.com/gpu"].integer() for one in (requests, limits))
+    container.gpus = max(resources["nvidia.com/gpu"].integer() for resources in (requests, limits))
 
 
 def _probes(pod: Pod, spec: Field, container: Container) -> None:
@@ -162,10 +166,10 @@ def _probes(pod: Pod, spec: Field, container: Container) -> None:
 
 def _check(pod: Pod, container: Field, probe: Field, *, restarts: bool) -> Check:
     """The API server replaces 0 by the default. The kubelet expands only literal variables in a command."""
-    literal = {one["name"].text(): one["value"].text() for one in container["env"]}
+    literal = {variable["name"].text(): variable["value"].text() for variable in container["env"]}
     check = Check(
         "script",
-        command=[expand(one, literal) for one in probe["exec"]["command"].each()],
+        command=[expand(arg, literal) for arg in probe["exec"]["command"].each()],
         interval_s=probe["periodSeconds"].integer() or 10,
         timeout_s=probe["timeoutSeconds"].integer() or 1,
         grace_s=probe["initialDelaySeconds"].integer(),
@@ -179,7 +183,9 @@ def _check(pod: Pod, container: Field, probe: Field, *, restarts: bool) -> Check
     if http := probe["httpGet"]:
         check.path = "/" + http["path"].text().removeprefix("/")
         check.https = http["scheme"].choice({"HTTP": False, "HTTPS": True}, False)
-        check.headers = {one["name"].required(): one["value"].text() for one in http["httpHeaders"]}
+        check.headers = {
+            header["name"].required(): header["value"].text() for header in http["httpHeaders"]
+        }
     if not check.port and not check.command:
         raise probe.error("requires one of httpGet, tcpSocket, grpc, or exec")
     return check

@@ -13,14 +13,16 @@ from nomadpy.importers.source import Field
 Targets = list[tuple[Workload, Pod]]
 """The workloads in the namespace of the object."""
 MAX_LINKS = 50
-_TYPES = {one: one for one in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")}
+_TYPES = {name: name for name in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")}
 
 
 def add_service(service: Field, targets: Targets) -> None:
     """Give each pod that it selects an endpoint for each of its ports."""
     spec, name = service["spec"], name_of(service)
     selector = spec["selector"].mapping()
-    chosen = [one for one in targets if selector and selector.items() <= one[1].labels.items()]
+    chosen = [
+        target for target in targets if selector and selector.items() <= target[1].labels.items()
+    ]
     if not chosen:
         service.skip("it selects no pod in the imported files")
     spec.accept(
@@ -55,23 +57,25 @@ def add_service(service: Field, targets: Targets) -> None:
         }
         if is_headless:
             # A headless service leads to the pods themselves, with all their ports.
-            udp = {one.label for one in endpoints if one.udp} - {
-                one.label for one in endpoints if not one.udp
+            udp = {endpoint.label for endpoint in endpoints if endpoint.udp} - {
+                endpoint.label for endpoint in endpoints if not endpoint.udp
             }
             ports = pod.group.ports.items()
             endpoints = [
-                Endpoint("", label, one.inside, udp=label in udp, is_headless=True)
-                for label, one in ports
-                if one.inside
+                Endpoint("", label, port_spec.inside, udp=label in udp, is_headless=True)
+                for label, port_spec in ports
+                if port_spec.inside
             ]
         governs = workload.origin["spec"]["serviceName"]
-        for at, one in enumerate(endpoints):
-            one.service = (
-                slug(name, one.port, "udp" * one.udp) if at or not has_first else slug(name)
+        for at, endpoint in enumerate(endpoints):
+            endpoint.service = (
+                slug(name, endpoint.port, "udp" * endpoint.udp)
+                if at or not has_first
+                else slug(name)
             )
-            one.hosts, one.original = hosts, name
+            endpoint.hosts, endpoint.original = hosts, name
             if governs.value == name:
-                one.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
+                endpoint.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
         pod.group.endpoints += endpoints
 
 
@@ -94,30 +98,30 @@ def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
     port.ignore("appProtocol")
     port["port"].required()
     target = port["port"] if port["targetPort"].text() in ("", "0") else port["targetPort"]
-    found = Endpoint("", pod.port(target), port["port"].port(), port_name=port["name"].text())
-    found.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
-    if found.udp and not pod.in_cluster_network:
+    endpoint = Endpoint("", pod.port(target), port["port"].port(), port_name=port["name"].text())
+    endpoint.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
+    if endpoint.udp and not pod.in_cluster_network:
         port.differs("pods must use the published UDP port; they cannot reach it by name")
     kind = spec["type"].choice(_TYPES, "ClusterIP")
     if kind == "NodePort" and port["nodePort"].port():
-        found.published = port["nodePort"].port()
+        endpoint.published = port["nodePort"].port()
     elif kind in ("NodePort", "LoadBalancer"):
-        pod.unassigned.append((found, port))
-    return found
+        pod.unassigned.append((endpoint, port))
+    return endpoint
 
 
 def publish_ports(targets: Targets) -> None:
     """Publish each load balancer's port, or a free one if another service or ingress has it."""
-    endpoints = [one for _, pod in targets for one in pod.group.endpoints]
-    taken = {(one.published, one.udp) for one in endpoints}
-    if any(one.routes for one in endpoints):
+    endpoints = [endpoint for _, pod in targets for endpoint in pod.group.endpoints]
+    taken = {(endpoint.published, endpoint.udp) for endpoint in endpoints}
+    if any(endpoint.routes for endpoint in endpoints):
         taken |= {(80, False), (443, False)}
     chosen: dict[Field, int] = {}
     waiting = [pair for _, pod in targets for pair in pod.unassigned]
     for endpoint, port in sorted(waiting, key=lambda pair: (pair[1].file, pair[1].line)):
         if port not in chosen:
             numbers = itertools.chain([endpoint.port], itertools.count(8000 + endpoint.port % 1000))
-            chosen[port] = next(one for one in numbers if (one, endpoint.udp) not in taken)
+            chosen[port] = next(number for number in numbers if (number, endpoint.udp) not in taken)
             taken.add((chosen[port], endpoint.udp))
             moved = f", because {endpoint.port} is taken" if chosen[port] != endpoint.port else ""
             port.differs(f"every node listens on port {chosen[port]}{moved}")
@@ -128,14 +132,14 @@ def add_service_links(targets: Targets) -> None:
     """Set NAME_SERVICE_HOST and NAME_SERVICE_PORT for the services in each pod's namespace, as the kubelet does."""
     links: dict[str, dict[str, str]] = {}
     for _, pod in targets:
-        for one in pod.group.endpoints:
-            if one.original and not one.is_headless:
+        for endpoint in pod.group.endpoints:
+            if endpoint.original and not endpoint.is_headless:
                 name, own = (
-                    one.original.upper().replace("-", "_"),
+                    endpoint.original.upper().replace("-", "_"),
                     links.setdefault(pod.namespace, {}),
                 )
-                own[f"{name}_SERVICE_HOST"] = one.original
-                own.setdefault(f"{name}_SERVICE_PORT", str(one.port))
+                own[f"{name}_SERVICE_HOST"] = endpoint.original
+                own.setdefault(f"{name}_SERVICE_PORT", str(endpoint.port))
     for _, pod in targets:
         own = dict(sorted(links.get(pod.namespace, {}).items()))
         if not pod.spec["enableServiceLinks"].flag(True) or pod.group.network == "host":
@@ -177,7 +181,7 @@ def add_autoscaler(autoscaler: Field, targets: Targets) -> None:
 def _metrics(spec: Field) -> dict[str, float]:
     if not list(spec["metrics"]):
         return {"avg_cpu-allocated": spec["targetCPUUtilizationPercentage"].integer(80)}
-    found: dict[str, float] = {}
+    metrics: dict[str, float] = {}
     for metric in spec["metrics"]:
         resource = metric["resource"]
         name, target = resource["name"].text(), resource["target"]
@@ -187,11 +191,13 @@ def _metrics(spec: Field) -> dict[str, float]:
                 "only CPU and memory metrics are imported; use a scaling block for other sources"
             )
         elif percent := target["averageUtilization"] or resource["targetAverageUtilization"]:
-            found[f"avg_{name}-allocated"] = percent.integer()
+            metrics[f"avg_{name}-allocated"] = percent.integer()
         else:
             target["averageValue"].required()
-            found[f"avg_{name}"] = quantity(target["averageValue"]) * (100 if name == "cpu" else 1)
-    return found
+            metrics[f"avg_{name}"] = quantity(target["averageValue"]) * (
+                100 if name == "cpu" else 1
+            )
+    return metrics
 
 
 def add_budget(budget: Field, targets: Targets) -> None:

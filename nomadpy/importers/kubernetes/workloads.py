@@ -53,23 +53,26 @@ def read(inputs: Inputs) -> list[Workload]:
         inputs.stack_name(name_of(documents[0])),
         tuple(sorted(set(map(objects.namespace, documents)))),
     )
-    found = [_workload(objects, document, routed=routed) for document in documents]
+    workloads = [_workload(objects, document, routed=routed) for document in documents]
     for kind, add in _REFERRING.items():
-        for one in objects.of_kind(kind):
-            add(one, [pair for pair in found if pair[1].namespace == objects.namespace(one)])
-    publish_ports(found)
-    add_service_links(found)
-    add_network_policies(objects, found, has_network=routed or inputs.cluster.network)
+        for manifest in objects.of_kind(kind):
+            add(
+                manifest,
+                [pair for pair in workloads if pair[1].namespace == objects.namespace(manifest)],
+            )
+    publish_ports(workloads)
+    add_service_links(workloads)
+    add_network_policies(objects, workloads, has_network=routed or inputs.cluster.network)
     if routed:
-        join_network(found)
-    for one in objects.of_kind("Namespace"):
-        if all(pod.namespace != name_of(one) for _, pod in found):
-            one.skip("no pod in the imported files belongs to it")
+        join_network(workloads)
+    for manifest in objects.of_kind("Namespace"):
+        if all(pod.namespace != name_of(manifest) for _, pod in workloads):
+            manifest.skip("no pod in the imported files belongs to it")
     account_for_service_accounts(objects)
     for document in objects.used():
         account_for_metadata(document["metadata"])
     objects.report_unused()
-    return [workload for workload, _ in found]
+    return [workload for workload, _ in workloads]
 
 
 def _workload(objects: Objects, document: Field, *, routed: bool) -> tuple[Workload, Pod]:

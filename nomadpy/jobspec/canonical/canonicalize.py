@@ -95,9 +95,9 @@ def weigh(holder: Block) -> None:
             holder[key] = [{"Weight": 50, **without_empty(item)} for item in holder[key]]
 
 
-def _region(asked: str, here: str) -> str:
+def _region(requested: str, here: str) -> str:
     # "global" is every SDK's default, so it means wherever the request arrived.
-    return here if asked in ("", defaults.REGION) else asked
+    return here if requested in ("", defaults.REGION) else requested
 
 
 def _job_update(job: Block) -> Block | None:
@@ -153,11 +153,11 @@ def _group(raw: Block, job: Block, shared: dict[str, Any]) -> Block:
     if "Services" in group:
         group["Services"] = services(group["Services"], job, group, None)
     group["Tasks"] = [
-        task(one, job, group) for one in group.get("Tasks") or _gateway_tasks(group)
+        task(raw_task, job, group) for raw_task in group.get("Tasks") or _gateway_tasks(group)
     ] or None
-    for one in group["Tasks"] or []:
-        weigh(one)
-        _task_scaling(one, job, group)
+    for task_block in group["Tasks"] or []:
+        weigh(task_block)
+        _task_scaling(task_block, job, group)
     return group
 
 
@@ -215,16 +215,16 @@ def scaling_policy(raw: Block, count: int, kind: str, target: dict[str, str]) ->
     return policy
 
 
-def _task_scaling(one: Block, job: Block, group: Block) -> None:
-    if "ScalingPolicies" in one:
+def _task_scaling(task_block: Block, job: Block, group: Block) -> None:
+    if "ScalingPolicies" in task_block:
         target = {
             "Namespace": job["Namespace"],
             "Job": job.get("ID", ""),
             "Group": group["Name"],
-            "Task": one["Name"],
+            "Task": task_block["Name"],
         }
-        one["ScalingPolicies"] = [
-            scaling_policy(policy, 0, "", target) for policy in one["ScalingPolicies"]
+        task_block["ScalingPolicies"] = [
+            scaling_policy(policy, 0, "", target) for policy in task_block["ScalingPolicies"]
         ]
 
 
@@ -239,8 +239,10 @@ def _name_policies(job: Block, previous: Job | None, new_id: Callable[[], str] |
                 known[old_group.name, old_task.name, old.type] = old.id
     for group in job["TaskGroups"] or []:
         owned = [("", policy) for policy in [group.get("Scaling")] if policy]
-        for one in group["Tasks"] or []:
-            owned += [(one["Name"], policy) for policy in one.get("ScalingPolicies") or []]
+        for task_block in group["Tasks"] or []:
+            owned += [
+                (task_block["Name"], policy) for policy in task_block.get("ScalingPolicies") or []
+            ]
         for task_name, policy in owned:
             key = (group["Name"], task_name, policy["Type"])
             policy["ID"] = policy["ID"] or known.get(key, "") or (new_id() if new_id else "")

@@ -39,58 +39,63 @@ def filled(base: Block, over: Block | None) -> Block:
 
 def task(raw: Block, job: Block, group: Block) -> Block:
     """One complete task of `group`, whose own restart policy is complete already."""
-    one = without_empty(raw)
-    one["Name"] = one.get("Name", "")
-    one["Resources"] = resources(one.get("Resources", {}))
-    one["KillTimeout"] = one.get("KillTimeout") or 5 * 10**9
-    one["LogConfig"] = log_config(one.get("LogConfig", {}))
-    one["RestartPolicy"] = filled(group["RestartPolicy"], one.get("RestartPolicy", {}))
-    lifecycle = one.get("Lifecycle")
+    task_block = without_empty(raw)
+    task_block["Name"] = task_block.get("Name", "")
+    task_block["Resources"] = resources(task_block.get("Resources", {}))
+    task_block["KillTimeout"] = task_block.get("KillTimeout") or 5 * 10**9
+    task_block["LogConfig"] = log_config(task_block.get("LogConfig", {}))
+    task_block["RestartPolicy"] = filled(
+        group["RestartPolicy"], task_block.get("RestartPolicy", {})
+    )
+    lifecycle = task_block.get("Lifecycle")
     if lifecycle is not None and not lifecycle.get("Hook") and not lifecycle.get("Sidecar"):
-        del one["Lifecycle"]
-    if "Artifacts" in one:
-        one["Artifacts"] = [_artifact(artifact) for artifact in one["Artifacts"]]
-    if "Templates" in one:
-        one["Templates"] = [_template(template) for template in one["Templates"]]
-    if "Vault" in one:
-        one["Vault"] = _vault(one["Vault"])
-    if "Consul" in one:
-        one["Consul"] = defaults.consul(one["Consul"])
-    if "VolumeMounts" in one:
-        one["VolumeMounts"] = [
-            filled(defaults.VOLUME_MOUNT, mount) for mount in one["VolumeMounts"]
+        del task_block["Lifecycle"]
+    if "Artifacts" in task_block:
+        task_block["Artifacts"] = [_artifact(artifact) for artifact in task_block["Artifacts"]]
+    if "Templates" in task_block:
+        task_block["Templates"] = [_template(template) for template in task_block["Templates"]]
+    if "Vault" in task_block:
+        task_block["Vault"] = _vault(task_block["Vault"])
+    if "Consul" in task_block:
+        task_block["Consul"] = defaults.consul(task_block["Consul"])
+    if "VolumeMounts" in task_block:
+        task_block["VolumeMounts"] = [
+            filled(defaults.VOLUME_MOUNT, mount) for mount in task_block["VolumeMounts"]
         ]
-    if "CSIPluginConfig" in one:
+    if "CSIPluginConfig" in task_block:
         # Go clients send "" and 0 for what is not set.
-        given = {key: value for key, value in one["CSIPluginConfig"].items() if value}
+        given = {key: value for key, value in task_block["CSIPluginConfig"].items() if value}
         given.pop("Ignored", None)
-        one["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, given)
-    if "Services" in one:
-        one["Services"] = services(one["Services"], job, group, one)
-    _identities(one)
-    return one
+        task_block["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, given)
+    if "Services" in task_block:
+        task_block["Services"] = services(task_block["Services"], job, group, task_block)
+    _identities(task_block)
+    return task_block
 
 
 def resources(raw: Block) -> Block:
     """Resources asked for; with cores there is no default cpu share."""
-    asked = without_empty(raw)
+    requested = without_empty(raw)
     # Old clients send a disk size with each task. It has no effect: the group's ephemeral disk counts.
-    asked.pop("DiskMB", None)
-    if not asked.get("Cores"):
-        asked.setdefault("CPU", 100)
-    asked.setdefault("MemoryMB", 300)
-    if "Networks" in asked:
-        asked["Networks"] = ports_and_networks(asked["Networks"])
-    if "Devices" in asked:
-        asked["Devices"] = [{"Count": 1, **device} for device in asked["Devices"]]
-        for device in asked["Devices"]:
+    requested.pop("DiskMB", None)
+    if not requested.get("Cores"):
+        requested.setdefault("CPU", 100)
+    requested.setdefault("MemoryMB", 300)
+    if "Networks" in requested:
+        requested["Networks"] = ports_and_networks(requested["Networks"])
+    if "Devices" in requested:
+        requested["Devices"] = [{"Count": 1, **device} for device in requested["Devices"]]
+        for device in requested["Devices"]:
             if device.get("Affinities"):
                 device["Affinities"] = [
                     {"Weight": 50, **affinity} for affinity in device["Affinities"]
                 ]
-    if "NUMA" in asked:
-        asked["NUMA"] = {**asked["NUMA"], "Affinity": asked["NUMA"].get("Affinity") or "none"}
-    return asked
+    if "NUMA" in requested:
+        requested["NUMA"] = {
+            **requested["NUMA"],
+            "Affinity": requested["NUMA"].get("Affinity") or "none",
+        }
+    return requested
 
 
 def log_config(raw: Block) -> Block:
@@ -105,8 +110,8 @@ def log_config(raw: Block) -> Block:
 def ports_and_networks(raw: list[Block]) -> list[Block]:
     """Networks whose ports name the host network they are on."""
     networks = []
-    for one in raw:
-        network = without_empty(one)
+    for entry in raw:
+        network = without_empty(entry)
         for key in ("ReservedPorts", "DynamicPorts"):
             if key in network:
                 network[key] = [
@@ -122,13 +127,13 @@ def services(raw: list[Block], job: Block, group: Block, one: Block | None) -> l
     return [_service(service, job, group, one) for service in raw]
 
 
-def _service(raw: Block, job: Block, group: Block, one: Block | None) -> Block:
+def _service(raw: Block, job: Block, group: Block, task_block: Block | None) -> Block:
     service = without_empty(raw)
     parts = {"JOB": str(job["Name"]), "TASKGROUP": str(group["Name"]), "GROUP": str(group["Name"])}
     of_group = f"{parts['JOB']}-{parts['TASKGROUP']}"
-    parts["TASK"] = "group" if one is None else str(one["Name"])
+    parts["TASK"] = "group" if task_block is None else str(task_block["Name"])
     parts["BASE"] = f"{of_group}-{parts['TASK']}"
-    name = service.get("Name") or (of_group if one is None else parts["BASE"])
+    name = service.get("Name") or (of_group if task_block is None else parts["BASE"])
     service["Name"] = _INTERPOLATED.sub(lambda found: parts[found[1]], str(name))
     service["AddressMode"] = service.get("AddressMode") or "auto"
     service["OnUpdate"] = service.get("OnUpdate") or "require_healthy"
@@ -209,11 +214,11 @@ def _vault(raw: Block) -> Block:
     return vault
 
 
-def _identities(one: Block) -> None:
+def _identities(task_block: Block) -> None:
     """The default identity apart from the named ones; only Nomad itself is its audience."""
     named = []
-    default = one.get("Identity")
-    for identity in one.pop("Identities", []):
+    default = task_block.get("Identity")
+    for identity in task_block.pop("Identities", []):
         if identity.get("Name") in (None, "", "default") and default is None:
             default = identity
         else:
@@ -225,6 +230,6 @@ def _identities(one: Block) -> None:
     if default["Name"] == "default":
         default["Audience"] = [defaults.IDENTITY_AUDIENCE]
     default["ChangeSignal"] = str(default.get("ChangeSignal", "")).upper()
-    one["Identity"] = default
+    task_block["Identity"] = default
     if named:
-        one["Identities"] = named
+        task_block["Identities"] = named

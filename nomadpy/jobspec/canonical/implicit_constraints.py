@@ -73,7 +73,7 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
 
     def require(constraint: Constraint, *, once_per_target: bool = False) -> None:
         known = (
-            any(one.l_target == constraint.l_target for one in held)
+            any(existing.l_target == constraint.l_target for existing in held)
             if once_per_target
             else constraint in held
         )

@@ -56,24 +56,24 @@ class Block(NamedTuple):
         Comment lines of templates are skipped.
         """
         children = CHILDREN.get(self.kind, {})
-        found: list[tuple[int, str]] = []
+        rows: list[tuple[int, str]] = []
         for name, value in self.fields.items():
             if not value or name in children:
                 continue
             if name == "EmbeddedTmpl":
                 numbered = enumerate(self.text(name).split("\n"), 1)
-                found += [one for one in numbered if not one[1].lstrip().startswith(("#", "//"))]
+                rows += [line for line in numbered if not line[1].lstrip().startswith(("#", "//"))]
             elif isinstance(value, str):
-                found.append((0, value))
+                rows.append((0, value))
             elif name in ("Constraints", "Affinities"):
                 # These operators are meant for nodes without the attribute.
                 rules = [
                     r for r in maps(value) if r.get("Operand") not in ("is_not_set", "!=", "not")
                 ]
-                found += _strings(rules)
+                rows += _strings(rules)
             elif isinstance(value, dict | list):
-                found += _strings([list(value), value] if name == "Env" else value)
-        return found
+                rows += _strings([list(value), value] if name == "Env" else value)
+        return rows
 
 
 def quoted(text: str) -> str:
@@ -83,7 +83,7 @@ def quoted(text: str) -> str:
 
 def maps(value: Any) -> list[Fields]:
     """The blocks in a list field, which may be null or hold nulls."""
-    return [one for one in value or () if isinstance(one, dict)]
+    return [item for item in value or () if isinstance(item, dict)]
 
 
 def blocks_of(job: Fields) -> list[Block]:
@@ -98,7 +98,7 @@ def _walk(block: Block) -> Iterator[Block]:
         if not value:
             continue
         if isinstance(value, dict):
-            value = [{**(one or {}), label_field: key} for key, one in value.items()]
+            value = [{**(item or {}), label_field: key} for key, item in value.items()]
         for fields in maps(value):
             label = str(fields.get(label_field) or "")
             yield from _walk(
@@ -114,15 +114,15 @@ def _walk(block: Block) -> Iterator[Block]:
 
 def _strings(value: Any) -> list[tuple[int, str]]:
     """Return the nonempty strings in nested lists and maps, each with line number 0."""
-    found: list[tuple[int, str]] = []
+    strings: list[tuple[int, str]] = []
     pending = [value]
     while pending:
         item = pending.pop()
         if isinstance(item, str):
             if item:
-                found.append((0, item))
+                strings.append((0, item))
         elif isinstance(item, dict):
             pending += reversed(item.values())
         elif isinstance(item, list):
             pending += reversed(item)
-    return found
+    return strings

@@ -49,11 +49,11 @@ def in_text(text: str, cluster: Cluster) -> Iterator[str]:
         yield f"{quoted(envoy[0])} is never set, because Consul's Envoy sidecar is not used; remove it"
     if _has_external(cluster):
         return
-    for found in _DOMAIN.finditer(text):
-        before = _LABELS.match(text[max(0, found.start() - MAX_QUOTED) : found.start()][::-1])
-        name = ((before[0][::-1] if before else "") + found[0]).lstrip(".")
+    for match in _DOMAIN.finditer(text):
+        before = _LABELS.match(text[max(0, match.start() - MAX_QUOTED) : match.start()][::-1])
+        name = ((before[0][::-1] if before else "") + match[0]).lstrip(".")
         name = quoted(name.removeprefix("urlprefix-"))
-        if kind := _MISSING_ZONES.get(found[1]):
+        if kind := _MISSING_ZONES.get(match[1]):
             yield f"{name} is a Consul DNS name for {kind}, which are not supported; use NAME.service.consul"
         elif cluster.has("attr", "consul.resolve_dns") is False:
             yield (
@@ -133,5 +133,5 @@ def _lacks_api(cluster: Cluster) -> bool:
 
 def _first(tags: list[str], prefix: str) -> str:
     """The key of the first tag with this prefix. Values may hold credentials."""
-    found = next((tag for tag in tags if tag.lower().startswith(prefix)), "")
-    return re.split(r"[= ]", found, maxsplit=1)[0]
+    first_tag = next((tag for tag in tags if tag.lower().startswith(prefix)), "")
+    return re.split(r"[= ]", first_tag, maxsplit=1)[0]

@@ -85,7 +85,7 @@ def in_text(text: str, cluster: Cluster, *, is_template: bool) -> Iterator[str]:
         shown = quoted(f"{scope}.{name}")
         if scope == "node":
             if name not in NODE_NAMES:
-                known = ", ".join(f"node.{one}" for one in NODE_NAMES)
+                known = ", ".join(f"node.{name}" for name in NODE_NAMES)
                 yield f"{shown} is not a node property; use one of {known}"
             continue
         present = cluster.has(scope, name)

@@ -23,18 +23,18 @@ def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> 
     blocks = blocks_of(job)
     vault = VaultFindings(blocks, cluster)
     every = itertools.chain(
-        (one for block in blocks for one in _of_block(block, cluster, more)),
-        (one for block in blocks for one in vault.in_block(block)),
+        (finding for block in blocks for finding in _of_block(block, cluster, more)),
+        (finding for block in blocks for finding in vault.in_block(block)),
         variables.in_templates(
-            [one for one in blocks if one.text("EmbeddedTmpl")], cluster, vault.in_template
+            [block for block in blocks if block.text("EmbeddedTmpl")], cluster, vault.in_template
         ),
     )
-    found: dict[str, None] = {}
-    for one in every:
-        if len(found) == MAX_FINDINGS:
-            return [*found, f"only the first {MAX_FINDINGS} findings are shown"]
-        found[one] = None
-    return list(found)
+    messages: dict[str, None] = {}
+    for finding in every:
+        if len(messages) == MAX_FINDINGS:
+            return [*messages, f"only the first {MAX_FINDINGS} findings are shown"]
+        messages[finding] = None
+    return list(messages)
 
 
 def has_templates(job: Fields) -> bool:

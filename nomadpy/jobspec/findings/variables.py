@@ -50,12 +50,14 @@ def in_templates(
                 prefix = "syntax error: " if problem.kind == "syntax" else ""
                 yield block.finding(prefix + problem.message[:500], problem.line)
         yield from more(block, checked[key])
-        reads = [one for one in checked[key].variables if one.path and not one.is_prefix]
-        optional = {(one.namespace, one.path) for one in reads if one.function == "nomadVarExists"}
-        for one in reads:
-            required = (one.namespace, one.path) not in optional
-            if message := unreadable(block, one.namespace, one.path, cluster, required=required):
-                yield block.finding(message, one.line)
+        reads = [read for read in checked[key].variables if read.path and not read.is_prefix]
+        optional = {
+            (read.namespace, read.path) for read in reads if read.function == "nomadVarExists"
+        }
+        for read in reads:
+            required = (read.namespace, read.path) not in optional
+            if message := unreadable(block, read.namespace, read.path, cluster, required=required):
+                yield block.finding(message, read.line)
 
 
 def in_secret(secret: Block, cluster: Cluster) -> Iterator[str]:

@@ -28,7 +28,9 @@ class VaultFindings:
 
     def __init__(self, blocks: Sequence[Block], cluster: Cluster) -> None:
         self._cluster = cluster
-        self._tasks = {(one.group, one.task): one.fields for one in blocks if one.kind == "task"}
+        self._tasks = {
+            (block.group, block.task): block.fields for block in blocks if block.kind == "task"
+        }
 
     def in_block(self, block: Block) -> Iterator[str]:
         """Findings, with their places."""
@@ -73,7 +75,7 @@ class VaultFindings:
         is_builtin = self._is_builtin(vault)
         if is_builtin and vault.get("Namespace"):
             yield "vault namespace has no effect: built-in secrets are read from the job's own namespace"
-        policies = [str(one) for one in vault.get("Policies") or ()][:_MAX_POLICIES]
+        policies = [str(policy) for policy in vault.get("Policies") or ()][:_MAX_POLICIES]
         if policies and is_builtin:
             yield (
                 "vault policies has no effect: ACL policies decide which built-in secrets a job can read; "
@@ -133,11 +135,11 @@ class VaultFindings:
             if message := unreadable(block, "", place.variable, self._cluster):
                 yield f"secret {quoted(path)}: {message}"
 
-    def _needs_vault(self, vault: Fields, what: str) -> Iterator[str]:
+    def _needs_vault(self, vault: Fields, subject: str) -> Iterator[str]:
         """A real Vault counts as missing until a node is known to have one."""
         if not self._has(vault, "external"):
             yield (
-                f"{quoted(what)} requires a real Vault, because the built-in mode only reads current KV secrets; "
+                f"{quoted(subject)} requires a real Vault, because the built-in mode only reads current KV secrets; "
                 "set enabled = true and an address in the clients' vault block"
             )
 

@@ -59,24 +59,24 @@ class BlockReader:
         body = self._by_schema(block.body, its)
         blocks = list(self.expanded(body, evaluator))
         self._check(name, its, body, blocks)
-        found = dict(its.empty)
+        fields = dict(its.empty)
         if its.label and block.labels:
-            found[its.label.wire] = block.labels[0].text
+            fields[its.label.wire] = block.labels[0].text
         for attribute in body.attributes.values():
             if attribute.name in its.attributes:
                 field = its.attributes[attribute.name]
                 value = self.guarded(None, self.attribute, field, attribute, evaluator)
                 if value is not None:
-                    found[field.wire] = value
+                    fields[field.wire] = value
             elif (name, attribute.name) in _ALSO_ATTRIBUTES:
                 wire = its.blocks[attribute.name].wire
-                found[wire] = self.guarded(None, map_attribute, attribute, evaluator)
-        self._blocks(its, blocks, found)
+                fields[wire] = self.guarded(None, map_attribute, attribute, evaluator)
+        self._blocks(its, blocks, fields)
         self.problems += missing_fields(name, its, body, block)
         normalize = NORMALIZE.get(name)
         if normalize is not None:
-            self.guarded(None, normalize, found, block)
-        return found
+            self.guarded(None, normalize, fields, block)
+        return fields
 
     # -- blocks
 
@@ -96,12 +96,12 @@ class BlockReader:
         given = body.attributes
         contents = [inner for inner in body.blocks if inner.type == "content"]
         if "for_each" not in given or not contents:
-            what = '"for_each"' if "for_each" not in given else 'block "content"'
+            missing = '"for_each"' if "for_each" not in given else 'block "content"'
             raise DiagnosticError(
                 block.opened,
                 block.opened,
                 "Missing required argument",
-                f"A dynamic block needs {what}.",
+                f"A dynamic block needs {missing}.",
             )
         for attribute in given.values():
             if attribute.name not in ("for_each", "iterator", "labels"):
@@ -127,19 +127,23 @@ class BlockReader:
                     "The iterator must be a single name.",
                 )
             name = iterator.root
-        made: list[tuple[ast.Block, Evaluator]] = []
+        generated: list[tuple[ast.Block, Evaluator]] = []
         for key, value in pairs(collection):
             inner = evaluator.scoped({name: {"key": key, "value": value}})
             inner.budget.spend(1, each)
             labels = self._dynamic_labels(given.get("labels"), inner)
-            one = ast.Block(kind, block.start, block.end, labels, block.opened, contents[0].body)
-            made.append((one, inner))
-        return made
+            expanded = ast.Block(
+                kind, block.start, block.end, labels, block.opened, contents[0].body
+            )
+            generated.append((expanded, inner))
+        return generated
 
     def _dynamic_body(self, body: ast.Body) -> ast.Body:
         if not self._is_json or "content" not in body.attributes:
             return body
-        attributes = {name: one for name, one in body.attributes.items() if name != "content"}
+        attributes = {
+            name: attribute for name, attribute in body.attributes.items() if name != "content"
+        }
         return ast.Body(attributes, json_blocks(body.attributes["content"], 0), body.closed)
 
     def _dynamic_labels(
@@ -165,15 +169,15 @@ class BlockReader:
         """A body of the JSON form with its blocks made out of attributes."""
         if not self._is_json:
             return body
-        found = ast.Body(closed=body.closed)
+        result = ast.Body(closed=body.closed)
         for attribute in body.attributes.values():
             field = its.blocks.get(attribute.name)
             if field is None and attribute.name != "dynamic":
-                found.attributes[attribute.name] = attribute
+                result.attributes[attribute.name] = attribute
                 continue
             labels = 1 if field is None or label_of(field) else 0
-            found.blocks += self.guarded([], json_blocks, attribute, labels)
-        return found
+            result.blocks += self.guarded([], json_blocks, attribute, labels)
+        return result
 
     def _check(
         self, name: str, its: Schema, body: ast.Body, blocks: list[tuple[ast.Block, Evaluator]]
@@ -249,7 +253,7 @@ class BlockReader:
         """A block whose names are free."""
         if field.type == "any":
             return self.free(block.body, evaluator)
-        found: dict[str, Any] = {}
+        entries: dict[str, Any] = {}
         for inner in block.body.blocks:
             self.problems.append(unsupported_block(inner, (), ()).problem)
         for attribute in block.body.attributes.values():
@@ -260,25 +264,25 @@ class BlockReader:
                     detail = f"list of string required, but have {kind_of(value)}"
                     self.problems.append(unsuitable(node, detail).problem)
                     continue
-                found[attribute.name] = [scalar("string", item, node) for item in value or ()]
+                entries[attribute.name] = [scalar("string", item, node) for item in value or ()]
             else:
-                found[attribute.name] = self.guarded(None, scalar, "string", value, node)
-        return found
+                entries[attribute.name] = self.guarded(None, scalar, "string", value, node)
+        return entries
 
     def free(self, body: ast.Body, evaluator: Evaluator) -> dict[str, Any]:
         """A body without a schema: nested blocks and maps become lists of maps."""
-        found: dict[str, Any] = {}
+        fields: dict[str, Any] = {}
         for attribute in body.attributes.values():
             value = self.guarded(None, free_value, attribute.value, evaluator)
-            found[attribute.name] = [value] if isinstance(value, dict) else value
+            fields[attribute.name] = [value] if isinstance(value, dict) else value
         for block, inner in self.expanded(body, evaluator):
             value = self.free(block.body, inner)
             for label in reversed(block.labels):
                 value = {label.text: [value]}
-            before = found.setdefault(block.type, [])
+            before = fields.setdefault(block.type, [])
             if isinstance(before, list):
                 before.append(value)
-        return found
+        return fields
 
 
 def label_of(field: Field) -> str:

@@ -44,7 +44,7 @@ def parse_job(
     Raises HclError with every mistake that was found.
     """
     source, files = _cleaned(source), [_cleaned(file) for file in files]
-    found: list[tuple[NamedText, Diagnostic]] = []
+    diagnostics: list[tuple[NamedText, Diagnostic]] = []
     try:
         if len(source.text) > MAX_LENGTH:
             raise DiagnosticError(
@@ -58,23 +58,25 @@ def parse_job(
         raise HclError([(source, error.problem)]) from error
     except RecursionError as error:
         raise HclError([(source, _TOO_DEEP)]) from error
-    given = _given(environment or {}, files, flags or {}, found)
+    given = _given(environment or {}, files, flags or {}, diagnostics)
     reader = BlockReader(is_json=is_json)
-    scope = Scope(source, functions, given, lambda text, problem: found.append((text, problem)))
+    scope = Scope(
+        source, functions, given, lambda text, problem: diagnostics.append((text, problem))
+    )
     job: dict[str, Any] = {}
     try:
         block = _top_level(body, scope, reader)
         if strict:
-            found += _undefined(scope, given)
-        if block is not None and not (found or reader.problems):
+            diagnostics += _undefined(scope, given)
+        if block is not None and not (diagnostics or reader.problems):
             job = _complete(reader.struct("Job", block, scope.evaluator), block.labels[0].text)
     except DiagnosticError as error:
         reader.problems.append(error.problem)
     except RecursionError:
         reader.problems.append(_TOO_DEEP)
-    found += [(source, problem) for problem in reader.problems]
-    if found:
-        raise HclError(found)
+    diagnostics += [(source, problem) for problem in reader.problems]
+    if diagnostics:
+        raise HclError(diagnostics)
     return job
 
 
@@ -91,13 +93,13 @@ def _body(text: str, syntax: list[Diagnostic]) -> tuple[ast.Body, bool]:
         raise DiagnosticError(
             node.start, node.end, "Invalid JSON", "A JSON job file must contain an object."
         )
-    whole = json_body(node)
-    found = ast.Body(closed=whole.closed)
-    for attribute in whole.attributes.values():
+    parsed = json_body(node)
+    result = ast.Body(closed=parsed.closed)
+    for attribute in parsed.attributes.values():
         if attribute.name not in _TOP:
             raise unsupported_argument(attribute, _TOP)
-        found.blocks += json_blocks(attribute, 1 if _TOP[attribute.name] else 0)
-    return found, True
+        result.blocks += json_blocks(attribute, 1 if _TOP[attribute.name] else 0)
+    return result, True
 
 
 def _given(
@@ -125,17 +127,17 @@ def _given(
 def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[NamedText, Diagnostic]]:
     return [
         (
-            one.source,
+            value.source,
             Diagnostic(
-                one.start if one.node else -1,
-                one.start + len(name) if one.node else -1,
+                value.start if value.node else -1,
+                value.start + len(name) if value.node else -1,
                 "Undefined variable",
                 f'A value was given for "{name}", but the job file does not define that variable. '
                 "Define it, or use -hcl2-strict=false to ignore undefined variables.",
             ),
         )
-        for name, one in given.items()
-        if name not in scope.variables and not one.source.name.startswith("NOMAD_VAR_")
+        for name, value in given.items()
+        if name not in scope.variables and not value.source.name.startswith("NOMAD_VAR_")
     ]
 
 

@@ -125,7 +125,7 @@ def _struct_decoder(kind: type[msgspec.Struct]) -> _Decoder:
 def is_duration(hint: Any) -> bool:
     """Whether an annotation of the models is Duration, or Duration or None."""
     if get_origin(hint) in (Union, types.UnionType):
-        return any(is_duration(one) for one in get_args(hint))
+        return any(is_duration(arg) for arg in get_args(hint))
     metas = getattr(hint, "__metadata__", ())
     return any(
         (getattr(m, "extra_json_schema", None) or {}).get("x-go") == "duration" for m in metas

@@ -67,7 +67,7 @@ def plain(node: Node) -> Any:
     if isinstance(node, Scalar):
         return node.value
     if isinstance(node, Items):
-        return [plain(one) for one in node.items]
+        return [plain(item) for item in node.items]
     return {entry.key: plain(entry.node) for entry in node.entries}
 
 
@@ -99,8 +99,8 @@ class _Json:
 
     def _skip(self) -> str:
         """The next character that is no space."""
-        found = _SPACE.match(self._text, self._at)
-        self._at = found.end() if found else self._at
+        match = _SPACE.match(self._text, self._at)
+        self._at = match.end() if match else self._at
         return self._text[self._at]
 
     def _place(self) -> Place:
@@ -211,7 +211,7 @@ def read_yaml_documents(text: str, name: str, tags: Sequence[str] = ()) -> list[
     try:
         loader = _Loader(text)
         reader = _Yaml(loader, name, tags)
-        return [reader.node(one, MAX_DEPTH) for one in _documents(loader)]
+        return [reader.node(document, MAX_DEPTH) for document in _documents(loader)]
     except yaml.MarkedYAMLError as cause:
         mark = cause.problem_mark
         place = f":{mark.line + 1},{mark.column + 1}" if mark else ""
@@ -236,7 +236,9 @@ def _yaml_hint(text: str, line: int, problem: str) -> str:
     """What people do not see in their editor."""
     if "'\\t'" in problem:
         return " (indent with spaces)"
-    if any("\u00a0" in one for one in text.splitlines()[max(0, line - 1) : line + 1]):
+    if any(
+        "\u00a0" in source_line for source_line in text.splitlines()[max(0, line - 1) : line + 1]
+    ):
         return " (found a non-breaking space; replace it with a regular space)"
     return ""
 
@@ -258,7 +260,7 @@ class _Yaml:
             )
         place = Place(raw.start_mark.line + 1, raw.start_mark.column + 1)
         if isinstance(raw, yaml.SequenceNode) and raw.tag == f"{_TAG}seq":
-            return Items(tuple(self.node(one, depth - 1) for one in raw.value), place)
+            return Items(tuple(self.node(item, depth - 1) for item in raw.value), place)
         if isinstance(raw, yaml.MappingNode) and raw.tag == f"{_TAG}map":
             return Fields(self._entries(raw, depth), place)
         value = self._loader.construct_object(raw, deep=True)

@@ -43,10 +43,10 @@ def job_fields(node: Fields, kind: type[msgspec.Struct], name: str, schemas: Sch
     Raises InvalidRequestError that lists every unknown key and every value of the wrong kind, with line and column.
     """
     walk = _Walk(name, schemas)
-    found = walk.struct(node, kind, "the job")
+    fields = walk.struct(node, kind, "the job")
     if walk.problems:
         raise InvalidRequestError("\n".join(walk.problems))
-    return found
+    return fields
 
 
 class _Walk:
@@ -91,18 +91,19 @@ class _Walk:
         if hint is bytes or hint is Any:
             return plain(node)
         if hint in _WANTED:
-            found = _converted(node.value, hint) if isinstance(node, Scalar) else None
-            return self._wrong(node, hint, key) if found is None else found
+            converted = _converted(node.value, hint) if isinstance(node, Scalar) else None
+            return self._wrong(node, hint, key) if converted is None else converted
         if origin is list:
             if not isinstance(node, Items):
                 return self._wrong(node, "a list", key)
-            return [self._item(one, get_args(hint)[0], key) for one in node.items]
+            return [self._item(item, get_args(hint)[0], key) for item in node.items]
         if not isinstance(node, Fields):
             return self._wrong(node, "a map", key)
         if origin is dict:
             inner = get_args(hint)[1]
             return {
-                one.key: self.value(one.node, inner, f"{key}.{one.key}") for one in node.entries
+                entry.key: self.value(entry.node, inner, f"{key}.{entry.key}")
+                for entry in node.entries
             }
         return self.struct(node, hint, key)
 
@@ -127,7 +128,7 @@ class _Walk:
 
     def _config(self, node: Node, task: Fields) -> Any:
         """A task's Config by the schema of its driver."""
-        named = next((one.node for one in task.entries if one.key.lower() == "driver"), None)
+        named = next((entry.node for entry in task.entries if entry.key.lower() == "driver"), None)
         schema = self._schemas(named.text) if isinstance(named, Scalar) else None
         if schema is None or not isinstance(node, Fields):
             return _lossless(node)
@@ -139,19 +140,19 @@ class _Walk:
         origin = get_origin(hint)
         if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
             if isinstance(node, Items):
-                return [self._driver(one, hint, key) for one in node.items]
+                return [self._driver(item, hint, key) for item in node.items]
             return self._driver_struct(node, hint, key) if isinstance(node, Fields) else plain(node)
         if origin is list:
             inner = get_args(hint)[0]
             if isinstance(node, Items):
-                return [self._driver(one, inner, key) for one in node.items]
+                return [self._driver(item, inner, key) for item in node.items]
             return self._driver(node, inner, key)
         if origin is dict:
             if isinstance(node, Items):
-                return [self._driver(one, hint, key) for one in node.items]
+                return [self._driver(item, hint, key) for item in node.items]
             if isinstance(node, Fields):
                 inner = get_args(hint)[1]
-                return {one.key: self._driver(one.node, inner, key) for one in node.entries}
+                return {entry.key: self._driver(entry.node, inner, key) for entry in node.entries}
             return plain(node)
         if hint is str and isinstance(node, Scalar):
             # An empty value means unset, but a null in a list of arguments can only mean the literal word.
@@ -185,8 +186,8 @@ class _Walk:
         shown = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
         self._problem(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {shown}")
 
-    def _problem(self, place: Place, what: str) -> None:
-        self.problems.append(f"{self._name}:{place.line},{place.column}: {what}")
+    def _problem(self, place: Place, message: str) -> None:
+        self.problems.append(f"{self._name}:{place.line},{place.column}: {message}")
 
 
 def _converted(value: Any, kind: Any) -> Any:
@@ -214,8 +215,8 @@ def _lossless(node: Node) -> Any:
         spelled = str(node.value).lower() if isinstance(node.value, bool) else repr(node.value)
         return node.value if spelled == node.text else node.text
     if isinstance(node, Items):
-        return [_lossless(one) for one in node.items]
-    return {one.key: _lossless(one.node) for one in node.entries}
+        return [_lossless(item) for item in node.items]
+    return {entry.key: _lossless(entry.node) for entry in node.entries}
 
 
 def _kind(node: Node) -> str:
@@ -236,6 +237,6 @@ def _without_none(hint: Any) -> Any:
     if get_origin(hint) is typing.Annotated:
         return _without_none(get_args(hint)[0])
     if get_origin(hint) in (Union, types.UnionType):
-        choices = [one for one in get_args(hint) if one is not type(None)]
+        choices = [arg for arg in get_args(hint) if arg is not type(None)]
         return _without_none(choices[0]) if len(choices) == 1 else hint
     return hint

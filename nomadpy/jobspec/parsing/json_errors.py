@@ -95,9 +95,9 @@ def _scalar(text: str, position: int) -> tuple[int, str]:
 
 def _string(text: str, position: int) -> tuple[int, str]:
     """Return (where the string ends, "") or (position, what is wrong with it)."""
-    whole = _STRING.match(text, position)
-    if whole:
-        return whole.end(), ""
+    match = _STRING.match(text, position)
+    if match:
+        return match.end(), ""
     at = position + 1
     while at < len(text):
         char = text[at]

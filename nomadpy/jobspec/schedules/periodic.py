@@ -22,8 +22,8 @@ def launch_after(job: Job, after_ns: int) -> int | None:
     if periodic is None or not periodic.enabled:
         return None
     specs = periodic.specs or [periodic.spec]
-    found = (next_launch(spec, after_ns, periodic.time_zone or "UTC") for spec in specs)
-    return min((launch for launch in found if launch is not None), default=None)
+    launches = (next_launch(spec, after_ns, periodic.time_zone or "UTC") for spec in specs)
+    return min((launch for launch in launches if launch is not None), default=None)
 
 
 def is_launched(job: Job) -> bool:

@@ -47,9 +47,11 @@ class Repeats(NamedTuple):
     def next_s(self, after_s: int, zone: tzinfo) -> int | None:
         """The first launch strictly after a unix time; None when none is left."""
         numbers = range(_NEVER_S if self.launches is None else self.launches)
-        number = bisect.bisect_right(numbers, after_s, key=lambda one: self._launch_s(one, zone))
-        found = self._launch_s(number, zone)
-        return found if number in numbers and found < _NEVER_S else None
+        number = bisect.bisect_right(
+            numbers, after_s, key=lambda index: self._launch_s(index, zone)
+        )
+        launch_s = self._launch_s(number, zone)
+        return launch_s if number in numbers and launch_s < _NEVER_S else None
 
     def _launch_s(self, number: int, zone: tzinfo) -> int:
         start, period = self.start, self.period
@@ -88,12 +90,12 @@ def parse_repeats(spec: str) -> Repeats:
 
 
 def _period(text: str) -> Period:
-    found = _PERIOD.fullmatch(text)
-    if found is None:
+    match = _PERIOD.fullmatch(text)
+    if match is None:
         raise ValueError(
             "the period must be a duration such as P1D or PT1H30M (hours, minutes, and seconds go after the T)"
         )
-    years, months, weeks, days, hours, minutes, seconds = map(int, found.groups("0"))
+    years, months, weeks, days, hours, minutes, seconds = map(int, match.groups("0"))
     period = Period(years * 12 + months, weeks * 7 + days, hours * 3600 + minutes * 60 + seconds)
     if not any(period):
         raise ValueError("the period must be at least one second")

@@ -41,12 +41,12 @@ def parse_query(kind: ConsulKind, text: str) -> Query:
     pattern, form = _SYNTAX[kind]
     if len(text) > MAX_QUERY:
         raise TemplateError(f"the argument is longer than {MAX_QUERY} characters")
-    found = pattern.fullmatch(text)
-    if found is None or not text.isprintable():
+    match = pattern.fullmatch(text)
+    if match is None or not text.isprintable():
         raise TemplateError(
             f"invalid argument {text!r}; use {form}, where only the name is required"
         )
-    parts = found.groupdict("")
+    parts = match.groupdict("")
     options = dict(parse_qsl(parts["query"]))
     namespace = options.pop("ns", "")
     if options.pop("partition", "default") != "default" or options:

@@ -72,20 +72,20 @@ def variable(
 
     namespace: the job's. region: the node's, which is the only one allowed; None allows any.
     """
-    found = _VARIABLE.fullmatch(text)
-    if found is None or (found[2] == "*" and kind == "variable"):
+    match = _VARIABLE.fullmatch(text)
+    if match is None or (match[2] == "*" and kind == "variable"):
         raise TemplateError(f"invalid variable path {text!r}; use path or path@namespace")
-    if region is not None and found[3] not in (None, region):
-        raise TemplateError(f"region {found[3]!r}: templates can only read from their own region")
-    return Input(kind=kind, name=found[1].strip("/"), namespace=found[2] or namespace)
+    if region is not None and match[3] not in (None, region):
+        raise TemplateError(f"region {match[3]!r}: templates can only read from their own region")
+    return Input(kind=kind, name=match[1].strip("/"), namespace=match[2] or namespace)
 
 
 def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, str]:
     """Read `tag.name?ns=namespace@place`: the service, a tag or "", a datacenter or region or "". Raises TemplateError."""
-    found = _SERVICE.fullmatch(text)
-    if found is None:
+    match = _SERVICE.fullmatch(text)
+    if match is None:
         raise TemplateError(f"invalid service {text!r}; use name, tag.name, or name?ns=namespace")
-    tag, name, other, place = found.groups(default="")
+    tag, name, other, place = match.groups(default="")
     return (
         Input(kind="service", name=name, namespace=other or namespace, choose=choose),
         tag,
@@ -95,12 +95,12 @@ def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, st
 
 def services(text: str, namespace: str) -> Input:
     """Read `?ns=namespace`, or nothing. Raises TemplateError."""
-    found = _SERVICES.fullmatch(text)
-    if found is None:
+    match = _SERVICES.fullmatch(text)
+    if match is None:
         raise TemplateError(
             f"{text!r} does not specify a namespace; use ?ns=namespace or omit the query"
         )
-    return Input(kind="services", namespace=found[1] or namespace)
+    return Input(kind="services", namespace=match[1] or namespace)
 
 
 def vault_path(text: str) -> str:
@@ -108,7 +108,7 @@ def vault_path(text: str) -> str:
     if len(text) > MAX_VAULT_PATH:
         raise TemplateError(f"the Vault path is longer than {MAX_VAULT_PATH} characters")
     path, mark, query = text.strip().partition("?")
-    segments = [one for one in path.split("/") if one]
+    segments = [segment for segment in path.split("/") if segment]
     if not segments or {".", ".."} & set(segments) or not text.strip().isprintable():
         raise TemplateError(f"invalid Vault path {text!r}; use MOUNT/PATH")
     return "/".join(segments) + mark + query

@@ -64,8 +64,8 @@ def is_large(job: _Block) -> bool:
 
 
 def _blocks(holder: _Block, name: str) -> list[_Block]:
-    found = holder.get(name)
-    return [one for one in found if isinstance(one, dict)] if found else []
+    blocks = holder.get(name)
+    return [item for item in blocks if isinstance(item, dict)] if blocks else []
 
 
 def _patterns(blocks: Iterable[_Block]) -> Iterator[str]:

@@ -143,11 +143,11 @@ def _numa_errors(resources: Resources) -> list[str]:
     problems: list[str] = []
     if numa.devices and numa.affinity == "none":
         problems.append("numa affinity must be prefer or require when numa devices are specified")
-    asked = {device.name for device in resources.devices or []}
+    requested = {device.name for device in resources.devices or []}
     problems += [
         f'numa device "{name}" is not one of the devices that the task requests'
         for name in numa.devices or []
-        if name not in asked
+        if name not in requested
     ]
     return problems
 
@@ -221,12 +221,12 @@ def _blocks(task: Task) -> list[str]:
             "Dispatch Payload validation failed", ["destination escapes allocation directory"]
         )
     if task.lifecycle is not None and task.lifecycle.hook not in HOOKS:
-        what = (
+        message = (
             "no lifecycle hook provided"
             if not task.lifecycle.hook
             else f"invalid hook: {task.lifecycle.hook}"
         )
-        problems.append(f"Lifecycle validation failed: {what}")
+        problems.append(f"Lifecycle validation failed: {message}")
     for number, mount in enumerate(task.volume_mounts or []):
         if mount.volume and mount.destination is None:
             problems.append(f"Volume Mount ({number}) has no destination")

@@ -90,8 +90,8 @@ class Programs:
         while raw := stderr.readline(2048):
             line = raw.decode("utf-8", "replace").rstrip()
             self._reports += line.startswith("reporter:")
-            found = _COUNTER.fullmatch(line)
-            if found is None:
+            match = _COUNTER.fullmatch(line)
+            if match is None:
                 self._last_lines.append(f"  {line}")
             elif len(self.counters) <= MAX_COUNTERS:
-                self.counters[f"{found[1]},{found[2]}"] += int(found[3])
+                self.counters[f"{match[1]},{match[2]}"] += int(match[3])

@@ -62,8 +62,8 @@ class Keys:
 
 def _comparable(field: bytes, how: str) -> bytes | str | Decimal:
     if "n" in how:
-        found = _NUMBER.match(field)
-        number = Decimal(found[1].decode() if found else 0)
+        match = _NUMBER.match(field)
+        number = Decimal(match[1].decode() if match else 0)
         return number.copy_negate() if "r" in how else number
     # "z" is above every digit, so a field comes after the longer ones that begin with it.
     return field.hex().translate(_INVERTED) + "z" if how else field

@@ -89,8 +89,8 @@ class Server(socketserver.ThreadingTCPServer):
                 _secured(request, server_side=True) as connection,
                 connection.makefile("rb") as requests,
             ):
-                while found := _REQUEST.fullmatch(requests.readline(64)):
-                    self._send(connection, self._folder / found[1].decode(), found[2].decode())
+                while match := _REQUEST.fullmatch(requests.readline(64)):
+                    self._send(connection, self._folder / match[1].decode(), match[2].decode())
         except (OSError, EOFError) as error:
             sys.stderr.write(f"not served: {client_address[0]}: {error}\n")
 

@@ -27,27 +27,27 @@ def fetch_began(states: Mapping[str, TaskState] | None) -> tuple[int, str]:
 
     Only the time before a task's first start counts: a task that restarts has no right to more time.
     """
-    found = [
-        (began, what)
+    downloads = [
+        (began, subject)
         for state in (states or {}).values()
         if state.state == "pending" and not state.restarts
-        for began, what in [_of_task(state.events or [])]
-        if what
+        for began, subject in [_of_task(state.events or [])]
+        if subject
     ]
-    return min(found, default=(0, ""))
+    return min(downloads, default=(0, ""))
 
 
 def _of_task(events: list[TaskEvent]) -> tuple[int, str]:
     """The beginning of the unbroken row of such events that ends the list."""
-    what = fetched(events[-1]) if events else ""
-    if not what:
+    subject = fetched(events[-1]) if events else ""
+    if not subject:
         return 0, ""
     began = events[-1].time
     for event in reversed(events):
         if not fetched(event):
             break
         began = event.time
-    return began, what
+    return began, subject
 
 
 def fetch_of(alloc: Allocation) -> tuple[int, str]:

@@ -40,7 +40,7 @@ def ports_of(alloc: Allocation) -> list[tuple[str, int, str, bool]]:
     resources = alloc.allocated_resources
     if resources is None:
         return []
-    found: list[tuple[str, int, str, bool]] = []
+    claimed: list[tuple[str, int, str, bool]] = []
     shared = resources.shared
     if shared.ports or shared.networks:
         lenient = {
@@ -49,24 +49,26 @@ def ports_of(alloc: Allocation) -> list[tuple[str, int, str, bool]]:
             for port in network.reserved_ports or ()
             if port.ignore_collision
         }
-        found.extend(
-            (one.host_ip, one.value, one.label, one.label in lenient) for one in shared.ports or ()
+        claimed.extend(
+            (port.host_ip, port.value, port.label, port.label in lenient)
+            for port in shared.ports or ()
         )
     for task in (resources.tasks or {}).values():
         for network in task.networks or ():
             for ports in (network.reserved_ports, network.dynamic_ports):
-                found.extend(
-                    (network.ip, one.value, one.label, one.ignore_collision) for one in ports or ()
+                claimed.extend(
+                    (network.ip, port.value, port.label, port.ignore_collision)
+                    for port in ports or ()
                 )
-    return found
+    return claimed
 
 
 def clash(one: Allocation, other: Allocation) -> str:
     """Return what keeps two allocations from running on one node at the same time, or ""."""
     if holds_alone(one) and holds_alone(other):
-        mine = {(address, port) for address, port, _, shared in ports_of(one) if not shared}
+        exclusive = {(address, port) for address, port, _, shared in ports_of(one) if not shared}
         for address, port, _, shared in ports_of(other):
-            if not shared and (address, port) in mine:
+            if not shared and (address, port) in exclusive:
                 return f"port {port}"
         cores = _cores(one) & _cores(other)
         if cores:
@@ -86,13 +88,13 @@ def _cores(alloc: Allocation) -> set[int]:
 
 def _devices(alloc: Allocation) -> dict[tuple[str, ...], int]:
     tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
-    found: dict[tuple[str, ...], int] = {}
+    usage: dict[tuple[str, ...], int] = {}
     for task in tasks.values():
-        for one in task.devices or ():
-            for device_id in one.device_ids or ():
-                name = (one.vendor, one.type, one.name, device_id)
-                found[name] = found.get(name, 0) + (one.share or WHOLE_DEVICE)
-    return found
+        for device in task.devices or ():
+            for device_id in device.device_ids or ():
+                name = (device.vendor, device.type, device.name, device_id)
+                usage[name] = usage.get(name, 0) + (device.share or WHOLE_DEVICE)
+    return usage
 
 
 def _written(alloc: Allocation) -> set[tuple[str, str]]:

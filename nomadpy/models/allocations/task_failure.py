@@ -73,10 +73,10 @@ def missing_input(state: TaskState) -> Failure | None:
     if state.state != "pending" or not state.events:
         return None
     newest = state.events[-1]
-    found = _MISSING_INPUT.match(newest.display_message)
-    if found is None:
+    match = _MISSING_INPUT.match(newest.display_message)
+    if match is None:
         return None
-    inputs = newest.display_message[found.end() :]
+    inputs = newest.display_message[match.end() :]
     return Failure(f"is waiting for template input {inputs}", newest.time, ran=False)
 
 
@@ -85,13 +85,13 @@ def failing_check(event: TaskEvent, *, with_result: bool) -> str:
 
     with_result: include the check's result. For a script check, that is the script's output.
     """
-    found = _CHECK.fullmatch(event.display_message)
-    if found is None:
+    match = _CHECK.fullmatch(event.display_message)
+    if match is None:
         return ""
     if not event.display_message.startswith("Check"):
-        return f'the image health check of task "{found["name"]}" is failing'
-    result = f" ({found['result']})" if with_result and found["result"] else ""
-    return f'health check "{found["name"]}" is failing{result}'
+        return f'the image health check of task "{match["name"]}" is failing'
+    result = f" ({match['result']})" if with_result and match["result"] else ""
+    return f'health check "{match["name"]}" is failing{result}'
 
 
 def _cause(events: Sequence[TaskEvent]) -> Failure | None:

@@ -31,13 +31,13 @@ def outdated_since(alloc: Allocation) -> int | None:
 
     A task that has started since then has read them.
     """
-    found: list[int] = []
+    times: list[int] = []
     for state in (alloc.task_states or {}).values():
         for event in reversed(state.events or []):
             if event.type == "Started":
                 break
             if event.type == KIND:
                 version = (event.details or {}).get(VERSION, "")
-                found += [int(version)] if version.isdecimal() else []
+                times += [int(version)] if version.isdecimal() else []
                 break
-    return max(found, default=None)
+    return max(times, default=None)

@@ -79,13 +79,13 @@ def node_instance(reads: PluginReads, node: Node | None, plugin: PluginRef) -> I
 def controllers(reads: PluginReads, plugin: PluginRef) -> list[Instance]:
     """Return the plugin's controllers, healthy or not, ordered by node ID."""
     nodes = reads.csi_controller_nodes()
-    found = (_instance(reads, node, node.csi_controller_plugins, plugin) for node in nodes)
-    return [one for one in found if one is not None]
+    instances = (_instance(reads, node, node.csi_controller_plugins, plugin) for node in nodes)
+    return [instance for instance in instances if instance is not None]
 
 
 def healthy_controllers(reads: PluginReads, plugin: PluginRef) -> list[Instance]:
     """Return the controllers that can be called, ordered by node ID."""
-    return [one for one in controllers(reads, plugin) if one.healthy]
+    return [controller for controller in controllers(reads, plugin) if controller.healthy]
 
 
 def has_controller_job(jobs: Iterable[Job], plugin: PluginRef) -> bool:

@@ -192,5 +192,5 @@ def is_accessible(volume: VolumeSpec, topology: CSITopology | None) -> bool:
     """Whether a node with this topology has all segments of one of the volume's topologies."""
     segments = (topology.segments if topology else None) or {}
     return not volume.topologies or any(
-        (one.segments or {}).items() <= segments.items() for one in volume.topologies
+        (topology.segments or {}).items() <= segments.items() for topology in volume.topologies
     )

@@ -31,7 +31,7 @@ def sentence(waits: Sequence[Wait]) -> str:
     if not waits:
         return ""
     parts = [
-        f'{one.text} (group "{one.group}")' if one.group else one.text for one in waits[:SHOWN]
+        f'{wait.text} (group "{wait.group}")' if wait.group else wait.text for wait in waits[:SHOWN]
     ]
     more = len(waits) - len(parts)
     return "waits for " + ", ".join(parts) + (f", and {more} more" if more else "")

@@ -336,12 +336,12 @@ def find_group(job: Job | None, name: str) -> TaskGroup | None:
 
 def scaling_policies_of(job: Job) -> list[ScalingPolicy]:
     """The policies of its groups and tasks."""
-    found = []
+    policies = []
     for group in job.task_groups or []:
-        found.extend([group.scaling] if group.scaling is not None else [])
+        policies.extend([group.scaling] if group.scaling is not None else [])
         for task in group.tasks or []:
-            found.extend(task.scaling_policies or [])
-    return found
+            policies.extend(task.scaling_policies or [])
+    return policies
 
 
 def proxied_services_of(job: Job) -> list[Service]:

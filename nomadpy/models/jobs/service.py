@@ -275,18 +275,18 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def upstreams(self) -> list[ConsulUpstream]:
         """The services that the proxy serves at addresses in the group's network. An ingress listener is one on all addresses."""
-        found = list(self._sidecar_proxy.upstreams or ())
+        upstreams = list(self._sidecar_proxy.upstreams or ())
         gateway = self.ingress_gateway
         for listener in (gateway.listeners or ()) if gateway is not None else ():
-            found += [
+            upstreams += [
                 ConsulUpstream(
-                    destination_name=one.name,
+                    destination_name=service.name,
                     local_bind_port=listener.port,
                     local_bind_address="0.0.0.0",  # noqa: S104 - within the group's own network
                 )
-                for one in (listener.services or ())[:1]
+                for service in (listener.services or ())[:1]
             ]
-        return found
+        return upstreams
 
     @property
     def ingress_gateway(self) -> ConsulIngressConfigEntry | None:
@@ -303,7 +303,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
     def exposed_paths(self) -> list[ConsulExposePath]:
         """Return the HTTP paths that are reachable without the mesh, under any of their spellings."""
         blocks = filter(None, (self._sidecar_proxy.expose, self._sidecar_proxy.expose_config))
-        return [one for block in blocks for one in block.paths or block.path or ()]
+        return [path for block in blocks for path in block.paths or block.path or ()]
 
     @property
     def _sidecar_proxy(self) -> ConsulProxy:

@@ -36,12 +36,12 @@ class Quantity(NamedTuple):
 @lru_cache(maxsize=512)
 def quantity(text: str) -> Quantity | None:
     """Return what a number with a known unit, or with none, stands for; None when the text is no such thing."""
-    found = _NUMBER.match(text)
-    known = _UNITS.get(found.group(2)) if found else None
-    if found is None or known is None:
+    match = _NUMBER.match(text)
+    known = _UNITS.get(match.group(2)) if match else None
+    if match is None or known is None:
         return None
     measure, factor = known
-    return Quantity(measure, float(found.group(1)) * factor)
+    return Quantity(measure, float(match.group(1)) * factor)
 
 
 def attribute_text(attribute: Attribute) -> str:
@@ -63,10 +63,10 @@ def parse_attribute(text: str) -> Attribute:
     lowered = text.strip().lower()
     if lowered in ("true", "false"):
         return Attribute(bool_val=lowered == "true")
-    found = _NUMBER.match(text)
-    if found is None or found.group(2) not in _UNITS:
+    match = _NUMBER.match(text)
+    if match is None or match.group(2) not in _UNITS:
         return Attribute(string_val=text)
-    number, unit = found.groups()
+    number, unit = match.groups()
     if "." in number:
         return Attribute(float_val=float(number), unit=unit)
     return Attribute(int_val=int(number), unit=unit)

@@ -74,13 +74,13 @@ def agent_ports(node: Node) -> tuple[AgentPort, ...]:
 
 @functools.lru_cache(maxsize=1024)
 def _parse(text: str) -> tuple[AgentPort, ...]:
-    found = []
+    ports = []
     for entry in text.split(","):
         use, _, place = entry.partition("=")
         address, _, port = place.rpartition(":")
         if number := _port_number(port):
-            found.append(AgentPort(use, address, number))
-    return tuple(found)
+            ports.append(AgentPort(use, address, number))
+    return tuple(ports)
 
 
 def port_range(text: str) -> range:
@@ -106,7 +106,9 @@ def static_ports(job: Job) -> list[int]:
         )
         for network in declared or ()
     ]
-    return list(dict.fromkeys(port.value for one in networks for port in one.reserved_ports or ()))
+    return list(
+        dict.fromkeys(port.value for network in networks for port in network.reserved_ports or ())
+    )
 
 
 def proxy_ports(job: Job) -> list[tuple[str, int]]:
@@ -117,7 +119,9 @@ def proxy_ports(job: Job) -> list[tuple[str, int]]:
 
 def host_names(job: Job) -> list[str]:
     """Return a job's host names in lowercase, each once; none if the job is stopped."""
-    blocks = (block for one in proxied_services_of(job) for block in (one.proxy, one.ingress))
+    blocks = (
+        block for service in proxied_services_of(job) for block in (service.proxy, service.ingress)
+    )
     return list(dict.fromkeys(name.lower() for b in blocks if b for name in b.host_names or ()))
 
 

@@ -127,17 +127,21 @@ def reachable_instances(
     instances: list[ProxiedInstance], node_id: str, in_cluster_network: bool
 ) -> list[ProxiedInstance]:
     """Return the instances that a node can reach, each at an address that is valid there."""
-    found = []
-    for one in instances:
+    reachable = []
+    for instance in instances:
         if (
-            not one.scope
-            or one.node_id == node_id
-            or (one.scope == "cluster" and in_cluster_network)
+            not instance.scope
+            or instance.node_id == node_id
+            or (instance.scope == "cluster" and in_cluster_network)
         ):
-            found.append(one)
-        elif one.host_address:
-            found.append(msgspec.structs.replace(one, address=one.host_address, port=one.host_port))
-    return found
+            reachable.append(instance)
+        elif instance.host_address:
+            reachable.append(
+                msgspec.structs.replace(
+                    instance, address=instance.host_address, port=instance.host_port
+                )
+            )
+    return reachable
 
 
 def reachable(
@@ -146,17 +150,17 @@ def reachable(
     """Apply `reachable_instances` to each service."""
     return [
         msgspec.structs.replace(
-            one, instances=reachable_instances(one.instances, node_id, in_cluster_network)
+            service, instances=reachable_instances(service.instances, node_id, in_cluster_network)
         )
-        if any(instance.scope for instance in one.instances)
-        else one
-        for one in services
+        if any(instance.scope for instance in service.instances)
+        else service
+        for service in services
     ]
 
 
 def shared_since(since: dict[str, int], reader: str) -> int | None:
     """Return the index from which `reader` could see a shared namespace, or None if it cannot."""
-    return min((since[one] for one in (reader, "*") if one in since), default=None)
+    return min((since[name] for name in (reader, "*") if name in since), default=None)
 
 
 def claim_age(claimed_at: int, since: dict[str, int], reader: str) -> tuple[int, int]:

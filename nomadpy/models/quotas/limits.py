@@ -70,7 +70,7 @@ def limits(quota: QuotaSpec) -> Iterator[Limit]:
 
 def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
     """Return the limits that `more` does not fit into. What takes nothing of a resource never exceeds its limit."""
-    found: list[Excess] = []
+    exceeded: list[Excess] = []
     unlimited = more.get(quota_use.UNLIMITED, 0) > 0
     for limit in all_limits:
         name, most, unit, device = limit
@@ -81,8 +81,8 @@ def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
         present = quota_use.devices(used, device) if device else used.get(name, 0)
         if unbounded or present + coming > most * unit:
             needed = "no limit" if unbounded else _shown(present + coming, limit.unit, up=True)
-            found.append(Excess(limit, _shown(present, limit.unit, up=False), needed))
-    return found
+            exceeded.append(Excess(limit, _shown(present, limit.unit, up=False), needed))
+    return exceeded
 
 
 def for_region(quota: QuotaSpec, region: str) -> QuotaSpec:
@@ -111,9 +111,9 @@ def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
         memory_max_mb=used.get(quota_use.MEMORY_MAX, 0),
         devices=[
             RequestedDevice(
-                name=one.name, count=_whole(quota_use.devices(used, one.name), WHOLE_DEVICE)
+                name=device.name, count=_whole(quota_use.devices(used, device.name), WHOLE_DEVICE)
             )
-            for one in resources(quota).devices or ()
+            for device in resources(quota).devices or ()
         ]
         or None,
         secrets_mb=0,

@@ -54,9 +54,9 @@ def allocated(resources: AllocatedResources | None) -> dict[str, int]:
         )
         _add(total, CORES, cores)
         _add(total, UNLIMITED, task.memory.memory_max_mb < 0)
-        for one in task.devices or ():
-            count = len(one.device_ids or ()) * (one.share or WHOLE_DEVICE)
-            _add(total, f"{DEVICE}{one.vendor}/{one.type}/{one.name}", count)
+        for device in task.devices or ():
+            count = len(device.device_ids or ()) * (device.share or WHOLE_DEVICE)
+            _add(total, f"{DEVICE}{device.vendor}/{device.type}/{device.name}", count)
     return total | _peak(tasks)
 
 
@@ -71,9 +71,9 @@ def asked(group: TaskGroup, *, oversubscribe: bool) -> dict[str, int]:
         tasks.append((task.lifecycle, _memory(wanted.memory_mb, most, cpu)))
         _add(total, CORES, wanted.cores)
         _add(total, UNLIMITED, most < 0)
-        for one in wanted.devices or ():
-            count = 1 if one.count is None else one.count
-            _add(total, f"{DEVICE}{one.name}", count * (one.share or WHOLE_DEVICE))
+        for device in wanted.devices or ():
+            count = 1 if device.count is None else device.count
+            _add(total, f"{DEVICE}{device.name}", count * (device.share or WHOLE_DEVICE))
     return total | _peak(tasks)
 
 
@@ -88,8 +88,8 @@ def devices(use: Use, name: str) -> int:
         for key, amount in use.items()
         if key.startswith(DEVICE)
         and all(
-            not mine or not theirs or mine == theirs
-            for mine, theirs in zip(wanted, _parts(key.removeprefix(DEVICE)), strict=True)
+            not wanted_part or not theirs or wanted_part == theirs
+            for wanted_part, theirs in zip(wanted, _parts(key.removeprefix(DEVICE)), strict=True)
         )
     )
 

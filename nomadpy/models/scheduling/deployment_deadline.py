@@ -32,11 +32,11 @@ def deadline_of(state: DeploymentState, allocs: Iterable[Allocation], now_ns: in
 
     allocs: of the group, in this deployment.
     """
-    found = gotime.to_ns(state.require_progress_by) if state.progress_deadline else 0
-    if not found:
+    deadline_ns = gotime.to_ns(state.require_progress_by) if state.progress_deadline else 0
+    if not deadline_ns:
         return 0
     for alloc in allocs:
         began, _ = fetch_of(alloc)
         if began:
-            found = max(found, after_fetch(state, began, now_ns))
-    return found
+            deadline_ns = max(deadline_ns, after_fetch(state, began, now_ns))
+    return deadline_ns

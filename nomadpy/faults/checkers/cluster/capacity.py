@@ -68,7 +68,7 @@ def check_capacity(history: History) -> Result:
             )
     wrong = timeline.contradiction(timeline.state(index, call) for index, call in _indexed(seen))
     if wrong is not None:
-        earlier, later = (one.call for one in wrong)
+        earlier, later = (item.call for item in wrong)
         return refuted("capacity", "", ("a later read returned an older state", [earlier, later]))
     facts: dict[str, Any] = {
         "states": len(indexes),

@@ -36,24 +36,24 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
 
 def differences(state: ClusterState) -> list[str]:
     """What separates a state from the wanted one."""
-    found = list(state.unfinished)
+    problems = list(state.unfinished)
     for job in state.jobs:
         wanted = {"service": job.count, "system": state.agents}.get(job.kind, 0)
         versions = sorted(job.running.values())
         if versions != [job.version] * wanted:
-            found.append(
+            problems.append(
                 f"{job.id} should run {wanted} of version {job.version}, but runs {versions}"
             )
         to_complete = {"batch": job.count, "sysbatch": state.agents}.get(job.kind, 0)
         if job.completed < to_complete:
-            found.append(f"{job.id} completed {job.completed} of {to_complete} allocations")
+            problems.append(f"{job.id} completed {job.completed} of {to_complete} allocations")
     reported = collections.Counter(alloc for job in state.jobs for alloc in job.running)
     real = collections.Counter(state.tasks)
-    found += [
+    problems += [
         f"allocation {alloc} is reported as running but has no task" for alloc in reported - real
     ]
-    found += [f"allocation {alloc} has an extra task" for alloc in real - reported]
-    return found
+    problems += [f"allocation {alloc} has an extra task" for alloc in real - reported]
+    return problems
 
 
 def check_convergence(history: History) -> Result:
@@ -63,11 +63,11 @@ def check_convergence(history: History) -> Result:
         return Result(checker="converged", valid=None, summary="the final state was not read")
     call = settled[-1]
     state = msgspec.convert(call.done.value, ClusterState)
-    found = differences(state)
+    problems = differences(state)
     return Result(
         checker="converged",
-        valid=not found,
-        summary=f"{len(state.jobs)} jobs and {len(state.tasks)} tasks: {len(found)} differences from the desired state "
+        valid=not problems,
+        summary=f"{len(state.jobs)} jobs and {len(state.tasks)} tasks: {len(problems)} differences from the desired state "
         f"after {(call.end_ns - call.start_ns) / 1e9:.0f} s",
-        offending=found,
+        offending=problems,
     )

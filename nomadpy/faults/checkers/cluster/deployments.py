@@ -98,15 +98,15 @@ def _end(
 
 
 def _open(settle: Call, runs: dict[int, Call]) -> Fault | None:
-    found = msgspec.convert(settle.done.value, Deployments)
-    for row in found.rows:
+    observed = msgspec.convert(settle.done.value, Deployments)
+    for row in observed.rows:
         if row.status not in ENDED:
-            reason = f"a deployment is still {row.status} {found.seconds:.0f} s after the run"
+            reason = f"a deployment is still {row.status} {observed.seconds:.0f} s after the run"
             return reason, [_describe(row, settle)], [settle.start_ns]
         run = runs.get(row.version)
         # Only what began when all faults were over must go well.
-        calm = run is not None and run.invoke.phase == "liveness"
-        if run is not None and calm and run.invoke.value["good"] and row.status == "failed":
+        after_faults = run is not None and run.invoke.phase == "liveness"
+        if run is not None and after_faults and run.invoke.value["good"] and row.status == "failed":
             details = [run.describe(), _describe(row, settle)]
             return "a deployment of healthy tasks failed without a fault", details, [run.start_ns]
     return None

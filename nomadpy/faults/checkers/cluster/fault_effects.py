@@ -61,7 +61,7 @@ def check_fault_effects(
 
 def _reason(request: str, off: Mapping[str, str], missed: Mapping[str, str]) -> str:
     for reasons in (missed, off):
-        found = [reason for nemesis, reason in reasons.items() if meets(request, nemesis)]
-        if found:
-            return found[0]
+        matching = [reason for nemesis, reason in reasons.items() if meets(request, nemesis)]
+        if matching:
+            return matching[0]
     return ""

@@ -39,17 +39,20 @@ def check_job_writes(history: History) -> Result:
 
 
 def _fault(writes: Sequence[Call], read: Call) -> Fault | None:
-    found = read.done.value
-    if found is None:
+    observed = read.done.value
+    if observed is None:
         return _lost_job(writes, read)
     for field in ("mark", "count", "stop"):
         setters = [write for write in writes if field in _effect(write)]
         last = _acknowledged(setters, *WRITES)[-1:]
         possible = [*last, *(write for write in setters if write.done.type == "info")]
-        if found[field] not in [_effect(write)[field] for write in possible]:
-            return f"{field} is {found[field]}, which does not match the last write", [*last, read]
+        if observed[field] not in [_effect(write)[field] for write in possible]:
+            return f"{field} is {observed[field]}, which does not match the last write", [
+                *last,
+                read,
+            ]
     for dispatch in _acknowledged(writes, "dispatch"):
-        if dispatch.done.value not in found["children"] and not _is_old(dispatch, read):
+        if dispatch.done.value not in observed["children"] and not _is_old(dispatch, read):
             return "a dispatched job was lost", [dispatch, read]
     return None
 

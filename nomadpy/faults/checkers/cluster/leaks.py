@@ -74,7 +74,7 @@ def check_leaks(history: History) -> Result:
     before = msgspec.convert(started[0].done.value, Remains)
     after = msgspec.convert(last.done.value, Remains)
     facts |= {"files_before": before.files, "files_after": after.files}
-    by_kind = [[f"{kind}: {one}" for one in all_of] for kind, all_of in after.kinds.items()]
+    by_kind = [[f"{kind}: {leak}" for leak in all_of] for kind, all_of in after.kinds.items()]
     files = [
         f"{agent} has {count} open files, up from {before.files.get(agent, 0)} at the start"
         for agent, count in after.files.items()

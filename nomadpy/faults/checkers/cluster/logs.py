@@ -26,8 +26,8 @@ REFUSED = ("Cannot allocate memory", "Too many open files", "MemoryError")
 
 def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
     """texts: each node's log by its name. starved: nodes were denied memory or processes on purpose; if not, a refusal is a leak."""
-    for node, whole in sorted(texts.items()):
-        lines = whole.splitlines()
+    for node, log_text in sorted(texts.items()):
+        lines = log_text.splitlines()
         version = ""
         for number, line in enumerate(lines):
             if line.lstrip().startswith("Version: "):

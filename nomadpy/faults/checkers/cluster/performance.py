@@ -27,8 +27,8 @@ def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
         if op.f == "leader":
             seen.setdefault(op.node, []).append(op)
     last = history.ops[-1].time if history.ops else 0
-    found = []
-    for begin, end, what in faults(history):
+    intervals = []
+    for begin, end, description in faults(history):
         back = end
         for observed in seen.values():
             # Servers are asked some times a second, so the last silence may be seen only after the end.
@@ -38,8 +38,8 @@ def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
                     back,
                     next((o.time for o in observed[len(before) :] if o.value not in AWAY), last),
                 )
-        found.append((begin, back, what))
-    return found
+        intervals.append((begin, back, description))
+    return intervals
 
 
 READS = frozenset({"read", "wait", "look", "settle", "end", "measure", "drain", "sample", "rows"})
@@ -65,9 +65,11 @@ def check_perf(history: History) -> Result:
     worked = [c for c in calls if c.invoke.phase == "safety"]
     facts: dict[str, object] = {}
     for f in sorted({c.invoke.f for c in worked}):
-        mine = [c for c in worked if c.invoke.f == f]
-        latencies = sorted((c.done.time - c.start_ns) / 1e6 for c in mine if c.done.type == "ok")
-        figures: dict[str, float] = {o: sum(c.outcome == o for c in mine) for o in OUTCOMES}
+        matching = [c for c in worked if c.invoke.f == f]
+        latencies = sorted(
+            (c.done.time - c.start_ns) / 1e6 for c in matching if c.done.type == "ok"
+        )
+        figures: dict[str, float] = {o: sum(c.outcome == o for c in matching) for o in OUTCOMES}
         figures |= {f"p{q * 100:g}_ms": round(quantile(latencies, q), 1) for q in QUANTILES}
         facts[f] = figures
     start, end = longest_outage(worked)
@@ -100,8 +102,10 @@ def failures(history: History) -> list[Failures]:
     of them.
     """
     struck = faults_until_answers(history)
-    counts: dict[str, list[int]] = {what.split(" ")[0]: [0, 0, 0] for _, _, what in struck}
-    calm = [0, 0, 0]
+    counts: dict[str, list[int]] = {
+        description.split(" ")[0]: [0, 0, 0] for _, _, description in struck
+    }
+    baseline = [0, 0, 0]
     active: list[tuple[int, int, str]] = []
     following = 0
     for call in sorted(history.calls(), key=lambda c: c.start_ns):
@@ -109,12 +113,14 @@ def failures(history: History) -> list[Failures]:
             active.append(struck[following])
             following += 1
         active = [fault for fault in active if fault[1] >= call.start_ns]
-        met = {what.split(" ")[0] for begin, _, what in active if begin <= call.done.time}
-        for count in [counts[name] for name in met] or [calm]:
+        met = {
+            description.split(" ")[0] for begin, _, description in active if begin <= call.done.time
+        }
+        for count in [counts[name] for name in met] or [baseline]:
             count[0] += 1
             count[1] += call.outcome == "fail"
             count[2] += call.outcome == "info"
-    rows = [*counts.items(), ("", calm)]
+    rows = [*counts.items(), ("", baseline)]
     return [Failures(fault=name, requests=c[0], failed=c[1], unknown=c[2]) for name, c in rows]
 
 
@@ -133,7 +139,7 @@ def check_liveness(history: History, nodes: Sequence[str]) -> Result:
     silent = [
         node for node in nodes if not any(_reached(c) for c in calls if c.invoke.node == node)
     ]
-    asked = {c.invoke.node for c in calls}
+    queried_nodes = {c.invoke.node for c in calls}
     if not silent:
         first = min(c.done.time for c in calls if _reached(c))
         healed = [op.time for op in history.events(NEMESIS) if op.f == "heal"]
@@ -143,11 +149,11 @@ def check_liveness(history: History, nodes: Sequence[str]) -> Result:
             valid=True,
             summary=f"every node accepts writes again, starting {(first - began) / 1e9:.2f} s after healing",
         )
-    if not asked.issuperset(silent):
+    if not queried_nodes.issuperset(silent):
         return Result(
             checker="liveness",
             valid=None,
-            summary=f"too few workers: no requests were sent to {', '.join(sorted(set(silent) - asked))}",
+            summary=f"too few workers: no requests were sent to {', '.join(sorted(set(silent) - queried_nodes))}",
         )
     last = [max((c for c in calls if c.invoke.node == n), key=lambda c: c.start_ns) for n in silent]
     return Result(

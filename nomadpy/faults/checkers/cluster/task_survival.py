@@ -40,9 +40,14 @@ def check_survive(history: History) -> Result:
     """`run` (value: {"ticks": n or 0 for ever, "code": exit code}), `look` (value: Look), `end` (value: End) by job."""
     seen = looks(history)
     given_up = {
-        node for one in seen for node, status in one.look.nodes.items() if status != "ready"
+        node
+        for observation in seen
+        for node, status in observation.look.nodes.items()
+        if status != "ready"
     }
-    lost_by = {row.id for one in seen for row in one.look.allocs if row.node in given_up}
+    lost_by = {
+        row.id for observation in seen for row in observation.look.allocs if row.node in given_up
+    }
     without_daemon = [f[:2] for f in faults(history) if f[2].split(" ")[0] == "docker-kill-daemon"]
     fault = _changed(seen)
     ended = lasting = 0
@@ -86,16 +91,16 @@ def check_survive(history: History) -> Result:
 def _changed(seen: list[Seen]) -> Fault | None:
     """A task's first process was replaced."""
     first: dict[tuple[str, str], tuple[Seen, int, tuple[int, int]]] = {}
-    for one in seen:
-        for live in one.look.live:
+    for observation in seen:
+        for live in observation.look.live:
             key = (live.alloc, live.task)
-            known = first.setdefault(key, (one, live.pid, live.identity))
+            known = first.setdefault(key, (observation, live.pid, live.identity))
             if known[2] != live.identity:
                 details = [
                     at(known[0], f"process {known[1]} runs {live.name}"),
-                    at(one, f"process {live.pid} runs {live.name}"),
+                    at(observation, f"process {live.pid} runs {live.name}"),
                 ]
-                moments = [known[0].call.start_ns, one.call.start_ns]
+                moments = [known[0].call.start_ns, observation.call.start_ns]
                 return (
                     f"the task of {live.alloc[:8]} was restarted in a new process",
                     details,
@@ -109,9 +114,13 @@ def _ended_without(alloc: str, began: Call, seen: list[Seen], spans: list[tuple[
 
     What a container says while its daemon is dead is lost by Docker when it ends before the daemon is back.
     """
-    with_it = [one for one in seen if any(live.alloc == alloc for live in one.look.live)]
+    with_it = [
+        observation
+        for observation in seen
+        if any(live.alloc == alloc for live in observation.look.live)
+    ]
     first = with_it[-1].call.start_ns if with_it else began.start_ns
-    after = [one.call.end_ns for one in seen if one.call.start_ns > first]
+    after = [observation.call.end_ns for observation in seen if observation.call.start_ns > first]
     last = after[0] if after else None
     return any(start <= (last or end) and first <= end for start, end in spans)
 
@@ -123,7 +132,7 @@ def _judge(
     lost_by: set[str],
     without_daemon: list[tuple[int, int]],
 ) -> Fault | None:
-    asked = began.invoke.value
+    spec = began.invoke.value
     moments = [began.start_ns, call.start_ns]
 
     def fault(reason: str, *lines: str) -> Fault:
@@ -138,19 +147,19 @@ def _judge(
     if (
         end.refused
         and end.client == "failed"
-        and all(live.alloc != end.alloc for one in seen for live in one.look.live)
+        and all(live.alloc != end.alloc for observation in seen for live in observation.look.live)
     ):
         return None
     if end.allocs != 1:
         return fault(f"had {end.allocs} allocations")
     if end.restarts:
         return fault(f"was restarted {end.restarts} times")
-    if asked["ticks"]:
+    if spec["ticks"]:
         if end.client not in ("complete", "failed"):
             return fault(f"is {end.client}, but should have exited")
-        if end.exit_code != asked["code"]:
-            return fault(f"exited with {asked['code']}, but the servers report {end.exit_code}")
-        wanted = [*(str(n) for n in range(1, asked["ticks"] + 1)), LAST]
+        if end.exit_code != spec["code"]:
+            return fault(f"exited with {spec['code']}, but the servers report {end.exit_code}")
+        wanted = [*(str(n) for n in range(1, spec["ticks"] + 1)), LAST]
         if _ended_without(end.alloc, began, seen, without_daemon):
             wanted = wanted[: len(end.lines)]
         return _compared(fault, wanted, end.lines)
@@ -167,8 +176,8 @@ def _judge(
 def _compared(fault: Any, wanted: list[str], lines: list[str]) -> Fault | None:
     for number, (want, line) in enumerate(zip(wanted, lines, strict=False), 1):
         if want != line:
-            found: Fault = fault(f"line {number} of its log is {line!r}, expected {want!r}")
-            return found
+            mismatch: Fault = fault(f"line {number} of its log is {line!r}, expected {want!r}")
+            return mismatch
     if len(wanted) != len(lines):
         short: Fault = fault(f"its log has {len(lines)} lines, expected {len(wanted)}")
         return short

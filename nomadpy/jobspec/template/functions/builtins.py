@@ -55,7 +55,8 @@ def index(container: Any, *keys: Any) -> Any:
 
 def printf(layout: Any, *values: Any) -> str:
     return sprintf(
-        layout, *(UNTYPED_NIL if is_nil(one) or isinstance(one, NoData) else one for one in values)
+        layout,
+        *(UNTYPED_NIL if is_nil(value) or isinstance(value, NoData) else value for value in values),
     ).replace("(<nil>=<nil>)", "(<nil>)")
 
 

@@ -52,7 +52,7 @@ class CatalogLookups:
         text, _, statuses = "|".join(arguments).partition("|")
         if not text:
             return []
-        wanted = {one.strip() for one in statuses.split(",")} - {""} or {"passing"}
+        wanted = {status.strip() for status in statuses.split(",")} - {""} or {"passing"}
         if "pending" in wanted:  # Consul reports a check without a result as critical.
             wanted = wanted - {"pending"} | {"critical"}
         if not wanted.issubset(_FILTERS):
@@ -71,25 +71,25 @@ class CatalogLookups:
         )
 
     def services(self, *arguments: str) -> list[Fields]:
-        found = self._lookups.get(parse_query("catalog", "".join(arguments)).input) or {}
-        return [Fields(Name=name, Tags=sorted(found[name] or ())) for name in sorted(found)]
+        catalog = self._lookups.get(parse_query("catalog", "".join(arguments)).input) or {}
+        return [Fields(Name=name, Tags=sorted(catalog[name] or ())) for name in sorted(catalog)]
 
     def node(self, *arguments: str) -> Fields | None:
         """Return a node with its services; the task's own node without a name."""
         wanted = parse_query("node", "".join(arguments)).input
-        found = self._lookups.get(wanted)
+        response = self._lookups.get(wanted)
         if wanted in self._lookups.missing:
             return None
-        if not found:
+        if not response:
             return Fields(Node=None, Services=[])
         services = sorted(
-            (found.get("Services") or {}).values(), key=lambda s: (s["Service"], s["ID"])
+            (response.get("Services") or {}).values(), key=lambda s: (s["Service"], s["ID"])
         )
-        return Fields(Node=_node(found["Node"]), Services=list(map(_node_service, services)))
+        return Fields(Node=_node(response["Node"]), Services=list(map(_node_service, services)))
 
     def nodes(self, *arguments: str) -> list[Fields]:
-        found = self._lookups.get(parse_query("nodes", "".join(arguments)).input) or ()
-        return sorted(map(_node, found), key=lambda node: (node["Node"], node["Address"]))
+        rows = self._lookups.get(parse_query("nodes", "".join(arguments)).input) or ()
+        return sorted(map(_node, rows), key=lambda node: (node["Node"], node["Address"]))
 
     def datacenters(self, *skip_failed: bool) -> list[str]:
         if len(skip_failed) > 1:
@@ -164,7 +164,8 @@ def _status(checks: Iterable[Mapping[str, Any]]) -> str:
         for check in checks
     }
     return next(
-        (one for one in ("maintenance", "critical", "warning") if one in statuses), "passing"
+        (status for status in ("maintenance", "critical", "warning") if status in statuses),
+        "passing",
     )
 
 
@@ -176,11 +177,14 @@ def _check(raw: Mapping[str, Any]) -> Fields:
 
 
 def _tagged_addresses(raw: Mapping[str, Any]) -> StringMap:
-    found = StringMap(
-        {tag: Fields(Address=one["Address"], Port=one["Port"]) for tag, one in raw.items()}
+    addresses = StringMap(
+        {
+            tag: Fields(Address=address["Address"], Port=address["Port"])
+            for tag, address in raw.items()
+        }
     )
-    found.zero = Fields(Address="", Port=0)
-    return found
+    addresses.zero = Fields(Address="", Port=0)
+    return addresses
 
 
 def _node(raw: Mapping[str, Any]) -> Fields:

@@ -79,10 +79,10 @@ def _yaml_key(key: Any) -> Any:
 
 
 def to_toml(value: Any) -> str:
-    found = plain(value)
-    if not isinstance(found, dict):
+    data = plain(value)
+    if not isinstance(data, dict):
         raise TemplateError("toTOML: expected a map")
-    return "\n".join(_toml_table(found, (), "")).strip("\n")
+    return "\n".join(_toml_table(data, (), "")).strip("\n")
 
 
 def plain(value: Any, depth: int = 0, as_key: Callable[[Any], Any] = str) -> Any:
@@ -137,11 +137,11 @@ def _json(value: Any, indent: int | None = None) -> str:
     return _SMALL_NUMBER.sub(_in_go_notation, text) if "e-0" in text else text
 
 
-def _in_go_notation(found: re.Match[str]) -> str:
+def _in_go_notation(match: re.Match[str]) -> str:
     """Go switches to an exponent later than Python, and does not pad it."""
-    if found[1] is None:
-        return found[0]
-    return f"{Decimal(found[0]):f}" if int(found[2]) <= 6 else f"{found[1]}e-{found[2]}"
+    if match[1] is None:
+        return match[0]
+    return f"{Decimal(match[0]):f}" if int(match[2]) <= 6 else f"{match[1]}e-{match[2]}"
 
 
 def _toml_table(table: dict[str, Any], path: tuple[str, ...], margin: str) -> list[str]:
@@ -154,15 +154,15 @@ def _toml_table(table: dict[str, Any], path: tuple[str, ...], margin: str) -> li
     for key, value in deeper:
         below = (*path, _toml_key(key))
         name, inner = ".".join(below), margin + "  "
-        for one in value if isinstance(value, list) else [value]:
+        for item in value if isinstance(value, list) else [value]:
             header = f"[[{name}]]" if isinstance(value, list) else f"[{name}]"
             gap = [""] if isinstance(value, list) or not path else []
-            lines += [*gap, f"{margin}{header}", *_toml_table(one, below, inner)]
+            lines += [*gap, f"{margin}{header}", *_toml_table(item, below, inner)]
     return lines
 
 
 def _is_tables(value: Any) -> bool:
-    return isinstance(value, list) and bool(value) and all(isinstance(one, dict) for one in value)
+    return isinstance(value, list) and bool(value) and all(isinstance(item, dict) for item in value)
 
 
 def _toml_key(key: str) -> str:
@@ -171,7 +171,7 @@ def _toml_key(key: str) -> str:
 
 def _toml_value(value: Any) -> str:
     if isinstance(value, list):
-        return f"[{', '.join(_toml_value(one) for one in value)}]"
+        return f"[{', '.join(_toml_value(item) for item in value)}]"
     if isinstance(value, dict):
         inner = ", ".join(f"{_toml_key(k)} = {_toml_value(v)}" for k, v in sorted(value.items()))
         return f"{{{inner}}}"
@@ -191,7 +191,7 @@ def is_in(container: Any, value: Any) -> bool:
     if isinstance(container, str):
         return isinstance(value, str) and value in container
     if isinstance(container, list | tuple):
-        return any(_kind(one) == _kind(value) and one == value for one in container)
+        return any(_kind(item) == _kind(value) and item == value for item in container)
     return False
 
 
@@ -200,11 +200,11 @@ def contains(value: Any, container: Any) -> bool:
 
 
 def contains_all(values: Any, container: Any) -> bool:
-    return all(is_in(container, one) for one in _list("containsAll", values))
+    return all(is_in(container, item) for item in _list("containsAll", values))
 
 
 def contains_any(values: Any, container: Any) -> bool:
-    return any(is_in(container, one) for one in _list("containsAny", values))
+    return any(is_in(container, item) for item in _list("containsAny", values))
 
 
 def contains_none(values: Any, container: Any) -> bool:
@@ -233,30 +233,30 @@ def explode_map(value: Any) -> dict[str, Any]:
 
 def nest(function: str, pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
     """Return nested maps with one level for each segment of a key. function: its name, for errors."""
-    found: dict[str, Any] = {}
+    nested: dict[str, Any] = {}
     for key, item in pairs:
         *parents, last = str(key).split("/")
-        place = found
+        place = nested
         for part in parents:
             place = place.setdefault(part, {})
             if not isinstance(place, dict):
                 raise TemplateError(f"{function}: one key is a path prefix of another")
         if last:
             place[last] = item
-    return found
+    return nested
 
 
 def _merged(
     first: Mapping[str, Any], second: Mapping[str, Any], *, overrides: bool
 ) -> dict[str, Any]:
-    found = dict(first)
+    merged = dict(first)
     for key, value in second.items():
-        mine = found.get(key)
-        if isinstance(mine, Mapping) and isinstance(value, Mapping):
-            found[key] = _merged(mine, value, overrides=overrides)
-        elif overrides or (not mine and value is not None):
-            found[key] = value
-    return found
+        existing = merged.get(key)
+        if isinstance(existing, Mapping) and isinstance(value, Mapping):
+            merged[key] = _merged(existing, value, overrides=overrides)
+        elif overrides or (not existing and value is not None):
+            merged[key] = value
+    return merged
 
 
 def _kind(value: Any) -> str:

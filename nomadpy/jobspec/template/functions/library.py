@@ -60,7 +60,7 @@ def functions(
 ) -> Mapping[str, Callable[..., Any]]:
     """All of them by name. denied: the operator's `function_denylist`."""
     now = datetime.fromtimestamp(now_ns / 1_000_000_000, tz=UTC)
-    chance, scratch = Randomness(seed), Scratch()
+    randomness, scratch = Randomness(seed), Scratch()
 
     def timestamp(*layout: str) -> str:
         if len(layout) > 1:
@@ -71,7 +71,7 @@ def functions(
         return moment.utc().format(layout[0] if layout else "2006-01-02T15:04:05Z07:00")
 
     def hashed(password: str) -> str:
-        salt = base64.b64encode(chance.bytes(16)).rstrip(b"=")
+        salt = base64.b64encode(randomness.bytes(16)).rstrip(b"=")
         salt = salt.translate(bytes.maketrans(_BASE64, _BCRYPT))
         return bcrypt.hashpw(text.to_bytes(password)[:72], b"$2b$10$" + salt).decode()
 
@@ -80,8 +80,8 @@ def functions(
             raise TemplateError("sprig_htpasswd: the username must not contain a colon")
         return f"{user}:{hashed(password)}"
 
-    sprig = sprig_functions(clock=lambda: now, entropy=chance.bytes, randbelow=chance.below)
-    found: dict[str, Callable[..., Any]] = {
+    sprig = sprig_functions(clock=lambda: now, entropy=randomness.bytes, randbelow=randomness.below)
+    table: dict[str, Callable[..., Any]] = {
         **{f"sprig_{name}": function for name, function in sprig.items()},
         **{f"sprig_{name}": data.with_numbers(sprig[name]) for name in _SPRIG_JSON},
         "sprig_bcrypt": hashed,
@@ -104,25 +104,29 @@ def functions(
         **{name: _refusal(name, reason) for name, reason in unsupported.REASONS.items()},
     }
     patterns = tuple(denied)
-    for name in found:
+    for name in table:
         if name not in unsupported.REASONS and is_denied(name, patterns):
-            found[name] = _refusal(name, "it is disabled by this node's function_denylist")
-    return found
+            table[name] = _refusal(name, "it is disabled by this node's function_denylist")
+    return table
 
 
 def is_denied(name: str, patterns: Iterable[str]) -> bool:
     """Whether a `function_denylist` covers a function. Its entries may be globs; Go's built-in functions are exempt."""
-    return name not in BUILTIN_FUNCTIONS and any(fnmatch.fnmatchcase(name, one) for one in patterns)
+    return name not in BUILTIN_FUNCTIONS and any(
+        fnmatch.fnmatchcase(name, pattern) for pattern in patterns
+    )
 
 
 def loop(first: Any, *end: Any) -> Sequence[int]:
     """Integers from 0 up to `first`, or from `first` up to `end`, exclusive. A bound may be a string."""
-    bounds = [numbers.parse_int(one) if isinstance(one, str) else one for one in (first, *end)]
-    if len(bounds) > 2 or any(type(one) is not int for one in bounds):
+    bounds = [
+        numbers.parse_int(bound) if isinstance(bound, str) else bound for bound in (first, *end)
+    ]
+    if len(bounds) > 2 or any(type(bound) is not int for bound in bounds):
         raise TemplateError("loop: expected one or two integers")
-    found = range(*bounds)
+    sequence = range(*bounds)
     # A longer one can only be left with `break`, so it is never built.
-    return found if found[limits.MAX_ITERATIONS :] else list(found)
+    return sequence if sequence[limits.MAX_ITERATIONS :] else list(sequence)
 
 
 def _execute_template(context: RenderContext, name: str, *values: Any) -> str:

@@ -32,12 +32,12 @@ class Metadata(str):
 
     def __new__(cls, raw: Mapping[str, Any]) -> Metadata:
         """raw: as on the wire."""
-        made = super().__new__(cls, raw.get("Path", ""))
-        made._fields = {
+        instance = super().__new__(cls, raw.get("Path", ""))
+        instance._fields = {
             **{name: raw.get(name) for name in _META},
             **{name: Moment(raw.get(name, 0)) for name in ("CreateTime", "ModifyTime")},
         }
-        return made
+        return instance
 
     def __gotemplate_lookup__(self, name: str) -> Any:
         return self._fields[name]
@@ -52,9 +52,9 @@ class Item(str):
 
     def __new__(cls, key: str, value: str, items: Items) -> Item:
         """items: all of the variable."""
-        made = super().__new__(cls, value)
-        made._key, made._items = key, items
-        return made
+        instance = super().__new__(cls, value)
+        instance._key, instance._items = key, items
+        return instance
 
     def __gotemplate_lookup__(self, name: str) -> Any:
         if name == "Key":
@@ -142,9 +142,9 @@ class Lookups:
 
     def split_to_map(self, pairs: str, keys: str, text: str) -> StringMap:
         """Here because the map's missing keys depend on `strict`."""
-        found = StringMap(split_to_map(pairs, keys, text))
-        found.strict = self._strict
-        return found
+        mapping = StringMap(split_to_map(pairs, keys, text))
+        mapping.strict = self._strict
+        return mapping
 
     # -- the environment --------------------------------------------------------------------------
 
@@ -169,10 +169,10 @@ class Lookups:
         if not path:
             return Items({})
         wanted = inputs.variable(path, "variable", self.namespace, self._region)
-        found = self.get(wanted)
-        if found is None:
+        result = self.get(wanted)
+        if result is None:
             self.missing[wanted] = None
-        return Items(found or {}, strict=self._strict and found is not None)
+        return Items(result or {}, strict=self._strict and result is not None)
 
     def variable_exists(self, path: str) -> bool:
         if not path:
@@ -184,10 +184,10 @@ class Lookups:
 
     def some_variables(self, *prefix: str) -> list[Metadata]:
         """As `variables`; an empty list is waited for."""
-        wanted, found = self._list_variables(prefix)
-        if not found:
+        wanted, variables = self._list_variables(prefix)
+        if not variables:
             self.missing[wanted] = None
-        return found
+        return variables
 
     def _list_variables(self, prefix: Sequence[str]) -> tuple[Input, list[Metadata]]:
         if len(prefix) > 1:
@@ -201,10 +201,10 @@ class Lookups:
         if not path:
             return ""
         wanted = Input(kind="file", name=path)
-        found = self.get(wanted)
-        if found is None:
+        content = self.get(wanted)
+        if content is None:
             self.missing[wanted] = None
-        return found or ""
+        return content or ""
 
     # -- services ---------------------------------------------------------------------------------
 
@@ -229,8 +229,8 @@ class Lookups:
         ]
 
     def services(self, *words: str) -> list[dict[str, Any]]:
-        found = self.get(inputs.services("".join(words), self.namespace)) or ()
-        rows = [row for one in found for row in one.get("Services") or ()]
+        entries = self.get(inputs.services("".join(words), self.namespace)) or ()
+        rows = [row for entry in entries for row in entry.get("Services") or ()]
         return [Fields(Name=row["ServiceName"], Tags=sorted(row["Tags"] or ())) for row in rows]
 
     def get(self, wanted: Input) -> Any:
@@ -243,21 +243,21 @@ class Lookups:
 
 
 def by_tag(rows: Any) -> dict[str, list[Any]]:
-    found = StringMap()
-    found.zero = []
+    grouped = StringMap()
+    grouped.zero = []
     for row in service_rows("byTag", rows):
         for tag in row["Tags"]:
-            found.setdefault(tag, []).append(row)
-    return found
+            grouped.setdefault(tag, []).append(row)
+    return grouped
 
 
 def by_port(rows: Any) -> dict[int, list[Any]]:
-    found: dict[int, list[Any]] = {}
+    grouped: dict[int, list[Any]] = {}
     for row in service_rows("byPort", rows):
         if "Port" not in row:
             raise TemplateError("byPort: expected a list of service instances")
-        found.setdefault(row["Port"], []).append(row)
-    return found
+        grouped.setdefault(row["Port"], []).append(row)
+    return grouped
 
 
 def service_rows(name: str, rows: Any) -> list[dict[str, Any]]:

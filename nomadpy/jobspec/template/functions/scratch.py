@@ -46,10 +46,10 @@ class Scratch:
         return [value for _, value in sorted(self._map(key).items())] if self.Key(key) else []
 
     def _map(self, key: str) -> dict[str, Any]:
-        found = self._values.setdefault(key, {})
-        if not isinstance(found, dict):
+        mapping = self._values.setdefault(key, {})
+        if not isinstance(mapping, dict):
             raise TemplateError("scratch: the value at this key is not a map")
-        return found
+        return mapping
 
 
 def in_parentheses(source: str, left: str, right: str) -> str:

@@ -22,7 +22,7 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def _networks(text: str) -> list[Network]:
-    return [ipaddress.ip_network(one, strict=False) for one in text.split()]
+    return [ipaddress.ip_network(cidr, strict=False) for cidr in text.split()]
 
 
 _NOT_FORWARDABLE = _networks(
@@ -52,7 +52,10 @@ class Address(NamedTuple):
     def is_in(self, networks: Iterable[Network]) -> bool:
         """Whether one of the networks contains this address's whole subnet."""
         own = self.interface.network
-        return any(own.network_address in one and own.broadcast_address in one for one in networks)
+        return any(
+            own.network_address in network and own.broadcast_address in network
+            for network in networks
+        )
 
 
 Addresses = list[Address]
@@ -127,7 +130,9 @@ def _functions(everything: Addresses) -> dict[str, Callable[..., Any]]:
 
     return {
         "GetAllInterfaces": lambda: everything,
-        "GetDefaultInterfaces": lambda: [one for one in everything if "default" in one.flags],
+        "GetDefaultInterfaces": lambda: [
+            address for address in everything if "default" in address.flags
+        ],
         "GetPrivateInterfaces": lambda: private,
         "GetPublicInterfaces": lambda: public,
         "GetPrivateIP": lambda: _first_address(private),
@@ -185,16 +190,16 @@ def _selector(name: str, value: str) -> Callable[[Address], bool]:
 def _include(name: str, value: str, addresses: Addresses) -> Addresses:
     # Several networks are in order of preference.
     values = value.split("|") if name.lower() == "network" else [value]
-    return [one for each in values for one in filter(_selector(name, each), addresses)]
+    return [address for each in values for address in filter(_selector(name, each), addresses)]
 
 
 def _exclude(name: str, value: str, addresses: Addresses) -> Addresses:
     matches = _selector(name, value)
-    return [one for one in addresses if not matches(one)]
+    return [address for address in addresses if not matches(address)]
 
 
 def _sort(keys: str, addresses: Addresses) -> Addresses:
-    for key in reversed([one.strip().lower() for one in keys.split(",")]):
+    for key in reversed([part.strip().lower() for part in keys.split(",")]):
         by = _choose("sort key", key.lstrip("+-"), _SORT_KEYS)
         addresses = sorted(addresses, key=by, reverse=key.startswith("-"))
     return addresses
@@ -203,12 +208,14 @@ def _sort(keys: str, addresses: Addresses) -> Addresses:
 def _unique(name: str, addresses: Addresses) -> Addresses:
     """Remove consecutive duplicates."""
     values = list(map(_choose("attribute", name, _ATTRIBUTES), addresses))
-    return [one for at, one in enumerate(addresses) if at == 0 or values[at] != values[at - 1]]
+    return [
+        address for at, address in enumerate(addresses) if at == 0 or values[at] != values[at - 1]
+    ]
 
 
 def _join(name: str, separator: str, addresses: Addresses) -> str:
     attribute = _choose("attribute", name.lower(), _ATTRIBUTES)
-    return separator.join(str(attribute(one)) for one in addresses)
+    return separator.join(str(attribute(address)) for address in addresses)
 
 
 def _attribute(name: str, addresses: Addresses) -> str:
@@ -219,7 +226,7 @@ def _first_address(addresses: Addresses) -> str:
     return _attribute("address", addresses)
 
 
-def _choose(what: str, name: str, known: dict[str, Any]) -> Any:
+def _choose(kind: str, name: str, known: dict[str, Any]) -> Any:
     if name not in known:
-        raise TemplateError(f"unsupported {what} {name!r}; use {', '.join(known)}")
+        raise TemplateError(f"unsupported {kind} {name!r}; use {', '.join(known)}")
     return known[name]

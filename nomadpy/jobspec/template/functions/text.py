@@ -33,14 +33,14 @@ def to_text(data: bytes) -> str:
 
 def to_lower(text: str) -> str:
     """One character at a time, as in Go."""
-    return text.lower() if text.isascii() else "".join(one.lower()[0] for one in text)
+    return text.lower() if text.isascii() else "".join(char.lower()[0] for char in text)
 
 
 def to_upper(text: str) -> str:
     """One character at a time, as in Go: `ß` has no single capital and stays."""
     if text.isascii():
         return text.upper()
-    return "".join(upper if len(upper := one.upper()) == 1 else one for one in text)
+    return "".join(upper if len(upper := char.upper()) == 1 else char for char in text)
 
 
 def to_title(text: str) -> str:
@@ -72,16 +72,16 @@ def split(separator: str, text: str) -> list[str]:
 
 def split_to_map(pairs: str, keys: str, text: str) -> dict[str, str]:
     """`a:1,b:2` with "," and ":" as a map. Parts without the key separator are skipped."""
-    found: dict[str, str] = {}
+    mapping: dict[str, str] = {}
     for part in split(pairs, text):
         key, separator, value = part.partition(keys) if keys else (part, "", "")
         if separator:
-            found[key] = value
-    return found
+            mapping[key] = value
+    return mapping
 
 
 def join(separator: str, parts: Any) -> str:
-    if not isinstance(parts, list | tuple) or not all(isinstance(one, str) for one in parts):
+    if not isinstance(parts, list | tuple) or not all(isinstance(part, str) for part in parts):
         raise TemplateError("join: expected a list of strings")
     return separator.join(parts)
 

@@ -57,7 +57,7 @@ class VaultLookups:
         if not data.get("certificate"):
             raise TemplateError(f"the response from {arguments[0]!r} has no certificate")
         authorities = [data.get("issuing_ca"), *(data.get("ca_chain") or ())]
-        chain = list(dict.fromkeys(_pem(one) for one in authorities if one))
+        chain = list(dict.fromkeys(_pem(ca) for ca in authorities if ca))
         fields = Fields(
             Cert=_pem(data["certificate"]),
             Key=_pem(data.get("private_key")),
@@ -78,7 +78,7 @@ class VaultLookups:
 
 def vault_input(kind: VaultKind, path: str, arguments: Sequence[str] = ()) -> Input:
     """Return the input for a call. Raises TemplateError."""
-    if not all(isinstance(one, str) for one in (path, *arguments)):
+    if not all(isinstance(argument, str) for argument in (path, *arguments)):
         raise TemplateError("expected a path, optionally followed by key=value strings")
     if sum(map(len, arguments)) > MAX_PARAMETERS:
         raise TemplateError(f"the arguments are longer than {MAX_PARAMETERS} characters")

@@ -40,8 +40,8 @@ def scalar(text: str) -> Any:
     if text[0] not in "+-.0123456789":
         return text
     bare = text.replace("_", "")
-    if found := _INTEGER.fullmatch(bare):
-        octal = found[2][0] == "0" and found[2].isdigit()
+    if match := _INTEGER.fullmatch(bare):
+        octal = match[2][0] == "0" and match[2].isdigit()
         value = int(bare, 8 if octal else 0)
         if -(1 << 63) <= value < 1 << 64:
             return value

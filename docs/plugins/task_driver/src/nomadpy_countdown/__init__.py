@@ -1,4 +1,4 @@
-"""A task driver in one file: a task counts down from a number in its log. Copy it, and start something real instead."""
+"""A single-file task driver whose tasks log a countdown. Use it as a template for a real driver."""
 
 import asyncio
 import math
@@ -18,17 +18,17 @@ class CountdownDriver(TaskDriver):
         self.tasks = {}
 
     def validate(self, config):
-        """Refused at the start of the task, with these sentences."""
+        """Return the errors that prevent the task from starting."""
         return [] if int(config.get("from", 0)) > 0 else ["from must be a number above 0"]
 
     async def start(self, task):
-        """The state of the handle is all that the next agent process knows of the task."""
+        """Start the task. Only the handle's state survives an agent restart."""
         state = {"ends": time.time() + int(task.config["from"]) * self.pause_s}
         self.take_up(task, state)
         return Started(handle=TaskHandle(driver=self.name, task_id=task.id, state=state))
 
     async def recover(self, handle, task):
-        """The agent was restarted, and this countdown with it: it goes on where it would be now."""
+        """Resume the countdown after an agent restart, accounting for the elapsed time."""
         if not handle.state:
             raise TaskNotFoundError(f"{task.id} was never started")
         self.take_up(task, handle.state)
@@ -57,10 +57,10 @@ class CountdownDriver(TaskDriver):
         return ExitResult(exit_code=130 if self.tasks[task_id].cancelled() else 0)
 
     async def stop(self, task_id, *, signal, timeout_s):
-        """Nothing here needs a signal, or time."""
+        """Stop the countdown. It needs no signal or grace period."""
         self.tasks[task_id].cancel()
         await asyncio.wait([self.tasks[task_id]])
 
     async def destroy(self, task_id):
-        """The task has ended and is not asked for again."""
+        """Release a finished task."""
         self.tasks.pop(task_id, None)
