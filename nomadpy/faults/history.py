@@ -53,24 +53,24 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def start_ns(self) -> int:
-        """When it began."""
+        """The invocation time."""
         return self.invoke.time
 
     @property
     def end_ns(self) -> int:
-        """When it was over for sure."""
+        """The latest time at which it can have taken effect."""
         return FOREVER if self.done.type == "info" else self.done.time
 
     @property
     def outcome(self) -> Outcome:
-        """The completion's type; a refusal that the request itself provided for, as of a check-and-set, is a conflict."""
+        """The completion's type. An expected rejection, such as a failed check-and-set, is a conflict."""
         done = self.done
         if done.type == "fail" and (done.version is not None or done.error.startswith("409")):
             return "conflict"
         return done.type if done.type != "invoke" else "info"
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description."""
         i, d = self.invoke, self.done
         request = i.f + (f" {i.key}" if i.key else "")
         if i.value is not None:
@@ -89,7 +89,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def short(value: Any) -> str:
-    """A value in few characters."""
+    """Abbreviate a value."""
     text = msgspec.json.encode(value).decode()
     return text if len(text) <= 60 else f"{text[:28]} ... {text[-28:]}"
 
@@ -101,7 +101,7 @@ class History:
         self.ops = sorted(ops, key=lambda op: op.time)
 
     def calls(self, *functions: str) -> list[Call]:
-        """The clients' operations in the order of their beginnings. One without a completion is `info` at the end."""
+        """Return the clients' operations by start time. Those without a completion end as `info`."""
         paired: list[Call] = []
         open_calls: dict[int, Op] = {}
         last = self.ops[-1].time if self.ops else 0
@@ -152,10 +152,10 @@ class Recorder:
 
 
 def read_history(path: Path) -> History:
-    """Read a file of records; a last line that was cut off by a crash is left out.
+    """Read a history file, ignoring a last line truncated by a crash.
 
-    Raises ValueError naming the line that is no record, or that ends an operation which did not begin: a verdict about the
-    rest would be about another run.
+    Raises ValueError for an invalid line or a completion without an invocation, because a partial history would give a
+    misleading verdict.
     """
     decode = msgspec.json.Decoder(Op).decode
     ops = []

@@ -23,7 +23,7 @@ class Live(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def identity(self) -> tuple[int, int]:
-        """The process, and no later one of the same number."""
+        """Identifies the process even if its PID is reused."""
         return self.pid, self.started
 
 
@@ -33,9 +33,9 @@ class _Process(msgspec.Struct, frozen=True):
 
 
 def live_tasks(job_prefix: str) -> list[Live]:
-    """The first process of every task whose job's id begins so, by allocation, task and number.
+    """Return the root process of each task whose job ID has the prefix, by allocation, task and PID.
 
-    What tasks start inherits their environment, so a task's first process is one whose parent is not of the task.
+    Children inherit the environment, so a root is a process whose parent does not belong to the task.
     """
     processes: dict[int, _Process] = {}
     for entry in Path("/proc").iterdir():
@@ -69,7 +69,7 @@ def _process(entry: Path, job_prefix: bytes) -> _Process | None:
             return None
         stat = (entry / "stat").read_text(encoding="ascii", errors="replace")
     except (OSError, ValueError):
-        # Ended while we looked.
+        # The process exited during the scan.
         return None
     variables = dict(pair.partition(b"=")[::2] for pair in environment.split(b"\0"))
     alloc, job, task, name = (variables.get(key, b"").decode() for key in _WANTED)

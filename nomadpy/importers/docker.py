@@ -37,7 +37,7 @@ def health_grace_s(start_period_s: float, interval_s: float) -> float:
 
 
 def privileged(field: Field) -> bool:
-    """The flag, with a remark on what it needs."""
+    """Return the flag, and report its requirements."""
     if field.flag():
         field.differs(NEEDS_PRIVILEGED)
     return field.flag()

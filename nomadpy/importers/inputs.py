@@ -79,7 +79,7 @@ class Inputs:
         return data
 
     def size(self, path: str) -> int | None:
-        """The length of a file; None for a folder and for what is not there."""
+        """Return a file's size, or None for a directory or a missing file."""
         try:
             return len(self.load(path))
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
@@ -88,7 +88,7 @@ class Inputs:
             raise InvalidRequestError(f"{path} cannot be read: {cause.strerror}") from cause
 
     def text(self, path: str, named_by: Field | None = None) -> str:
-        """The text of a file in any encoding that says what it is."""
+        """Return a file's text, in any self-identifying encoding."""
         try:
             return read_text(self.content(path, named_by))
         except ValueError as problem:

@@ -37,7 +37,7 @@ _MAPS = {"label": "labels", "sysctl": "sysctl", "ulimit": "ulimit"}
 
 
 def attribute(name: str) -> str:
-    """Attributes of an agent are the meta of a node here."""
+    """Mesos agent attributes map to node metadata."""
     return _ATTRIBUTES.get(name, f"meta.{name}")
 
 

@@ -24,7 +24,7 @@ MIB = 1024 * 1024
 DRAIN_S = 2
 """How long a deregistered instance keeps serving, while the other nodes learn of it."""
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""As Linux calls them, and as nodes do."""
+"""Maps Linux's names to those that nodes report."""
 
 JobType = Literal["service", "system", "batch", "sysbatch"]
 

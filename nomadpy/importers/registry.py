@@ -37,7 +37,7 @@ ALIASES = {"k8s": "kubernetes", "swarm": "compose"}
 
 
 def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
-    """The jobs that files of a format stand for, and the report. Raises InvalidRequestError."""
+    """Convert files to jobs, and return them with the report. Raises InvalidRequestError."""
     chosen = FORMATS.get(ALIASES.get(name.lower(), name.lower()))
     if chosen is None:
         raise InvalidRequestError(f'unknown format "{name}"; use one of {", ".join(FORMATS)}')

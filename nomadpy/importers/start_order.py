@@ -30,5 +30,5 @@ def held_back(containers: dict[str, Container], needs: dict[str, list[str]]) -> 
 
 
 def late_start(others: set[str]) -> str:
-    """The words of the report for a task that is held back."""
+    """Return the report message for a delayed task."""
     return f"it does not start until after the exit of {', '.join(sorted(others))}, which must not wait for it"

@@ -10,7 +10,7 @@ from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnot
 CREATE, DESTROY = "forces create", "forces destroy"
 IN_PLACE, REPLACE = "forces in-place update", "forces create/destroy update"
 
-# Changes that a running task can take over.
+# Changes that can be applied in place.
 _IN_PLACE_FIELDS = frozenset(("KillTimeout",))
 _IN_PLACE_OBJECTS = frozenset(("LogConfig", "Service", "Constraint", "Affinity", "Spread"))
 

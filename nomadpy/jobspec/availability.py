@@ -29,7 +29,7 @@ def uses_availability(job: Job) -> bool:
 
 
 def availability_errors(availability: Availability, job_type: str) -> list[str]:
-    """What is wrong with the block."""
+    """Return the block's validation errors."""
     problems = []
     if job_type != "service":
         problems.append(f"Job type {go_quote(job_type)} does not allow availability block")
@@ -47,7 +47,7 @@ def availability_errors(availability: Availability, job_type: str) -> list[str]:
 
 
 def availability_warnings(group: TaskGroup) -> list[str]:
-    """What keeps every drain waiting for its deadline."""
+    """Warn about settings that block every drain until its deadline."""
     if group.availability is None or not group.count or least_up(group) < group.count:
         return []
     return [

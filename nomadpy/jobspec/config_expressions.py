@@ -13,7 +13,7 @@ from decimal import Decimal
 from nomadpy.jobspec.interpolate import lookup
 
 MAX_EXPRESSIONS = 100
-"""Different ones in one task."""
+"""The limit on distinct expressions per task."""
 MAX_LENGTH = 256
 _MAX_STEPS = 500
 _FUNCTIONS = "abs coalesce concat jsondecode jsonencode length lower max min reverse strlen substr upper".split()

@@ -16,7 +16,7 @@ CONDITIONS = (COMPLETE, HEALTHY, RUNNING)
 FAIL, RUN, WAIT = "fail", "run", "wait"
 ON_FAILURE = (FAIL, RUN, WAIT)
 MAX_DEPENDENCIES = 200
-"""Of a job, those of its groups included."""
+"""The limit per job, including its groups."""
 BATCH_TYPES = ("batch", "sysbatch")
 DEPENDENCIES_FORMAT = 7
 """The first log format that supports job dependencies and child job queues."""
@@ -27,12 +27,12 @@ FindJob = Callable[[str, str], Job | None]
 
 
 def target_of(job: Job, dependency: Dependency) -> JobKey:
-    """The job that a dependency of `job` is about."""
+    """Return the job that a dependency refers to."""
     return dependency.namespace or job.namespace, dependency.job or job.id
 
 
 def all_dependencies(job: Job) -> Iterator[tuple[str, Dependency]]:
-    """Every dependency with the group that has it, "" the job."""
+    """Return every dependency with its group, or "" at the job level."""
     for dependency in job.depends_on or ():
         yield "", dependency
     for group in job.task_groups or ():
@@ -57,7 +57,7 @@ def uses_queue_or_dependencies(job: Job) -> bool:
 
 
 def dependency_errors(job: Job) -> list[str]:
-    """What is wrong with the dependencies of a job, as far as the job itself says."""
+    """Validate a job's dependencies without looking at other jobs."""
     number = sum(1 for _ in all_dependencies(job))
     if number > MAX_DEPENDENCIES:
         return [f"job has {number} dependencies, more than the limit of {MAX_DEPENDENCIES}"]
@@ -100,7 +100,7 @@ def _named(job: Job, dependency: Dependency) -> str:
     return f"job {name}" + (f" group {go_quote(dependency.group)}" if dependency.group else "")
 
 
-# -- circles ----------------------------------------------------------------------------------------
+# -- cycles -----------------------------------------------------------------------------------------
 
 _Node = tuple[str, str, str, str]
 """Namespace, job, group, and what of it: `all` (its groups), `group` (one of them), `job` (what the job as a whole needs)."""
@@ -175,7 +175,7 @@ def _shown(circle: list[_Node], job: Job) -> str:
 
 
 def cycle_error(job: Job, find: FindJob) -> list[str]:
-    """The same as the text of an error, in a list."""
+    """Return a list with the cycle's error message, if there is one."""
     if next(all_dependencies(job), None) is None:
         return []
     circle = find_cycle(job, find)

@@ -28,7 +28,7 @@ NONE, ADDED, DELETED, EDITED = "None", "Added", "Deleted", "Edited"
 
 Flat = dict[str, str]
 
-# Changes with every registration, or says nothing about what the user wrote.
+# Fields that change on every registration, or that the user does not write.
 _JOB_SILENT = frozenset(
     "ID Status StatusDescription Version Stable CreateIndex ModifyIndex JobModifyIndex Update SubmitTime NomadTokenID "
     "VersionTag Payload".split()
@@ -40,9 +40,9 @@ _SILENT_WHEN_UNSET = frozenset(("MaxRunning", "ConcurrencyKey"))
 
 
 def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> JobDiff:
-    """Return how `new` differs from `old`; None stands for "there is none".
+    """Return the diff from `old` to `new`, either of which can be None.
 
-    Raises InvalidRequestError when both are jobs with different ids.
+    Raises InvalidRequestError if the jobs have different IDs.
     """
     if old is not None and new is not None and old.id != new.id:
         raise InvalidRequestError(f"can not diff jobs with different IDs: {old.id} and {new.id}")
@@ -196,7 +196,7 @@ _SCALING_SILENT = frozenset(
     ("ID", "CreateIndex", "ModifyIndex", "Namespace", "Target", "FileCount")
 )
 
-# What the objects inside an object are called where it is not the field's own wire name.
+# Names of nested objects that differ from the field's wire name.
 _INNER_NAMES: dict[tuple[type, str], str] = {
     (NetworkResource, "ReservedPorts"): "Static Port",
     (NetworkResource, "DynamicPorts"): "Dynamic Port",
@@ -358,7 +358,7 @@ def _nothing(_old: Any, _new: Any, _name: str, _contextual: bool) -> list[Object
 def _strings(
     old: Sequence[Any] | None, new: Sequence[Any] | None, name: str, contextual: bool
 ) -> list[ObjectDiff]:
-    """Two sets of strings; order says nothing."""
+    """Compare two unordered sets of strings."""
     before, after = {str(item) for item in old or []}, {str(item) for item in new or []}
     if before == after:
         return []
@@ -384,7 +384,7 @@ def _set(
     contextual: bool,
     silent: Iterable[str] = (),
 ) -> list[ObjectDiff]:
-    """Two lists of structs without names: what is in one only is deleted or added."""
+    """Compare two lists of unnamed structs, reporting only additions and deletions."""
     before, after = list(old or []), list(new or [])
     gone = [item for item in before if item not in after]
     come = [item for item in after if item not in before]
@@ -429,7 +429,7 @@ def _order(diff: ObjectDiff) -> tuple[str, str, list[tuple[str, str, str]]]:
 def _config(
     old: dict[str, Any] | None, new: dict[str, Any] | None, name: str, contextual: bool
 ) -> list[ObjectDiff]:
-    """Two free maps, flattened to paths: `args[0]`, `logging[0].type`, `labels[team]`."""
+    """Compare two free-form maps, flattened to paths: `args[0]`, `logging[0].type`, `labels[team]`."""
     before: Flat = {}
     after: Flat = {}
     _flatten(old or {}, "", before)

@@ -40,7 +40,7 @@ class Split(NamedTuple):
 
 
 def input_files(names: Iterable[str]) -> list[Path]:
-    """The files that names, patterns and folders stand for, each once. Raises InvalidRequestError, OSError."""
+    """Expand names, patterns and directories to unique files. Raises InvalidRequestError, OSError."""
     files: dict[Path, Path] = {}
     for name in names:
         matches = [name] if os.path.lexists(name) else sorted(glob.glob(name))
@@ -70,12 +70,12 @@ def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:
 
 
 def cut(files: Iterable[Path], split_bytes: int) -> list[Split]:
-    """Splits that end with the line in which they reach `split_bytes`. A packed file is one split, an empty one none."""
+    """Split at the first line end after `split_bytes`. A compressed file is one split, and an empty file has none."""
     splits: list[Split] = []
     for path in files:
         for split in _cut_file(path, split_bytes):
             if split.start == 0:
-                next(read(split), b"")  # A file that is no text is refused before workers start.
+                next(read(split), b"")  # Reject binary files before workers start.
             splits.append(split)
             if len(splits) > MAX_SPLITS:
                 raise InvalidRequestError(

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 CLIENT_TERMINAL = frozenset({"complete", "failed", "lost"})
-"""Allocations whose tasks have ended, as their client says, or are given up."""
+"""Allocations that their client reports as finished, or that are lost."""
 CLIENT_ENDED = frozenset({"complete", "failed"})
-"""Allocations whose tasks have ended, as their client says. What counts as lost may run on a node that has returned."""
+"""Allocations that their client reports as finished. A lost one may still run on a node that has returned."""
 DESIRED_TERMINAL = frozenset({"stop", "evict"})
-"""Allocations that servers want to end."""
+"""Allocations that the servers want stopped."""
 EVAL_TERMINAL = frozenset({"complete", "failed", "canceled"})
 DEPLOYMENT_TERMINAL = frozenset({"successful", "failed", "cancelled"})
 DEPLOYMENT_ACTIVE = frozenset(

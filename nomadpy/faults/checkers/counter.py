@@ -77,7 +77,7 @@ def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
     ended = sorted(reads, key=lambda c: c.end_ns)
     ends = [c.end_ns for c in ended]
     least = _Least(len(ended))
-    # At one moment beginnings come before ends: touching operations are concurrent.
+    # Starts sort before ends at the same time, so touching operations are concurrent.
     events = [(c.start_ns, 0, -1, c) for c in reads]
     events += [(c.end_ns, 1, place, c) for place, c in enumerate(ended)]
     events += [(c.end_ns, 1, -1, c) for c in certain]
@@ -171,7 +171,7 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
     versions = [_version(c) for c in certain]
     sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
     unknown = [c for c in adds if c.done.type == "info"]
-    # Bit n is set when some of the unknown additions that had begun by then make n together.
+    # Bit n is set if a subset of the indeterminate additions started so far sums to n.
     possible, begun, before = 1, 0, 0
     last: Call | None = None
     ordered = sorted(reads, key=_version)

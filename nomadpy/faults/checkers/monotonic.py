@@ -15,7 +15,7 @@ RESTARTS = "restarted"
 
 
 def check_monotonic(history: History) -> Result:
-    """Check reads that succeeded, per node, its life and key."""
+    """Check successful reads per node, process lifetime and key."""
     restarts: dict[str, list[int]] = {}
     for op in history.events(NEMESIS):
         if op.f == RESTARTS:

@@ -17,7 +17,7 @@ from nomadpy.faults.checkers.result import Fault, Result, refuted
 from nomadpy.faults.history import Call, History, by_key
 
 NOTHING = "null"
-"""The value of an object that is not there."""
+"""The value of a missing object."""
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ def check_register(history: History) -> Result:
 
 
 def operations(calls: list[Call]) -> list[Operation]:
-    """What is known to have happened; a write of unknown outcome is there when its value was seen."""
+    """Return the operations known to have happened, including indeterminate writes whose value was read."""
     ops: list[Operation] = []
     seen: dict[str, int] = {}
     for call in calls:
@@ -73,7 +73,7 @@ def operations(calls: list[Call]) -> list[Operation]:
 
 
 def _unseen(ops: list[Operation], calls: list[Call]) -> list[Operation]:
-    """Writes of unknown outcome that nobody saw and that must have happened: a later write demanded their version."""
+    """Return unread indeterminate writes that must have happened, because a later write required their version."""
     waiting: dict[int, Call] = {}
     for call in calls:
         if call.invoke.f == "cas" and call.done.type == "info":

@@ -24,7 +24,7 @@ def check_set(history: History) -> Result:
         if call.done.type != "fail":
             removes.setdefault(str(call.invoke.value), call)
     reads = [c for c in history.calls("read") if c.done.type == "ok"]
-    # Of each element the reads that have it, by their places in the order of beginnings.
+    # For each element, the indexes of the reads that contain it, by start time.
     having: dict[str, list[int]] = {element: [] for element in adds}
     fault = _collect(reads, adds, having)
     starts = [read.start_ns for read in reads]
@@ -109,7 +109,7 @@ def _missing(places: Sequence[int], begin: int, reads: Sequence[Call]) -> Iterat
 
 
 def _order(reads: Sequence[Call], adds: dict[str, Call], removes: dict[str, Call]) -> Fault | None:
-    """Check elements that nobody takes out: the reads grow from one to the next, in an order that the times allow."""
+    """Check that elements that are never removed accumulate in an order consistent with real time."""
     lasting = {e for e, add in adds.items() if add.done.type != "fail" and e not in removes}
     parts = [(lasting.intersection(map(str, read.done.value)), read) for read in reads]
     parts.sort(key=lambda part: len(part[0]))

@@ -28,7 +28,7 @@ def compiler() -> str:
 
 
 def build(folder: Path) -> Path:
-    """Build the library into a folder; return its path. Raises RuntimeError with the compiler's words."""
+    """Build the library and return its path. Raises RuntimeError with the compiler's output."""
     library = folder / "skew.so"
     words = [compiler(), "-shared", "-fPIC", "-O2"]
     done = subprocess.run(
@@ -59,33 +59,33 @@ class FaultyClock:
         return base_ns + (passed_ns if rate == 1.0 else int(passed_ns * rate))
 
     def bump(self, by_s: float) -> None:
-        """Let it jump, forth or back; it goes on as fast as before."""
+        """Step the clock forward or backward, keeping its rate."""
         self._set(self.shown_ns() + int(by_s * 1e9), self._setting[2])
 
     def run_at(self, rate: float) -> None:
-        """Let it run faster or slower from now on; 1 is right. The rate must be above 0."""
+        """Set the clock's rate, which must be positive. 1 is normal speed."""
         if rate <= 0:
             raise ValueError(f"invalid clock rate {rate}")
         self._set(self.shown_ns(), rate)
 
     def heal(self) -> None:
-        """The right time, as fast as it should be."""
+        """Restore the correct time and rate."""
         self._set(self._clock.now_ns(), 1.0, exact=True)
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the file."""
         self._memory.close()
 
     def _set(self, shown_ns: int, rate: float, *, exact: bool = False) -> None:
         # With equal anchor and base, the node follows the machine's clock, even if that is changed.
         anchor_ns = shown_ns if exact else self._clock.now_ns()
         self._setting = (anchor_ns, shown_ns, rate)
-        # The setting that nobody reads is written, then chosen: a reader never sees half of one.
+        # Write the inactive slot and then switch to it, so that readers never see a partial update.
         free = 1 - _CHOSEN.unpack_from(self._memory)[0]
         _SETTING.pack_into(self._memory, _CHOSEN.size + free * _SETTING.size, *self._setting)
         _CHOSEN.pack_into(self._memory, 0, free)
 
 
 def environment(library: Path, file: Path) -> dict[str, str]:
-    """What a process needs to live by a faulty clock."""
+    """Return the environment that makes a process use the skewed clock."""
     return {"LD_PRELOAD": str(library), VARIABLE: str(file)}

@@ -92,7 +92,7 @@ class ActiveFaults:
 
 
 def serve_board(server: Server) -> None:
-    """Give a server its list, and the methods of it."""
+    """Create a server's fault list and register its RPC methods."""
     board = ActiveFaults()
 
     async def report(_: CallContext, request: FaultReport) -> FaultReportReply:

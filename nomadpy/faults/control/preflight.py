@@ -30,7 +30,7 @@ def this_agent(config: Config) -> AgentProcess:
 
 
 def obstacle(config: Config, order: Order) -> str:
-    """Why the order cannot be carried out, or ""."""
+    """Return why the fault cannot be injected, or ""."""
     kind, node = order.fault.fault, order.fault.node
     family = KINDS[kind].family
     if why := _why_left_stopped(config, order):

@@ -74,7 +74,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     # -- commands ---------------------------------------------------------------------------------------------
 
     def obey(self, command: Command) -> dict[str, Any]:
-        """Do what the kit asks. Raises ValueError when it makes no sense."""
+        """Execute a control command. Raises ValueError if it is invalid."""
         if command.do == "fault":
             rule = Rule(
                 operations=command.operations,
@@ -154,7 +154,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     def open(self, path: str, flags: int) -> int:
         self._meet("open", path)
         access = flags & os.O_ACCMODE
-        # Where a write belongs is the kernel's business; and old bytes must be readable to be put back.
+        # The kernel supplies write offsets, and old data must be readable for rollback.
         if access != os.O_RDONLY:
             access = os.O_RDWR
         handle = os.open(self._real(path), access | os.O_CLOEXEC)

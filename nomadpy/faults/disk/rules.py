@@ -43,7 +43,7 @@ class Rules:
         self.counts: dict[str, int] = {}
 
     def add(self, rule: Rule) -> None:
-        """Put a rule in force. Raises ValueError when it makes no sense."""
+        """Activate a rule. Raises ValueError if it is invalid."""
         unknown = [o for o in rule.operations if o not in (*OPERATIONS, "*")]
         if unknown or (rule.error and rule.error not in ERRORS):
             raise ValueError(f"unknown operation or error: {unknown or rule.error}")
@@ -60,7 +60,7 @@ class Rules:
         return lied
 
     def meet(self, operation: str, path: str) -> bool:
-        """An operation is about to be done: wait, or raise OSError, as a rule says. Returns whether it shall only be said."""
+        """Apply the rules before an operation, which may delay it or raise OSError. Return whether to fake its success."""
         lie = False
         with self._lock:
             self.counts[operation] = self.counts.get(operation, 0) + 1
@@ -88,7 +88,7 @@ class Space:
         self.free: int | None = None
 
     def take(self, wanted: int) -> int:
-        """Up to `wanted` bytes more. Raises OSError ENOSPC when there is none left and some are wanted."""
+        """Allocate up to `wanted` bytes. Raises OSError (ENOSPC) if any are requested and none are free."""
         if self.free is None or wanted <= 0:
             return wanted
         if self.free == 0:

@@ -82,7 +82,7 @@ class Unsynced:
 
     @property
     def names(self) -> int:
-        """How many changes of names are not durable."""
+        """The number of unsynced directory changes."""
         return len(self._changes)
 
     # -- bytes ------------------------------------------------------------------------------------------------
@@ -141,28 +141,28 @@ class Unsynced:
     # -- names ------------------------------------------------------------------------------------------------
 
     def create(self, path: str, flags: int, mode: int) -> int:
-        """Make a file and open it. path: as every one here, from the tree's root, beginning with a slash."""
+        """Create and open a file. All paths start with a slash and are relative to the tree's root."""
         handle = os.open(self._real(path), flags | os.O_CREAT | os.O_CLOEXEC, mode)
         self._note("made", path)
         return handle
 
     def symlink(self, path: str, target: str) -> None:
-        """Make a symbolic link."""
+        """Create a symbolic link."""
         os.symlink(target, self._real(path))
         self._note("made", path)
 
     def link(self, path: str, existing: str) -> None:
-        """Give a file a further name."""
+        """Create a hard link."""
         os.link(self._real(existing), self._real(path), follow_symlinks=False)
         self._note("made", path)
 
     def mkdir(self, path: str, mode: int) -> None:
-        """Make a directory."""
+        """Create a directory."""
         os.mkdir(self._real(path), mode)
         self._note("mkdir", path)
 
     def unlink(self, path: str) -> None:
-        """Take a file's name."""
+        """Unlink a file."""
         if stat.S_ISDIR(os.lstat(self._real(path)).st_mode):
             raise IsADirectoryError(errno.EISDIR, "is a directory", path)
         self._remove(path)
@@ -174,7 +174,7 @@ class Unsynced:
         self._remove(path)
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file or a directory another name, which may be another's that loses it."""
+        """Rename a file or directory, replacing any existing target."""
         kept = ""
         existing = self._status(new)
         moved = os.lstat(self._real(old))
@@ -186,7 +186,7 @@ class Unsynced:
             if stat.S_ISDIR(existing.st_mode):
                 os.rename(self._real(new), kept)
             else:
-                # The name is never without a file, as rename promises.
+                # The replacement must be atomic, as rename guarantees.
                 os.link(self._real(new), kept, follow_symlinks=False)
         os.rename(self._real(old), self._real(new))
         source, source_name = self._place(old)
@@ -240,7 +240,7 @@ class Unsynced:
             os.unlink(change.kept)
 
     def all_synced(self) -> None:
-        """Everything is durable now, as when a disk at last writes what it had said was written."""
+        """Mark everything as durable, as when a disk flushes its write cache."""
         for inode in list(self._bytes):
             self._forget(inode)
         done, self._changes = self._changes, []
@@ -251,10 +251,10 @@ class Unsynced:
     # -- the fault --------------------------------------------------------------------------------------------
 
     def cut(self, source: Entropy, torn: float = 0.0) -> Lost:
-        """Put everything back that is not durable.
+        """Roll back unsynced changes.
 
-        torn: 0 puts everything back. Above, each sector survives with that probability, a file that grew has any size
-        up to the one it had, and the first of the names' changes survive, in their order, as a disk with a journal has them.
+        torn: 0 rolls back everything. Otherwise, each sector survives with this probability, a grown file gets any size
+        up to its latest, and a prefix of the directory changes survives, as on a journaling file system.
         """
         sectors = 0
         files = len(self._bytes)

@@ -22,7 +22,7 @@ LOOK_EVERY_S = 0.1
 
 @contextlib.asynccontextmanager
 async def paused(order: Order) -> AsyncIterator[None]:
-    """The agent stands still."""
+    """Pause the agent."""
     _signal(order, signal.SIGSTOP)
     try:
         yield
@@ -32,7 +32,7 @@ async def paused(order: Order) -> AsyncIterator[None]:
 
 @contextlib.asynccontextmanager
 async def ended(order: Order) -> AsyncIterator[None]:
-    """The agent is killed, or for a restart ended in order. `start_again` undoes it."""
+    """Kill the agent, or stop it gracefully for a restart. `start_again` undoes this."""
     if order.fault.fault == "restart-agent":
         _signal(order, signal.SIGTERM)
         await _await_lock(order, free=True)

@@ -13,7 +13,7 @@ from nomadpy.models.faults import Family, NodeFault
 BEGIN_S = 12.0
 """How long a fault may take to begin. It is below the time limit of a call between servers."""
 ANSWERED_S = 0.5
-"""Time for the agent's answer to leave it before its process, network or disk is struck."""
+"""Time for the agent to send its response before the fault affects its process, network or disk."""
 BEGUN = b"begun\n"
 """The process's answer when the fault is in effect. Any other line says why it is not."""
 

@@ -99,7 +99,7 @@ class Rules:
     def _divert(self, chain: str, packets: list[str], spared_ports: str) -> None:
         self._append(chain, packets, f"-p tcp -m multiport {spared_ports} -j RETURN")
         if ":" in self._link.address:
-            # Without neighbour discovery the spared connections would be cut too.
+            # Exempt connections also need neighbor discovery.
             for kind in ("solicitation", "advertisement"):
                 self._append(chain, packets, f"-p icmpv6 --icmpv6-type neighbour-{kind} -j RETURN")
         queue = f"NFQUEUE --queue-num {self.queue} --queue-bypass"

@@ -58,7 +58,7 @@ class PacketQueue:
         self._send(_VERDICT, 0, {_VERDICT_HEADER: struct.pack("!II", accept, packet)})
 
     def close(self) -> None:
-        """Give up the queue."""
+        """Release the queue."""
         self._socket.close()
 
     def _bind(self) -> None:

@@ -50,7 +50,7 @@ async def _keep_full(descriptor: int) -> None:
 
 
 async def _fill(descriptor: int) -> None:
-    # Free space as the file system tells it leaves out root's reserve, so only a refusal shows that it is full.
+    # Reported free space excludes root's reserve, so only a failed write shows that the disk is full.
     space = os.fstatvfs(descriptor)
     piece = max(mmap.PAGESIZE, min(LARGEST_PIECE, space.f_bfree * space.f_frsize))
     while piece >= mmap.PAGESIZE:
@@ -72,7 +72,7 @@ def _grow(descriptor: int, size: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def taken_memory(order: Order) -> AsyncIterator[None]:
-    """The amount is resident. When the machine runs out of memory, the kernel kills this process first."""
+    """Keep the requested memory resident. The OOM killer targets this process first."""
     await asyncio.to_thread(Path("/proc/self/oom_score_adj").write_text, "1000")
     size, flags = int(order.amount), mmap.MAP_PRIVATE | mmap.MAP_POPULATE
     with contextlib.ExitStack() as pieces:
@@ -84,7 +84,7 @@ async def taken_memory(order: Order) -> AsyncIterator[None]:
 
 @contextlib.asynccontextmanager
 async def busy_cores(order: Order) -> AsyncIterator[None]:
-    """That many threads compute without a pause."""
+    """Keep the requested number of threads busy."""
     over, block = threading.Event(), bytes(4 << 20)
 
     def compute() -> None:

@@ -39,11 +39,11 @@ EFFECTS: dict[str, Effect] = {
     "disk-full": pressure.full_disk,
     "memory-pressure": pressure.taken_memory,
     "cpu-pressure": pressure.busy_cores,
-    # The agent sets its own clock wrong for as long as this process holds the fault.
+    # The agent skews its own clock while this process holds the fault.
     "clock-skew": contextlib.nullcontext,
 }
 END_THE_AGENT = ("kill-agent", "restart-agent", "disk-full")
-"""A server ends when it cannot write its log."""
+"""A server exits when it cannot write its log."""
 
 
 class FaultProcess:

@@ -43,7 +43,7 @@ class Reporter:
 
     @contextlib.asynccontextmanager
     async def reporting(self) -> AsyncIterator[None]:
-        """Inside, all servers that answer list the fault."""
+        """Keep the fault listed on all reachable servers for the duration of the block."""
         await self._report_to_all(ended=False)
         try:
             async with asyncio.TaskGroup() as tasks:

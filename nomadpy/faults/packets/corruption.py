@@ -9,7 +9,7 @@ from nomadpy.runtime.entropy import Entropy
 
 TCP, UDP = 6, 17
 _HEADERS = {TCP: (20, 16), UDP: (8, 6)}
-"""Per protocol: the least length of its header, and where its checksum stands in it."""
+"""The minimum header length and the checksum offset, by protocol."""
 
 
 def is_ipv4(packet: bytes) -> bool:
@@ -28,9 +28,9 @@ def with_bit_flipped(packet: bytes, source: Entropy) -> bytes:
 
 
 def with_payload_forged(packet: bytes, source: Entropy) -> bytes:
-    """The packet with one bit of its TCP or UDP payload flipped and a checksum that fits: only what is above TCP can notice.
+    """Flip one TCP or UDP payload bit and fix the checksum, so that only higher layers can detect it.
 
-    What carries no payload, or is a fragment, stays as it is.
+    Fragments and packets without a payload are unchanged.
     """
     begin = _payload(packet)
     if begin is None or begin >= len(packet):
@@ -53,7 +53,7 @@ def checksum(packet: bytes) -> int:
     data += packet[begin:]
     if len(data) % 2:
         data += b"\0"
-    # The sum of 16-bit words with the carry added back is the rest of the whole number by 0xFFFF.
+    # The ones' complement sum of 16-bit words equals the whole number modulo 0xFFFF.
     rest = int.from_bytes(data, "big") % 0xFFFF
     return 0xFFFF - rest if rest else 0
 

@@ -65,7 +65,7 @@ class Forwarder:
         self.counters = Counters()
         self._devices: dict[bytes, tuple[int, int]] = {}
         self._lines: dict[tuple[int, int], Line] = {}
-        # (when, in which order it came, the receiver's device, the packet)
+        # (delivery time, sequence number, destination device, packet)
         self._waiting: list[tuple[float, int, int, bytes]] = []
         self._order = 0
         self._selector = selectors.DefaultSelector()
@@ -79,7 +79,7 @@ class Forwarder:
         self._selector.register(0, selectors.EVENT_READ, 0)
 
     def run(self) -> None:
-        """Carry packets until stdin ends."""
+        """Forward packets until stdin closes."""
         while True:
             wait_s = self._deliver()
             for key, _ in self._selector.select(wait_s):
@@ -113,7 +113,7 @@ class Forwarder:
                     heapq.heappush(self._waiting, (moment, self._order, target, arriving))
 
     def _deliver(self) -> float | None:
-        """Hand over what is due; return how long until the next is, None for nothing."""
+        """Deliver due packets. Return the time until the next one, or None."""
         while self._waiting:
             now = self._clock.monotonic()
             if self._waiting[0][0] > now:
@@ -134,7 +134,7 @@ class Forwarder:
     # -- commands -----------------------------------------------------------------------------------------------
 
     def _obey(self) -> bool:
-        """Do what stdin says; False at its end."""
+        """Execute commands from stdin. Return False at EOF."""
         try:
             piece = os.read(0, 65536)
         except BlockingIOError:
@@ -168,7 +168,7 @@ class Forwarder:
 
 
 def open_tun(port: Port) -> int:
-    """Make a port's device in its namespace; return its file, not blocking. Raises OSError."""
+    """Create a port's device in its namespace, and return its non-blocking descriptor. Raises OSError."""
     home = os.open("/proc/self/ns/net", os.O_RDONLY)
     try:
         if port.namespace:
@@ -190,8 +190,8 @@ def answer(value: msgspec.Struct) -> None:
 
 
 def main() -> None:
-    """Read the setup, make the devices, say so, carry packets."""
-    # Ctrl-C is the kit's: it may need the network to end its nodes well.
+    """Read the setup, create the devices, report readiness and forward packets."""
+    # Ignore Ctrl-C, because the kit may need the network to stop its nodes gracefully.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     first = bytearray()
     while not first.endswith(b"\n"):

@@ -41,7 +41,7 @@ class Link(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def both(one: Link, other: Link) -> Link:
-    """The faults of two links laid over each other: of each kind the worse."""
+    """Combine two links' faults, taking the worse of each kind."""
     rates = [r for r in (one.rate_kbit, other.rate_kbit) if r]
     return Link(
         cut=one.cut or other.cut,
@@ -89,7 +89,7 @@ class Line:
         self._last = 0.0
 
     def arrivals(self, packet: bytes, now: float) -> list[tuple[float, bytes]]:
-        """When which packet arrives, in seconds of the same clock as `now`; none for a lost one."""
+        """Return the packets to deliver with their arrival times, on the clock of `now`. Empty if it is lost."""
         link, counters = self.link, self._counters
         if link.cut or self._happens(link.loss):
             counters.dropped += 1
@@ -106,7 +106,7 @@ class Line:
             counters.delayed += 1
             late_ms = link.delay_ms + self._source.uniform(-link.jitter_ms, link.jitter_ms)
             moment += max(0.0, late_ms) / 1000
-        # Chance alone must not make a later packet the earlier one: that is another fault.
+        # Jitter must not reorder packets, which is a separate fault.
         moment = max(moment, self._last)
         if self._happens(link.reorder):
             counters.reordered += 1

@@ -16,7 +16,7 @@ def quantile(ordered: Sequence[float], q: float) -> float:
 
 
 def faults(history: History) -> list[tuple[int, int, str]]:
-    """(beginning, end, what) of each fault, in nanoseconds."""
+    """Return each fault's start and end in nanoseconds, and its description."""
     intervals = []
     began: dict[str, tuple[int, str]] = {}
     last = history.ops[-1].time if history.ops else 0

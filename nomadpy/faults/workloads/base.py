@@ -44,9 +44,9 @@ class Workload(ABC):
     name: ClassVar[str]
     about: ClassVar[str]
     needs: ClassVar[frozenset[str]] = frozenset()
-    """The equipment of the fault-injection kit that it cannot do without."""
+    """The required fixtures."""
     wants: ClassVar[frozenset[str]] = frozenset()
-    """Equipment that it uses where this machine can have it."""
+    """Optional fixtures, used if available."""
     configuration: ClassVar[Mapping[str, str]] = {}
     """Lines that the configuration of each role needs for it, "server" and "client"."""
     pace_s: ClassVar[float] = 0.0
@@ -54,12 +54,12 @@ class Workload(ABC):
     spared: ClassVar[tuple[str, ...]] = ()
     """The nodes that the kit's kills, restarts and power cuts leave out."""
     observe_s: ClassVar[float] = 0.2
-    """How often the kit asks each server who leads."""
+    """How often the kit polls each server for the leader."""
     fault_scale: ClassVar[float] = 1.0
     """How many times longer than usual the kit's faults last, so that they outlast a failover."""
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
-        """prefix: of everything this run writes, so that runs do not meet."""
+        """prefix: starts every name that this run writes, so that runs do not collide."""
         self.prefix = prefix
         self.reads = reads
         self._hasty = False
@@ -69,7 +69,7 @@ class Workload(ABC):
         self._hasty = True
 
     def patience(self, usual_s: float) -> float:
-        """How long to wait at the end for what should come about."""
+        """Return how long to wait for the expected final state."""
         return min(usual_s, HASTE_S) if self._hasty else usual_s
 
     def rest_s(self, worker: int) -> float:  # noqa: ARG002
@@ -82,18 +82,18 @@ class Workload(ABC):
 
     @abstractmethod
     def perform(self, client: NodeClient, request: Request) -> Outcome:
-        """Do it. Raises NotDoneError and OutcomeUnknownError of the one request that changes something."""
+        """Perform the operation. Raises NotDoneError or OutcomeUnknownError for its one mutating request."""
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:  # noqa: B027
-        """Take notice of an outcome."""
+        """Record an outcome."""
 
     @abstractmethod
     def finals(self) -> list[Request]:
-        """Reads of all there is, for every node at the end."""
+        """Return the final reads to send to every node."""
 
     @abstractmethod
     def check(self, history: History) -> list[Result]:
-        """The verdicts on a history of this workload; nothing but the history is looked at."""
+        """Return the verdicts, based only on the history."""
 
     @abstractmethod
     def clean(self, client: NodeClient) -> int:
@@ -108,7 +108,7 @@ class Workload(ABC):
         return {"stale": ""} if self.reads == "stale" else {}
 
     def _read(self, client: NodeClient, key: str, *, stale: bool = True) -> tuple[Any, int]:
-        """(what the variable holds or None, its version or 0). Whatever goes wrong, nothing has changed."""
+        """Return the variable's value (or None) and version (or 0). Failures have no side effects."""
         try:
             answer = client.send("GET", self._path(key), query=self._query() if stale else None)
         except OutcomeUnknownError as error:
@@ -120,7 +120,7 @@ class Workload(ABC):
         return _held(answer)
 
     def _write(self, client: NodeClient, key: str, value: Any, cas: int) -> Outcome:
-        """A check-and-set. A refusal tells value and version of what is there."""
+        """Perform a check-and-set. A conflict returns the current value and version."""
         text = msgspec.json.encode(value).decode()
         answer = client.send(
             "PUT",

@@ -60,19 +60,19 @@ class Blocking(Workload):
             return Outcome(type="ok", version=int(answer.body[field]))
         return Outcome(type="fail", error=f"{answer.status} {answer.body}")
 
-    def _wait(self, client: NodeClient, key: str, asked: Wait) -> Outcome:
+    def _wait(self, client: NodeClient, key: str, requested: Wait) -> Outcome:
         is_variable = key.startswith("var")
         path = self._path(key) if is_variable else f"/v1/job/{self._jobs}-{key}"
         query = self._query()
-        if asked.index:
-            query |= {"index": str(asked.index), "wait": f"{asked.wait_s:g}s"}
+        if requested.index:
+            query |= {"index": str(requested.index), "wait": f"{requested.wait_s:g}s"}
         try:
-            answer = client.send("GET", path, query=query, timeout_s=asked.wait_s + ANSWER_S)
+            answer = client.send("GET", path, query=query, timeout_s=requested.wait_s + ANSWER_S)
         except OutcomeUnknownError as error:
             raise NotDoneError(f"not read: {error}") from error
         if answer.status not in (200, 404):
             raise NotDoneError(f"{answer.status} {answer.body}")
-        result = _found(answer, asked, is_variable=is_variable)
+        result = _found(answer, requested, is_variable=is_variable)
         return Outcome(type="ok", value=msgspec.to_builtins(result))
 
     def learn(self, worker: int, request: Request, outcome: Outcome) -> None:

@@ -76,7 +76,7 @@ class NodeClient:
         return Answer(response.status, parsed, index, raw)
 
     def rows(self, path: str, prefix: str) -> list[Any]:
-        """What a list has below a prefix. Raises as `send` does, and NotDoneError for a refusal."""
+        """List the objects under a prefix. Raises as `send` does, or NotDoneError if rejected."""
         answer = self.send("GET", path, query={"prefix": prefix})
         if answer.status != 200:
             raise NotDoneError(f"GET {path}: {answer.body}")
@@ -119,7 +119,7 @@ class NodeClient:
 
 
 def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
-    """A context that checks the node by `ca`, by address or name, and shows our certificate."""
+    """Return a context that verifies the node's address or name against `ca` and presents our certificate."""
     context = client_context(ca)
     if cert:
         load_certificate(context, cert, key)

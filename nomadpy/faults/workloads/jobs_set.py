@@ -46,7 +46,7 @@ class JobsSet(Workload):
             body = {"Job": empty_job(job_id), "EnforceIndex": True, "JobModifyIndex": 0}
             answer = client.send("PUT", "/v1/jobs", body)
         if answer.status == 200:
-            # 0 when an earlier try had removed the job already: when that was, nobody knows.
+            # 0 if an earlier attempt removed the job at an unknown index.
             return Outcome(type="ok", version=int(answer.body["JobModifyIndex"]) or None)
         return Outcome(type="fail", error=f"{answer.status} {answer.body}")
 
@@ -76,7 +76,7 @@ class JobsSet(Workload):
 
 
 def remove_jobs(client: NodeClient, prefix: str) -> int:
-    """Purge all jobs whose ids begin so; return how many there were."""
+    """Purge all jobs with this ID prefix, and return their count."""
     rows = client.rows("/v1/jobs", prefix)
     for row in rows:
         client.send("DELETE", f"/v1/job/{row['ID']}", query={"purge": "true"})

@@ -57,7 +57,7 @@ class Lock(Workload):
         if held is None:
             return Request(f="acquire", key=f"lock-{source.choice(range(KEYS))}")
         if held.released:
-            # The id is worth nothing any more, and must be refused.
+            # The lock ID is stale and must be rejected.
             del self._held[worker]
             return self._write_request(held)
         held.left -= 1
@@ -104,7 +104,7 @@ class Lock(Workload):
         return _refused(answer)
 
     def _take(self, client: NodeClient, key: str) -> Outcome:
-        """Take a lock that must become free, with patience, and give it back."""
+        """Wait for a lock that must become free, then acquire and release it."""
         clock, pause = SystemClock(), threading.Event()
         deadline = clock.monotonic() + self.patience(PATIENCE_S)
         while True:

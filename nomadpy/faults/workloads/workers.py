@@ -134,7 +134,7 @@ def ready_path(workload: Workload) -> str:
 
 
 def remove_written(nodes: Nodes, workload: Workload) -> None:
-    """Remove what a run wrote, also what is locked or still under way. Raises TimeoutError when something stays."""
+    """Remove a run's data, including locked and in-flight writes. Raises TimeoutError if any remains."""
     clock, pause = SystemClock(), threading.Event()
     deadline = clock.monotonic() + CLEAN_S
     was_clean = False

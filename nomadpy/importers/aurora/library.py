@@ -103,7 +103,9 @@ def _merge(
         order += task.fields.get("constraints", [])
         order += _order(*_processes(task)) if task.kind == "SequentialTask" else []
     sizes = [
-        one.fields for task in tasks if isinstance(one := task.fields.get("resources"), Struct)
+        declared.fields
+        for task in tasks
+        if isinstance(declared := task.fields.get("resources"), Struct)
     ]
     names = sorted({name for size in sizes for name in size})
     resources = {name: total(size.get(name, 0) for size in sizes) for name in names}

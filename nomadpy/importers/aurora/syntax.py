@@ -40,7 +40,7 @@ _COMPARISONS: dict[type[ast.cmpop], Callable[[Any, Any], Any]] = {
 
 
 def names_of(inputs: Inputs, path: str, budget: Budget) -> Scope:
-    """What a file defines. Raises InvalidRequestError with the line of what is not read."""
+    """Return a file's definitions. Raises InvalidRequestError with the line of an unsupported construct."""
     scope: Scope = ChainMap({}, library(budget, inputs.environment))
     _File(inputs, path, budget, 0).read(scope)
     return scope

@@ -11,7 +11,7 @@ TAGS = ("!override", "!reset")
 _REPLACED = ("command", "entrypoint", "healthcheck.test")
 """Lists that a later file replaces; it adds to all others."""
 _ONE_OR_MANY = ("env_file", "dns", "dns_search", "tmpfs")
-"""Lists whose single item may stand without the list."""
+"""Lists that can be written as a single item."""
 _MAPS = ("environment", "labels", "sysctls", "depends_on", "networks")
 """What may be written as a map or as a list."""
 
@@ -27,7 +27,7 @@ def normalize(service: Field) -> None:
 
 
 def _make_map(field: Field) -> None:
-    """Turn a list of `NAME=VALUE` and `NAME` into a map."""
+    """Convert a list of `NAME=VALUE` and `NAME` entries to a map."""
     if field.is_list:
         entries = {}
         for item in field:
@@ -99,7 +99,7 @@ def _host(entry: Field) -> str:
 
 
 def content_of(field: Field) -> object:
-    """The value without its places, for comparison."""
+    """Return the value without source positions, for comparison."""
     if isinstance(field.value, dict):
         return frozenset((key, content_of(item)) for key, item in field.value.items())
     return tuple(map(content_of, field)) if field.is_list else field.value

@@ -59,10 +59,18 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
         else:
             workload.origin.differs(f'the name "{name}" does not resolve; use "{service}"')
     public = [endpoint for endpoint in group.endpoints if endpoint.published or endpoint.routes]
-    for one in public:
-        suffix = ("port", one.published or one.port, "udp" * one.udp)
-        one.service = slug(workload.id, *suffix, longest=63)
-        one.label, one.hosts, one.fallback = str(one.port), [], fallback
+    for public_endpoint in public:
+        suffix = (
+            "port",
+            public_endpoint.published or public_endpoint.port,
+            "udp" * public_endpoint.udp,
+        )
+        public_endpoint.service = slug(workload.id, *suffix, longest=63)
+        public_endpoint.label, public_endpoint.hosts, public_endpoint.fallback = (
+            str(public_endpoint.port),
+            [],
+            fallback,
+        )
     auth = [endpoint for endpoint in group.endpoints if endpoint.is_forward_auth]
     for endpoint in auth:
         endpoint.label = str(endpoint.port)

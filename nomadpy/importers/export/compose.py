@@ -17,7 +17,7 @@ Block = dict[str, Any]
 
 
 def documents(units: list[Unit]) -> list[Block]:
-    """One project for all."""
+    """Export all groups as one project."""
     project: Block = {"services": {}, "volumes": {}, "configs": {}}
     names = _names(units)
     hosts, taken = _host_names(names), TakenNames()

@@ -35,7 +35,7 @@ from nomadpy.models.nodes.node import (
 
 _USUAL_DISK_MB = 300
 _LOGS_MB = 100
-"""What the logs of one task may take of the allocation's disk."""
+"""The disk space that one task's logs can use."""
 
 
 def group_block(group: Group, workload: Workload, names: Names, variables: Variables) -> Block:

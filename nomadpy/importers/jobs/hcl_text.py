@@ -55,7 +55,7 @@ class Block:
 
 
 def duration(seconds: float) -> str:
-    """As job files write it: 5m, 1m30s."""
+    """Format a duration for a job file, such as 5m or 1m30s."""
     return re.sub(r"(?<=[hm])(0m)?0s$", "", format_duration(round(seconds * 1000) * MILLISECOND))
 
 

@@ -64,7 +64,7 @@ class Stack(NamedTuple):
 
 
 def stack_of(name: str, workloads: list[Workload]) -> Stack:
-    """Raises InvalidRequestError that names the workload which cannot be a job."""
+    """Raises InvalidRequestError if a workload cannot be converted to a job."""
     if len(workloads) > MAX_JOBS:
         raise InvalidRequestError(
             f"an import can create at most {MAX_JOBS} jobs; import the files in smaller batches"
@@ -130,7 +130,7 @@ def _check_published(workloads: list[Workload]) -> None:
 
 
 def _adapt(workload: Workload) -> None:
-    """Report what the intermediate form can say and a job cannot."""
+    """Report settings that a job cannot express."""
     for group in workload.groups:
         if workload.type == "system" and (
             group.spreads or any(rule.weight for rule in group.rules)

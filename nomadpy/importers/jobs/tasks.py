@@ -49,12 +49,12 @@ class Variables:
 
     @property
     def supplied_path(self) -> str:
-        """Of secrets that the files only name."""
+        """The path for secrets that the files only reference."""
         return f"nomad/jobs/{self.job}"
 
     @property
     def imported_path(self) -> str:
-        """Of secrets that the files hold."""
+        """The path for secrets whose values are in the files."""
         return f"{self.supplied_path}/{self.group}{self.suffix}"
 
     def keep(self, secret: Secret) -> str:

@@ -24,7 +24,7 @@ class VolumeSet(NamedTuple):
     everywhere: bool
 
     def request(self, name: str) -> dict[str, Any]:
-        """One of them as the API takes it."""
+        """Return one volume in API form."""
         constraints = [
             {"LTarget": f"${{{rule.attribute}}}", "Operand": rule.operator, "RTarget": rule.value}
             for rule in sorted(self.rules)
@@ -38,7 +38,7 @@ class VolumeSet(NamedTuple):
         }
 
     def specification(self, name: str) -> str:
-        """One of them as `volume create` takes it."""
+        """Return one volume's specification for `volume create`."""
         body = Block("", type="host", name=name, namespace=self.namespace, plugin_id="mkdir")
         body.add("capability", access_mode=_ACCESS, attachment_mode=ATTACHMENT)
         body.add("parameters", **_PARAMETERS)

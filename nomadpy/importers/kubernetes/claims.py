@@ -74,15 +74,15 @@ def existing_volume(source: Field) -> CsiVolume | None:
 
 
 def _bound(objects: Objects, claim: Field) -> CsiVolume | None:
-    for one in objects.peek("PersistentVolume"):
-        spec, wanted = one["spec"], claim["spec"]["volumeName"].value
+    for manifest in objects.peek("PersistentVolume"):
+        spec, wanted = manifest["spec"], claim["spec"]["volumeName"].value
         holder = spec["claimRef"]
-        is_bound = name_of(one) == wanted or (
+        is_bound = name_of(manifest) == wanted or (
             holder["name"].value == claim["metadata"]["name"].value
             and holder["namespace"].value in (None, objects.namespace(claim))
         )
         if is_bound and (volume := existing_volume(spec)):
-            objects.use(one)
+            objects.use(manifest)
             spec.ignore("capacity", "accessModes", "storageClassName", "claimRef")
             spec.accept(volumeMode="Filesystem", persistentVolumeReclaimPolicy="Retain")
             return volume._replace(mount_flags=spec["mountOptions"].texts())

@@ -65,7 +65,7 @@ class Objects:
             raise document.error(f"is also defined at {first.place}; remove one")
 
     def namespace(self, document: Field) -> str:
-        """That of an object."""
+        """Return an object's namespace."""
         return document["metadata"]["namespace"].text() or self._namespace
 
     def of_kind(self, *kinds: str) -> list[Field]:
@@ -107,7 +107,7 @@ def _helm_hooks(metadata: Field) -> set[str]:
 
 
 def name_of(document: Field) -> str:
-    """That of an object."""
+    """Return an object's name."""
     metadata = document["metadata"]
     return metadata["name"].text() or metadata["generateName"].text() or metadata["name"].required()
 

@@ -201,7 +201,7 @@ def _metrics(spec: Field) -> dict[str, float]:
 
 
 def add_budget(budget: Field, targets: Targets) -> None:
-    """Say how much of the services that it selects stays up during drains."""
+    """Set the selected services' minimum availability during drains."""
     spec = budget["spec"]
     groups = [
         pod.group

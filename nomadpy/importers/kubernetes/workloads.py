@@ -46,7 +46,7 @@ _REFERRING = {
 
 
 def read(inputs: Inputs) -> list[Workload]:
-    """Objects may stand in any order, and in any of the files."""
+    """Objects can appear in any order and in any file."""
     objects = Objects(inputs)
     documents = objects.of_kind(*_KINDS)
     routed = bool(documents) and inputs.joins_network(

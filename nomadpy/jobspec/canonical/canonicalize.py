@@ -121,7 +121,7 @@ def _multiregion(raw: Block) -> Block:
 
 
 def _group(raw: Block, job: Block, shared: dict[str, Any]) -> Block:
-    """One task group, with what it takes over from its job."""
+    """Canonicalize a task group, including what it inherits from its job."""
     group = without_empty(raw)
     job_type = str(job["Type"])
     group["Name"] = group.get("Name", "")

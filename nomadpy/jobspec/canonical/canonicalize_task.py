@@ -74,7 +74,7 @@ def task(raw: Block, job: Block, group: Block) -> Block:
 
 
 def resources(raw: Block) -> Block:
-    """Resources asked for; with cores there is no default cpu share."""
+    """Canonicalize requested resources. Tasks with reserved cores get no default CPU."""
     requested = without_empty(raw)
     # Old clients send a disk size with each task. It has no effect: the group's ephemeral disk counts.
     requested.pop("DiskMB", None)
@@ -123,7 +123,7 @@ def ports_and_networks(raw: list[Block]) -> list[Block]:
 
 
 def services(raw: list[Block], job: Block, group: Block, one: Block | None) -> list[Block]:
-    """Services of a group, or of the task `one`, with names and checks complete."""
+    """Canonicalize the services and checks of a group, or of one of its tasks."""
     return [_service(service, job, group, one) for service in raw]
 
 
@@ -215,7 +215,7 @@ def _vault(raw: Block) -> Block:
 
 
 def _identities(task_block: Block) -> None:
-    """The default identity apart from the named ones; only Nomad itself is its audience."""
+    """Separate the default identity, whose only audience is Nomad, from the named ones."""
     named = []
     default = task_block.get("Identity")
     for identity in task_block.pop("Identities", []):

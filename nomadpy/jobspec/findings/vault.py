@@ -33,7 +33,7 @@ class VaultFindings:
         }
 
     def in_block(self, block: Block) -> Iterator[str]:
-        """Findings, with their places."""
+        """Return a block's findings with their locations."""
         if (block.group, block.task) not in self._tasks:
             return
         if block.kind == "task" and (vault := self._vault_of(block)) is not None:
@@ -46,7 +46,7 @@ class VaultFindings:
                 return
 
     def in_template(self, template: Block, checked: TemplateCheck) -> Iterator[str]:
-        """Findings, with their places."""
+        """Return a template's findings with their locations."""
         vault, text = self._source_of(template), template.text("EmbeddedTmpl")
         if not checked.secrets:
             return

@@ -24,13 +24,13 @@ _INT = (-(1 << 63), (1 << 63) - 1)
 
 
 def unsuitable(node: ast.Node, what: str) -> DiagnosticError:
-    """The error of a value that its field does not take."""
+    """Return the error for a value that is invalid for its field."""
     start, end = first_part(node)
     return DiagnosticError(start, end, "Unsuitable value type", f"Unsuitable value: {what}")
 
 
 def first_part(node: ast.Node) -> tuple[int, int]:
-    """Where the first part of an expression stands; of text that is what the quotes hold."""
+    """Return the location of an expression's first part. For a string, this excludes the quotes."""
     if isinstance(node, ast.Literal) and isinstance(node.value, str) and node.end - node.start > 2:
         return node.start + 1, node.end - 1
     if isinstance(node, ast.Template) and node.parts:
@@ -39,7 +39,7 @@ def first_part(node: ast.Node) -> tuple[int, int]:
 
 
 def scalar(kind: str, value: Any, node: ast.Node) -> Any:
-    """Text, a flag or a whole number. Raises DiagnosticError."""
+    """Convert to a string, bool or integer. Raises DiagnosticError."""
     if value is None:
         return _null(kind)
     try:
@@ -69,7 +69,7 @@ def _null(kind: str) -> Any:
 
 
 def duration(value: Any, node: ast.Node) -> int:
-    """Nanoseconds, of a number or of text such as "30s". Raises DiagnosticError."""
+    """Convert a number or a string such as "30s" to nanoseconds. Raises DiagnosticError."""
     if isinstance(value, Decimal):
         return int(scalar("int", value, node))
     if isinstance(value, str):

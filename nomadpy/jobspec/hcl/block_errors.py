@@ -10,7 +10,7 @@ from nomadpy.hcl.suggest import did_you_mean
 
 
 def label_errors(block: ast.Block, label: str) -> list[Diagnostic]:
-    """What is wrong with the labels of a block that has one, or none when `label` is ""."""
+    """Check that a block has one label, or none if `label` is ""."""
     wanted = 1 if label else 0
     if len(block.labels) < wanted:
         return [
@@ -36,7 +36,7 @@ def label_errors(block: ast.Block, label: str) -> list[Diagnostic]:
 
 
 def unsupported_argument(attribute: ast.Attribute, known: Any, blocks: Any = ()) -> DiagnosticError:
-    """The error of an attribute that a block does not have."""
+    """Return the error for an unsupported attribute."""
     hint = did_you_mean(attribute.name, known)
     if attribute.name in blocks:
         hint = f'Did you mean to define a block of type "{attribute.name}"?'
@@ -47,7 +47,7 @@ def unsupported_argument(attribute: ast.Attribute, known: Any, blocks: Any = ())
 
 
 def unsupported_block(block: ast.Block, known: Any, attributes: Any) -> DiagnosticError:
-    """The error of a block that another does not have."""
+    """Return the error for an unsupported block."""
     hint = did_you_mean(block.type, known)
     if block.type in attributes:
         hint = f'Did you mean to define argument "{block.type}"? If so, use the equals sign to assign it a value.'

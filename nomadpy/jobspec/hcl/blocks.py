@@ -30,7 +30,7 @@ from nomadpy.jobspec.hcl.normalize import NORMALIZE, missing_fields
 from nomadpy.jobspec.hcl.schema import Field, Schema, schema
 
 MAX_BLOCKS = 10_000
-"""Most blocks that one `dynamic` block may make."""
+"""The maximum number of blocks that one `dynamic` block can generate."""
 
 _ALSO_ATTRIBUTES = {("Job", "meta"), ("TaskGroup", "meta"), ("Task", "meta"), ("Task", "env")}
 """Maps that may be written as a block or as an attribute."""
@@ -83,7 +83,7 @@ class BlockReader:
     def expanded(
         self, body: ast.Body, evaluator: Evaluator
     ) -> Iterator[tuple[ast.Block, Evaluator]]:
-        """The blocks of a body; a `dynamic` one stands for those that it makes."""
+        """Return a body's blocks, with `dynamic` blocks expanded."""
         for block in body.blocks:
             evaluator.budget.spend(1, ast.Node(block.start, block.end))
             if block.type == "dynamic" and len(block.labels) == 1:
@@ -250,7 +250,7 @@ class BlockReader:
         return scalar(field.type, value, node)
 
     def _map_block(self, field: Field, block: ast.Block, evaluator: Evaluator) -> dict[str, Any]:
-        """A block whose names are free."""
+        """Decode a block with arbitrary keys."""
         if field.type == "any":
             return self.free(block.body, evaluator)
         entries: dict[str, Any] = {}

@@ -20,7 +20,7 @@ from nomadpy.jobspec.hcl.schema import schema
 from nomadpy.jobspec.hcl.variables import Assignment, Scope, given_in_file
 
 MAX_LENGTH = 4 * 1024 * 1024
-"""Characters of the longest file."""
+"""The maximum file length, in characters."""
 
 _TOO_DEEP = Diagnostic(
     -1, -1, "Nested too deeply", "An expression in the file exceeds the maximum nesting depth."
@@ -37,11 +37,10 @@ def parse_job(
     environment: Mapping[str, str] | None = None,
     strict: bool = True,
 ) -> dict[str, Any]:
-    """Return the job of a file, with every field of the API's JSON; what the file does not say is null or zero.
+    """Parse a job file into the API's JSON. Unset fields are null or zero.
 
-    Variables take their values from `environment` (by their name), then `files` in order, then `flags`.
-    strict: refuse values for variables that the file does not define.
-    Raises HclError with every mistake that was found.
+    Variables take their values from `environment` (by name), then `files` in order, then `flags`. strict: reject values
+    for undefined variables. Raises HclError with all errors.
     """
     source, files = _cleaned(source), [_cleaned(file) for file in files]
     diagnostics: list[tuple[NamedText, Diagnostic]] = []

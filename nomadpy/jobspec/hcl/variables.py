@@ -70,7 +70,7 @@ class Scope:
         given: Mapping[str, Assignment],
         report: Callable[[NamedText, Diagnostic], None],
     ) -> None:
-        """given: what was set from outside, the strongest source of each name. report: takes every mistake."""
+        """given: the highest-precedence external assignment of each name. report: receives each error."""
         self.budget = Budget()
         self.variables: dict[str, Variable] = {}
         self._source = source
@@ -119,7 +119,7 @@ class Scope:
             self._define(variable)
 
     def add_locals(self, body: ast.Body) -> None:
-        """`locals { name = value }`; the last of equal names counts."""
+        """Read `locals { name = value }`. The last duplicate wins."""
         self._locals |= body.attributes
 
     def settle(self) -> None:

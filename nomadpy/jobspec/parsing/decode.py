@@ -25,7 +25,7 @@ from nomadpy.models.jobs.task_blocks import LogConfig
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_DEPTH = 100
-"""Deepest nesting of a free map such as a driver's config."""
+"""The maximum nesting depth of a free-form map, such as a driver's config."""
 MAX_BLOCKS = 10_000
 """The maximum length of a list of blocks.
 
@@ -169,9 +169,9 @@ def _list_decoder(item_hint: Any) -> _Decoder:
                 f"{holder}.{path} has {len(value)} items, more than the limit of {MAX_BLOCKS}"
             )
         return [
-            item(one, holder, path) if one is not None else zero
-            for one in value
-            if one is not None or zero is not None
+            item(element, holder, path) if element is not None else zero
+            for element in value
+            if element is not None or zero is not None
         ]
 
     return decode_list
@@ -188,9 +188,9 @@ def _map_decoder(value_hint: Any) -> _Decoder:
         if type(value) is not dict:
             raise _mismatch(value, holder, path, go_type)
         return {
-            key: item(one, holder, path) if one is not None else zero
-            for key, one in value.items()
-            if one is not None or zero is not None
+            key: item(element, holder, path) if element is not None else zero
+            for key, element in value.items()
+            if element is not None or zero is not None
         }
 
     return decode_map
@@ -203,7 +203,7 @@ def _free_map(value: Any, holder: str, path: str) -> dict[str, Any]:
 
 
 def _free(value: Any, left: int) -> Any:
-    """A value of any kind. A number beyond 64 bits stays the text that it is, digit by digit."""
+    """Decode any value. Numbers beyond 64 bits are preserved as strings."""
     if left == 0:
         raise InvalidRequestError("json: exceeded max depth")
     if type(value) is dict:
@@ -264,7 +264,7 @@ def _bytes(value: Any, holder: str, path: str) -> bytes:
         raise _mismatch(value, holder, path, "[]uint8")
     try:
         return base64.b64decode("".join(value.split()), validate=True)
-    except ValueError as cause:  # also of text beyond ASCII
+    except ValueError as cause:  # also raised for non-ASCII text
         raise InvalidRequestError(f"illegal base64 data in {holder}.{path}: {cause}") from cause
 
 

@@ -80,7 +80,7 @@ _WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
 
 
 def read_json(text: str, name: str) -> Node:
-    """Return the tree of a text that a JSON parser has accepted. Raises InvalidRequestError for keys that stand twice."""
+    """Return the tree for valid JSON. Raises InvalidRequestError for duplicate keys."""
     return _Json(text, name).run()
 
 
@@ -98,7 +98,7 @@ class _Json:
         return self._value(MAX_DEPTH)
 
     def _skip(self) -> str:
-        """The next character that is no space."""
+        """Return the next non-whitespace character."""
         match = _SPACE.match(self._text, self._at)
         self._at = match.end() if match else self._at
         return self._text[self._at]
@@ -126,7 +126,7 @@ class _Json:
             text = self._string()
             return Scalar(text, text, place)
         word = _WORD.match(self._text, self._at)
-        assert word is not None  # the text is sound JSON
+        assert word is not None  # the text is valid JSON
         self._at = word.end()
         return Scalar(word[0], _WORDS[word[0]] if word[0] in _WORDS else _number(word[0]), place)
 
@@ -233,7 +233,7 @@ def _documents(loader: _Loader) -> Iterator[yaml.Node]:
 
 
 def _yaml_hint(text: str, line: int, problem: str) -> str:
-    """What people do not see in their editor."""
+    """Return a hint about invisible characters."""
     if "'\\t'" in problem:
         return " (indent with spaces)"
     if any(
@@ -315,7 +315,7 @@ def _untagged(raw: yaml.Node) -> yaml.Node:
 
 
 def _unique(entries: Iterator[Entry] | list[Entry], name: str) -> tuple[Entry, ...]:
-    """The entries, none of which has the key of another."""
+    """Return the entries, rejecting duplicate keys."""
     first: dict[str, Entry] = {}
     for entry in entries:
         before = first.setdefault(entry.key, entry)
@@ -325,7 +325,7 @@ def _unique(entries: Iterator[Entry] | list[Entry], name: str) -> tuple[Entry, .
 
 
 def twice(name: str, first: Entry, second: Entry) -> str:
-    """The error of a key that stands twice."""
+    """Return the error for a duplicate key."""
     return (
         f"{name}:{second.place.line},{second.place.column}: duplicate key "
         f'"{second.key}" (also on line {first.place.line}); remove one'

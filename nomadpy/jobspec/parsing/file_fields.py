@@ -23,9 +23,9 @@ from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.errors import InvalidRequestError
 
 Schemas = Callable[[str], type[msgspec.Struct] | None]
-"""From a driver's name to what its Config may hold; None for a driver that is not known here."""
+"""Maps a driver name to its Config schema, or None for an unknown driver."""
 
-# Keys that Nomad's clients write, of today or of earlier versions, and that have no effect.
+# Keys with no effect that current or older Nomad clients write.
 _WITHOUT_EFFECT: dict[type[msgspec.Struct], frozenset[str]] = {
     VolumeRequest: frozenset(("extrakeyshcl",)),
     CSIMountOptions: frozenset(("extrakeyshcl",)),
@@ -135,7 +135,7 @@ class _Walk:
         return self._driver(node, schema, "Config")
 
     def _driver(self, node: Node, hint: Any, key: str) -> Any:
-        """A value of a driver's Config. Blocks may stand as a list of maps, and single values for lists."""
+        """Decode a driver Config value. A block can be a list of maps, and a list can be a single value."""
         hint = _without_none(hint)
         origin = get_origin(hint)
         if isinstance(hint, type) and issubclass(hint, msgspec.Struct):

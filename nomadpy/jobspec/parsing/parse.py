@@ -15,11 +15,10 @@ from nomadpy.runtime.errors import InvalidRequestError
 def parse(
     text: str, *, name: str = "job", schemas: Schemas = lambda _driver: None
 ) -> dict[str, Any]:
-    """Return the job that `text` holds, decoded: `{"Job": {...}}` or the job itself, JSON or YAML.
+    """Decode a job from JSON or YAML, with or without the `{"Job": {...}}` wrapper.
 
-    name: what errors call the text (a file's name; `.json` and `.yaml` decide how it is read, else its first character does).
-    schemas: what the Config of each driver may hold.
-    Raises InvalidRequestError (400) that says what is wrong and where.
+    name: the file name for errors. A `.json` or `.yaml` extension selects the format; otherwise, the first character
+    does. schemas: each driver's Config schema. Raises InvalidRequestError (400) with the error's location.
     """
     if not text.strip():
         raise InvalidRequestError(f"{name}: the job is empty")
@@ -53,7 +52,7 @@ def unwrap(document: Node, name: str = "job") -> Fields:
 
 
 def _json_place(text: str) -> str:
-    """Where a broken JSON text breaks: ":LINE,COLUMN", or "" when that cannot be said."""
+    """Return a JSON syntax error's position as ":LINE,COLUMN", or "" if unknown."""
     try:
         json.loads(text)
     except json.JSONDecodeError as problem:

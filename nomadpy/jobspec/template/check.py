@@ -99,7 +99,7 @@ def check_template(
     calls = sorted(_calls(tree), key=lambda call: call[0].start)
     encoded, patterns = source.encode(), tuple(denied)
     problems: dict[str, Problem] = {}
-    found: list[Problem] = []
+    call_problems: list[Problem] = []
     variables: list[VariableRead] = []
     secrets: list[SecretRead] = []
     line, position = 1, 0
@@ -107,10 +107,10 @@ def check_template(
         line += encoded.count(b"\n", position, name_node.start)
         position, name = name_node.start, name_node.name
         if name in problems:
-            found.append(msgspec.structs.replace(problems[name], line=line))
+            call_problems.append(msgspec.structs.replace(problems[name], line=line))
         elif problem := _problem(name, line, patterns, suggest=len(problems) < 20):
             problems[name] = problem
-            found.append(problem)
+            call_problems.append(problem)
         else:
             try:
                 if name in inputs.VAULT_KINDS:
@@ -118,10 +118,12 @@ def check_template(
                 elif name in VARIABLE_FUNCTIONS and len(arguments) == 1 and arguments[0]:
                     variables.append(_variable(name, arguments[0], line))
             except inputs.TemplateError as error:
-                found.append(
+                call_problems.append(
                     Problem(kind="argument", line=line, function=name, message=f"{name}: {error}")
                 )
-    return TemplateCheck(problems=list(dict.fromkeys(found)), variables=variables, secrets=secrets)
+    return TemplateCheck(
+        problems=list(dict.fromkeys(call_problems)), variables=variables, secrets=secrets
+    )
 
 
 @functools.cache

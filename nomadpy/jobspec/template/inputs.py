@@ -54,7 +54,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order
     datacenter: str = ""
 
     def __str__(self) -> str:
-        """As users know it; for events."""
+        """The display form, for task events."""
         place = f"{self.name}@{self.namespace}" if self.namespace else self.name
         return f"{_SHOWN.get(self.kind, self.kind)} {place}".rstrip()
 

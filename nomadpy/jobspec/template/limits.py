@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 MAX_SOURCE = 1 << 20
-"""Characters of a template."""
+"""The maximum template length, in characters."""
 MAX_OUTPUT = 8 << 20
-"""Characters of what it renders."""
+"""The maximum output length, in characters."""
 MAX_ITERATIONS = 200_000
 MAX_CALLS = 1_000_000
 MAX_DEPTH = 200
-"""Templates within templates."""
+"""The maximum template nesting depth."""
 MAX_SECONDS = 10.0
 MAX_MEMORY = 256 << 20
 """Bytes beyond what the renderer needs itself."""
 MAX_FILE = 1 << 20
-"""Bytes of a file that templates read, be it their source or an input."""
+"""The maximum size of a template's source or input file, in bytes."""
 MAX_INPUTS = 1000
-"""Different inputs of one task's templates."""
+"""The maximum number of distinct inputs per task."""
 HUGE_NUMBER = "the template has a number with too many digits"
 """The template library lets Python's ValueError for these escape."""

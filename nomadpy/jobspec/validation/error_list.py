@@ -25,5 +25,5 @@ def format_warnings(notes: Sequence[str]) -> str:
 
 
 def nested(heading: str, problems: Sequence[str]) -> list[str]:
-    """Return the errors of a part as one error of the whole, or nothing."""
+    """Wrap a block's errors, if any, in one error for its parent."""
     return [f"{heading}: {format_errors(problems)}"] if problems else []

@@ -59,14 +59,14 @@ def count_errors(job: Job, max_count: int) -> list[str]:
 
 
 def check(job: Job, *, max_priority: int = 100, max_count: int = 0) -> None:
-    """Raise ValidationError (500) with all errors, as registering such a job answers."""
+    """Raise ValidationError (500) with all errors, as job registration does."""
     problems = validate(job, max_priority=max_priority, max_count=max_count)
     if problems:
         raise ValidationError(format_errors(problems))
 
 
 def warnings(job: Job) -> list[str]:
-    """Return what is allowed but probably not meant."""
+    """Return warnings about valid but probably unintended settings."""
     notes: list[str] = []
     if job.periodic is not None and job.periodic.spec:
         notes.append("cron is deprecated and may be removed in a future release. Use crons instead")

@@ -16,7 +16,7 @@ def network_errors(group: TaskGroup) -> list[str]:
     """Return what is wrong with the ports of the group and of its tasks. Tasks may use the same labels as each other."""
     problems: list[str] = []
     labels: dict[str, str] = {}
-    # Per host network, static port to who asked for it.
+    # The owner of each static port, by host network.
     taken: dict[str, dict[int, str]] = {}
     if len(group.networks or []) > 1:
         problems.append(f"only one network block is allowed; found {len(group.networks or [])}")

@@ -13,7 +13,7 @@ _VARIABLE = re.compile(r"\$\{[^}]*\}")
 
 
 def version_constraint_error(text: str) -> str:
-    """Return why `text` (`>= 1.2, < 2.0`) is no version constraint, or ""."""
+    """Return why `text` is not a version constraint such as `>= 1.2, < 2.0`, or ""."""
     for clause in text.split(","):
         if not _CLAUSE.fullmatch(clause):
             return f"Malformed constraint: {clause}"

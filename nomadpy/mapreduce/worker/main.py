@@ -66,7 +66,7 @@ def _join(home: Path, order: dict[str, Any]) -> None:
 
 
 def _attempt(home: Path, order: dict[str, Any]) -> None:
-    # A worker runs one attempt at a time, so what lies here is of cancelled ones.
+    # A worker runs one attempt at a time, so existing files belong to canceled attempts.
     shutil.rmtree(home / "attempts", ignore_errors=True)
     folder = home / "attempts" / order["attempt"]
     report: dict[str, Any]
@@ -118,7 +118,7 @@ def _report(message: dict[str, Any]) -> None:
 
 
 def _beat(home: Path) -> None:
-    """Send heartbeats until the session ends; then end this process with all that it has started."""
+    """Send heartbeats until the session ends, then terminate this process and its children."""
     with contextlib.suppress(OSError):
         while not select.select([sys.stdin], [], [], HEARTBEAT_S)[0]:
             (home / "lease").touch()

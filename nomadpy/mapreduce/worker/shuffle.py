@@ -103,7 +103,7 @@ class Server(socketserver.ThreadingTCPServer):
 
 
 def _secured(plain: socket.socket, *, server_side: bool) -> ssl.SSLSocket:
-    """Shake hands. The certificate is read each time, because the agent renews it."""
+    """Perform the TLS handshake. The certificate is reloaded each time, because the agent renews it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server_side else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False

@@ -60,7 +60,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: int = 0
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"Token(accessor_id={self.accessor_id!r}, type={self.type!r})"
 
 
@@ -92,5 +92,5 @@ class OneTimeToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     modify_index: int = 0
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"OneTimeToken(accessor_id={self.accessor_id!r})"

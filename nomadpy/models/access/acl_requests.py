@@ -34,7 +34,7 @@ class ACLToken(Wire, frozen=True, kw_only=True):
     expiration_ttl: Duration = 0
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"ACLToken(accessor_id={self.accessor_id!r}, type={self.type!r})"
 
 
@@ -44,7 +44,7 @@ class BootstrapRequest(Wire, frozen=True, kw_only=True):
     bootstrap_secret: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return "BootstrapRequest()"
 
 
@@ -52,7 +52,7 @@ class OneTimeTokenExchangeRequest(Wire, frozen=True, kw_only=True):
     one_time_secret_id: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return "OneTimeTokenExchangeRequest()"
 
 
@@ -95,7 +95,7 @@ class ShownToken(ACLTokenListStub, frozen=True, kw_only=True):
     expiration_ttl: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"ShownToken(accessor_id={self.accessor_id!r}, type={self.type!r})"
 
 
@@ -107,7 +107,7 @@ class ShownOneTimeToken(Wire, frozen=True, kw_only=True):
     modify_index: int
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"ShownOneTimeToken(accessor_id={self.accessor_id!r})"
 
 

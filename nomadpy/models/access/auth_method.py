@@ -12,9 +12,9 @@ from nomadpy.models.base import Duration, Time, Wire
 JWT = "JWT"
 OIDC = "OIDC"
 GLOBAL = "global"
-"""The locality of tokens that are good in every region."""
+"""The locality of tokens that are valid in every region."""
 REDACTED = "redacted"
-"""What the API shows in the place of a secret."""
+"""The API's placeholder for a redacted secret."""
 
 
 class AssertionKey(Wire, frozen=True, kw_only=True):
@@ -31,7 +31,7 @@ class AssertionKey(Wire, frozen=True, kw_only=True):
     pem_cert_file: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no key."""
+        """Omit the key from logs."""
         return f"AssertionKey(key_id={self.key_id!r})"
 
 
@@ -75,7 +75,7 @@ class AuthMethodConfig(Wire, frozen=True, kw_only=True):
     verbose_logging: bool = False
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"AuthMethodConfig(oidc_client_id={self.oidc_client_id!r})"
 
 

@@ -16,7 +16,7 @@ class LoginRequest(Wire, frozen=True, kw_only=True):
     login_token: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no token."""
+        """Omit the token from logs."""
         return f"LoginRequest(auth_method_name={self.auth_method_name!r})"
 
 
@@ -28,7 +28,7 @@ class AuthURLRequest(Wire, frozen=True, kw_only=True):
     client_nonce: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Return a representation that is safe to log."""
         return f"AuthURLRequest(auth_method_name={self.auth_method_name!r})"
 
 
@@ -43,7 +43,7 @@ class CompleteAuthRequest(Wire, frozen=True, kw_only=True):
     redirect_uri: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no code."""
+        """Omit the code from logs."""
         return f"CompleteAuthRequest(auth_method_name={self.auth_method_name!r})"
 
 

@@ -31,7 +31,7 @@ class WrappedSecrets(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     kek: bytes = b""
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Return a representation that is safe to log."""
         return f"WrappedSecrets(provider={self.provider!r}, kek_id={self.kek_id!r})"
 
 
@@ -61,7 +61,7 @@ class RootKey(msgspec.Struct, frozen=True, kw_only=True):
     retired_time: int = 0
 
     def __repr__(self) -> str:
-        """What may be logged: no key material."""
+        """Omit the key material from logs."""
         return (
             f"RootKey(key_id={self.key_id!r}, state={self.state!r}, create_time={self.create_time},"
             f" modify_index={self.modify_index}, secrets hidden)"

@@ -24,7 +24,7 @@ class Sealed(msgspec.Struct, frozen=True, array_like=True):
     data: bytes
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Return a representation that is safe to log."""
         return f"Sealed(key_id={self.key_id!r}, {len(self.data)} bytes)"
 
 
@@ -40,7 +40,7 @@ class HeldLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     expired: bool = False
 
     def __repr__(self) -> str:
-        """The id opens the variable to whoever has it, so it is left out."""
+        """Omit the ID, which grants write access to the variable."""
         return f"HeldLock(ttl={self.ttl}, delay={self.delay}, expired={self.expired})"
 
 
@@ -57,9 +57,9 @@ class StoredVariable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     lock: HeldLock | None = None
 
     def open_to(self, lock_id: str) -> bool:
-        """Whether who shows `lock_id` ("" for none) may write it: it is not locked, or by just this lock.
+        """Whether a caller with `lock_id` ("" for none) may write: the variable is unlocked, or has this lock.
 
-        An id shown for a lock that is gone refuses too: its owner believes in a lease that has ended.
+        The ID of a lock that no longer exists is rejected, because its lease has ended.
         """
         if self.lock is None:
             return not lock_id
@@ -88,7 +88,7 @@ class VariableLock(Wire, frozen=True, kw_only=True, omit_defaults=True):
     lock_delay: str = always(str)
 
     def __repr__(self) -> str:
-        """The id opens the variable to whoever has it, so it is left out."""
+        """Omit the ID, which grants write access to the variable."""
         return f"VariableLock(ttl={self.ttl!r}, lock_delay={self.lock_delay!r})"
 
 
@@ -110,5 +110,5 @@ class Variable(VariableMetadata, frozen=True, kw_only=True, omit_defaults=True):
     items: Items | None = None
 
     def __repr__(self) -> str:
-        """What may be logged: no items."""
+        """Omit the items from logs."""
         return f"Variable({self.namespace!r}, {self.path!r}, modify_index={self.modify_index})"

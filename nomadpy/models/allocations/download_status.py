@@ -14,7 +14,7 @@ ARTIFACTS = "its artifacts"
 
 
 def fetched(event: TaskEvent) -> str:
-    """What an event says is being fetched; "" when it is about something else."""
+    """Return what an event reports as downloading, or "" for other events."""
     if event.type == "Downloading Artifacts":
         return ARTIFACTS
     if event.type == "Driver" and event.driver_message.startswith("Downloading image"):
@@ -23,9 +23,9 @@ def fetched(event: TaskEvent) -> str:
 
 
 def fetch_began(states: Mapping[str, TaskState] | None) -> tuple[int, str]:
-    """Return when the tasks began to fetch (unix ns) and what, or (0, "") when none waits for that.
+    """Return the current download's start time (Unix ns) and subject, or (0, "") if there is none.
 
-    Only the time before a task's first start counts: a task that restarts has no right to more time.
+    Only downloads before a task's first start count, so restarts do not extend deadlines.
     """
     downloads = [
         (began, subject)
@@ -38,7 +38,7 @@ def fetch_began(states: Mapping[str, TaskState] | None) -> tuple[int, str]:
 
 
 def _of_task(events: list[TaskEvent]) -> tuple[int, str]:
-    """The beginning of the unbroken row of such events that ends the list."""
+    """Find the start of the trailing run of download events."""
     subject = fetched(events[-1]) if events else ""
     if not subject:
         return 0, ""
@@ -51,7 +51,7 @@ def _of_task(events: list[TaskEvent]) -> tuple[int, str]:
 
 
 def fetch_of(alloc: Allocation) -> tuple[int, str]:
-    """`fetch_began` of an allocation that its node can be asked about."""
+    """Like `fetch_began`, but only for a pending allocation that should run."""
     if alloc.client_status != "pending" or alloc.desired_status != "run":
         return 0, ""
     return fetch_began(alloc.task_states)

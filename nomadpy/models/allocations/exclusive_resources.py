@@ -17,13 +17,13 @@ WHOLE_DEVICE = 1000
 
 
 def followed(alloc: Allocation) -> list[str]:
-    """Return the ids of those that must have exited before the allocation starts: it takes over what they hold."""
+    """Return the IDs of the allocations that must exit first, because this one takes over their resources."""
     evicted = alloc.preempted_allocations or []
     return [alloc.previous_allocation, *evicted] if alloc.previous_allocation else [*evicted]
 
 
 def holds_alone(alloc: Allocation) -> bool:
-    """Whether the allocation holds ports, cores or devices, which sums do not tell."""
+    """Whether the allocation holds ports, cores or devices, which resource totals do not capture."""
     resources = alloc.allocated_resources
     if resources is None:
         return False
@@ -98,7 +98,7 @@ def _devices(alloc: Allocation) -> dict[tuple[str, ...], int]:
 
 
 def _written(alloc: Allocation) -> set[tuple[str, str]]:
-    """Volumes that the allocation must write alone."""
+    """Return the volumes that need exclusive write access."""
     index = index_of(alloc.name)
     return {
         (alloc.namespace, source_of(request, index))

@@ -10,12 +10,12 @@ from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL
 
 
 def client_terminal(alloc: Allocation) -> bool:
-    """Whether the client says that nothing of the allocation runs or will run."""
+    """Whether the client status is terminal."""
     return alloc.client_status in CLIENT_TERMINAL
 
 
 def server_terminal(alloc: Allocation) -> bool:
-    """Whether the servers want the allocation gone."""
+    """Whether the desired status is terminal."""
     return alloc.desired_status in DESIRED_TERMINAL
 
 
@@ -25,5 +25,5 @@ def terminal(alloc: Allocation) -> bool:
 
 
 def stopping(alloc: Allocation) -> bool:
-    """Whether the servers want the allocation gone, and its client has yet to report the end."""
+    """Whether the desired status is terminal but the client status is not yet."""
     return server_terminal(alloc) and not client_terminal(alloc)

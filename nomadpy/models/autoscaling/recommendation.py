@@ -46,12 +46,12 @@ class Recommendation(Wire, frozen=True, kw_only=True):
 
     @property
     def target(self) -> Target:
-        """What it is for. A target has at most one recommendation."""
+        """The recommendation's target, which has at most one recommendation."""
         return (self.namespace, self.job_id, self.group, self.task, self.resource)
 
     @property
     def measured(self) -> bool:
-        """Whether the servers made it."""
+        """Whether the servers generated it."""
         return MEASURED in (self.meta or {})
 
 
@@ -120,7 +120,7 @@ def task_at(job: Job | None, target: Target) -> Task | None:
 
 
 def amount_at(job: Job | None, target: Target) -> int:
-    """What the job asks for; 0 when it has no such task, and for the CPU of a task with whole cores."""
+    """Return the requested amount, or 0 for a missing task or the CPU of a task with reserved cores."""
     task = task_at(job, target)
     return getattr(task.resources, FIELDS[target[4]]) if task and task.resources else 0
 

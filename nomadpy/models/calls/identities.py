@@ -41,7 +41,7 @@ class AccessRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     without_acls: bool = False
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return "AccessRequest()"
 
 

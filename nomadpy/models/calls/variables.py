@@ -23,7 +23,7 @@ class VariableApply(Call, frozen=True, kw_only=True, omit_defaults=True):
     delay: int | None = None
 
     def __repr__(self) -> str:
-        """What may be logged: neither items nor the lock's id."""
+        """Return a representation that is safe to log: neither items nor the lock's id."""
         return f"VariableApply({self.op!r}, {self.path!r})"
 
 
@@ -35,5 +35,5 @@ class VariableReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     conflict: bool = False
 
     def __repr__(self) -> str:
-        """What may be logged: no items."""
+        """Omit the items from logs."""
         return f"VariableReply(index={self.index}, conflict={self.conflict})"

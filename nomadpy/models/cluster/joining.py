@@ -13,7 +13,7 @@ from nomadpy.models.base import Duration, Time, Wire
 from nomadpy.models.envelope import Shown, WriteOptions
 
 JoinRole = Literal["server", "client"]
-"""What a machine may become. Who may be a server may also be only an agent."""
+"""The roles that a host can join as. Permission to join as a server also covers joining as a client."""
 
 INTRO_TOKEN_FILE = "intro_token.jwt"  # noqa: S105 - a file name
 """In a client's state directory, where Nomad also looks for it."""
@@ -39,7 +39,7 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     modify_index: int = 0
 
     def __repr__(self) -> str:
-        """What may be logged."""
+        """Return a representation that is safe to log."""
         return f"JoinToken(id={self.id!r}, role={self.role!r})"
 
 
@@ -72,7 +72,7 @@ class MadeJoinToken(JoinTokenStub, frozen=True, kw_only=True):
     token: str
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"MadeJoinToken(id={self.id!r}, role={self.role!r})"
 
 
@@ -99,7 +99,7 @@ class AuthorityRequest(Authority, frozen=True, kw_only=True):
     key: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no key."""
+        """Omit the key from logs."""
         return "AuthorityRequest()"
 
 
@@ -117,7 +117,7 @@ class JoinRequest(Wire, frozen=True, kw_only=True):
     node_pool: str = ""
 
     def __repr__(self) -> str:
-        """What may be logged: no secret."""
+        """Omit the secret from logs."""
         return f"JoinRequest(id={self.id!r}, role={self.role!r})"
 
 

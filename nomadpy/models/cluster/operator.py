@@ -13,7 +13,7 @@ SPREAD = "spread"
 BALANCED = "balanced"
 GPU_AWARE = "gpu-aware"
 SCHEDULER_ALGORITHMS = (BINPACK, SPREAD, BALANCED, GPU_AWARE)
-"""How nodes are ranked. The first two are Nomad's, the others this product's own."""
+"""Node ranking algorithms. The first two are Nomad's, and the others are extensions."""
 
 
 class PreemptionConfig(Wire, frozen=True, kw_only=True):

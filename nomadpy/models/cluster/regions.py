@@ -53,7 +53,7 @@ class Forwarded(msgspec.Struct, frozen=True, kw_only=True):
     authoritative: bool = False
 
     def __repr__(self) -> str:
-        """What may be logged: the body holds a token."""
+        """Return a representation that is safe to log: the body holds a token."""
         return f"Forwarded({self.region!r}, {self.method!r})"
 
 

@@ -20,7 +20,7 @@ MAX_TXN_RESULTS = 4096
 MAX_TXN_RESULT_BYTES = 8 << 20
 MAX_DELETED_KEYS = 10_000
 MAX_NAMESPACE_LOCKS = 10_000
-"""These two bound the keys that one log entry changes, because servers do nothing else meanwhile."""
+"""These two bound the keys that one log entry changes, because applying it blocks the server."""
 MAX_NAMESPACE_KEYS = 100_000
 MAX_NAMESPACE_BYTES = 128 << 20
 """Every task can write to its namespace, so these limits protect the servers when it has no quota."""

@@ -24,7 +24,7 @@ class Size(Wire, frozen=True):
     disk_mb: int = 0
 
     def plus(self, other: Size, times: int = 1) -> Size:
-        """The sum with a multiple of another."""
+        """Add a multiple of another amount."""
         return Size(
             self.cpu + times * other.cpu,
             self.memory_mb + times * other.memory_mb,
@@ -133,13 +133,13 @@ class FrameworkTask(Wire, frozen=True, kw_only=True):
 
 
 def job_names(framework_id: str, task_id: str, unique: str) -> tuple[str, str]:
-    """Return the parent id and the id of the job that stands for a task. No job has the parent's id."""
+    """Return the parent ID and the ID of the job that represents a task. No job has the parent ID."""
     parent_id = _PARENT + framework_id
     return parent_id, f"{parent_id}{_TASK}{task_id}-{unique}"
 
 
 def launched_by(job: Job | None) -> str:
-    """Return the id of the framework whose task a job stands for; "" for any other job."""
+    """Return the ID of the framework that owns a job, or "" for other jobs."""
     if job is None or not job.parent_id.startswith(_PARENT):
         return ""
     return job.parent_id.removeprefix(_PARENT) if job.id.startswith(job.parent_id + _TASK) else ""

@@ -27,7 +27,7 @@ class Wait(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def sentence(waits: Sequence[Wait]) -> str:
-    """What a job waits for, in one sentence without a stop; "" for nothing."""
+    """Describe what a job waits for in one sentence without a period, or return ""."""
     if not waits:
         return ""
     parts = [

@@ -345,8 +345,9 @@ def scaling_policies_of(job: Job) -> list[ScalingPolicy]:
 
 
 def proxied_services_of(job: Job) -> list[Service]:
-    """The services that proxies have to know, of its groups and tasks: those with a `proxy` or `ingress` block, or with upstreams or others in
-    front of them by `connect`. None of a job that is stopped."""
+    """Return the group and task services that proxies need: those with a `proxy` or `ingress` block, or that use the
+    mesh through `connect`. A stopped job has none.
+    """
     if job.stop:
         return []
     services: list[Service] = []

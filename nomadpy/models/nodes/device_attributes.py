@@ -35,7 +35,7 @@ class Quantity(NamedTuple):
 
 @lru_cache(maxsize=512)
 def quantity(text: str) -> Quantity | None:
-    """Return what a number with a known unit, or with none, stands for; None when the text is no such thing."""
+    """Parse a number with an optional known unit. Return None for other text."""
     match = _NUMBER.match(text)
     known = _UNITS.get(match.group(2)) if match else None
     if match is None or known is None:
@@ -59,7 +59,7 @@ def attribute_text(attribute: Attribute) -> str:
 
 
 def parse_attribute(text: str) -> Attribute:
-    """Return the typed attribute that a text stands for; the reverse of `attribute_text`."""
+    """Parse a typed attribute. The inverse of `attribute_text`."""
     lowered = text.strip().lower()
     if lowered in ("true", "false"):
         return Attribute(bool_val=lowered == "true")

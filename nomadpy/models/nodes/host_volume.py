@@ -22,7 +22,7 @@ FILE_SYSTEM, BLOCK_DEVICE = "file-system", "block-device"
 ATTACHMENT_MODES = (FILE_SYSTEM, BLOCK_DEVICE)
 
 PLUGIN_ATTRIBUTE = "plugins.host_volume.{}.version"
-"""The attribute by which a node says that it has a plugin."""
+"""The node attribute that reports a plugin."""
 
 
 class HostVolumeCapability(Wire, frozen=True, kw_only=True):
@@ -119,7 +119,7 @@ class TaskGroupHostVolumeClaim(Wire, frozen=True, kw_only=True):
 
 
 def size_of(volume: HostVolume) -> int:
-    """The bytes that a volume counts with: what its node said, else the most that was asked for."""
+    """Return a volume's size in bytes: as reported by its node, or else the most that was requested."""
     return (
         volume.capacity_bytes
         or volume.requested_capacity_max_bytes
@@ -137,7 +137,7 @@ def index_of(alloc_name: str) -> int:
 
 
 def source_of(request: VolumeRequest, index: int) -> str:
-    """The name of the volume that the allocation of this index asks for: with per_alloc, one of its own."""
+    """Return the volume name for an allocation index. With per_alloc, each index has its own."""
     return f"{request.source}[{index}]" if request.per_alloc else request.source
 
 

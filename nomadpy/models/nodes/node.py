@@ -13,7 +13,7 @@ DEFAULT_POOL = "default"
 
 
 VERSION_ATTRIBUTE = "nomadpy.version"
-"""The attribute in which an agent says the version of this software."""
+"""The node attribute with the nomadpy version."""
 
 
 FEATURES_ATTRIBUTE = "nomadpy.features"
@@ -35,7 +35,7 @@ FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUS
 
 
 PRESSURE_ATTRIBUTE = "unique.pressure"
-"""The attribute in which an agent says what of its node is full; it is absent when nothing is."""
+"""The node attribute that lists exhausted resources. It is absent if there are none."""
 
 
 class NodeNetworkAddress(Wire, frozen=True, kw_only=True):
@@ -353,5 +353,5 @@ class NodeMetaResponse(Wire, frozen=True, kw_only=True):
 
 
 def pressure_of(node: Node) -> str:
-    """What of the node is full, as its agent says; "" nothing."""
+    """Return the resources that the node reports as exhausted, or ""."""
     return (node.attributes or {}).get(PRESSURE_ATTRIBUTE, "")

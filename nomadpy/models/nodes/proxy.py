@@ -14,13 +14,13 @@ import msgspec
 REDIRECTED_PREFIX = "127.77."
 """Upstreams at these addresses leave their port free for the tasks."""
 DEFAULT_WAIT_S = 30.0
-"""How long a connection waits for an instance where the job does not say."""
+"""The default time that a connection waits for an instance."""
 
 DEFAULT_DATACENTER = "dc1"
 """Consul's default. Where no agent is in a datacenter of this name, it means the whole region."""
 
 PEER_ATTRIBUTE = "unique.proxy.address"
-"""The attribute of a node that says where its proxy lets those of other nodes in."""
+"""The node attribute with the endpoint at which its proxy accepts connections from other proxies."""
 
 Scope = Literal["", "cluster", "node"]
 """Where an address is valid: everywhere, on the nodes in the cluster network, or only on the instance's own node."""
@@ -173,12 +173,12 @@ _CONSUL_NAMES = msgspec.msgpack.Decoder(ConsulNames)
 
 
 def pack(services: list[ProxiedService] | ConsulNames) -> bytes:
-    """The form in which all nodes get the names of services: made once, and a tenth of the size."""
+    """Compress the service names once for all nodes, to a tenth of their size."""
     return zlib.compress(msgspec.msgpack.encode(services), level=1)
 
 
 def unpack(packed: bytes) -> list[ProxiedService]:
-    """What `pack` was given."""
+    """The inverse of `pack`."""
     return _SERVICES.decode(zlib.decompress(packed))
 
 

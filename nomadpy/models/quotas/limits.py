@@ -40,7 +40,7 @@ class Excess(NamedTuple):
     needed: str
 
     def __str__(self) -> str:
-        """As clients show it behind "Quota limit hit"."""
+        """The text that clients show after "Quota limit hit"."""
         return f"{self.limit.name} exhausted ({self.needed} needed > {self.limit.most} limit, {self.used} used)"
 
 
@@ -69,7 +69,7 @@ def limits(quota: QuotaSpec) -> Iterator[Limit]:
 
 
 def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
-    """Return the limits that `more` does not fit into. What takes nothing of a resource never exceeds its limit."""
+    """Return the limits that adding `more` would exceed. Requesting none of a resource never exceeds its limit."""
     exceeded: list[Excess] = []
     unlimited = more.get(quota_use.UNLIMITED, 0) > 0
     for limit in all_limits:
@@ -101,7 +101,7 @@ def resources(quota: QuotaSpec) -> QuotaResources:
 
 
 def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
-    """Return what is taken, in the units of the limits; what is begun counts whole."""
+    """Return the usage in the limits' units, rounded up."""
     limit = quota.limits[0] if quota.limits else QuotaLimit()
     variables = _whole(used.get(quota_use.VARIABLES, 0), MEBIBYTE)
     taken = QuotaResources(
@@ -143,7 +143,7 @@ def _whole(amount: int, unit: int) -> int:
 
 
 def _shown(amount: int, unit: int, *, up: bool) -> str:
-    """An amount in units, to hundredths of one. up: what is needed looks like more than the limit, what is used never does."""
+    """Format an amount to two decimals. up: round up, so that needed amounts appear above the limit and used ones do not."""
     if amount % unit == 0:
         return str(amount // unit)
     hundredths = -(-100 * amount // unit) if up else 100 * amount // unit

@@ -34,7 +34,7 @@ HOST_NAMES = "host names"
 KV_KEYS = "keys"
 """The number of KV entries, which no quota limits."""
 PRESENT = "present"
-"""Allocations whose end no client has reported, those that are to stop among them; no quota limits these."""
+"""Allocations that no client has reported as terminal, including stopping ones. No quota limits these."""
 
 MEBIBYTE = 1 << 20
 
@@ -42,7 +42,7 @@ _Task = tuple[TaskLifecycle | None, dict[str, int]]
 
 
 def allocated(resources: AllocatedResources | None) -> dict[str, int]:
-    """Return what an allocation that has these resources takes."""
+    """Return the usage of an allocation with these resources."""
     tasks: list[_Task] = []
     total = {ALLOCATIONS: 1}
     lifecycles = (resources.task_lifecycles if resources is not None else None) or {}
@@ -78,9 +78,9 @@ def asked(group: TaskGroup, *, oversubscribe: bool) -> dict[str, int]:
 
 
 def devices(use: Use, name: str) -> int:
-    """Return how many thousandths are of the devices that `name` (type, vendor/type or vendor/type/model) means.
+    """Return the usage, in thousandths, of devices that match `name` (type, vendor/type or vendor/type/model).
 
-    What a job asks for counts as soon as it may be given one of them.
+    A request counts if it could be assigned a matching device.
     """
     wanted = _parts(name)
     return sum(

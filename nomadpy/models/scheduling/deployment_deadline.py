@@ -14,10 +14,10 @@ from nomadpy.models.scheduling.deployment import DeploymentState
 
 
 def after_fetch(state: DeploymentState, began_ns: int, now_ns: int) -> int:
-    """Return the group's deadline (unix ns) if a fetch that began at `began_ns` ends now; 0 when it has none.
+    """Return the group's deadline (Unix ns) if a download that started at `began_ns` ends now, or 0 for none.
 
-    Where a fetch overlaps with one that ended before, it counts once: the clock's start has moved past that part. One that
-    lies within a longer one counts twice, which a deployment may have.
+    Overlap with an earlier download counts once, because the clock's start has moved past it. A download contained in a
+    longer one counts twice, which is acceptable.
     """
     deadline = gotime.to_ns(state.require_progress_by)
     if not deadline or not state.progress_deadline:
@@ -28,9 +28,9 @@ def after_fetch(state: DeploymentState, began_ns: int, now_ns: int) -> int:
 
 
 def deadline_of(state: DeploymentState, allocs: Iterable[Allocation], now_ns: int) -> int:
-    """Return when the group must have made progress (unix ns), as it is to be seen now; 0 when it has no deadline.
+    """Return the group's current progress deadline (Unix ns), or 0 for none.
 
-    allocs: of the group, in this deployment.
+    allocs: the group's allocations in this deployment.
     """
     deadline_ns = gotime.to_ns(state.require_progress_by) if state.progress_deadline else 0
     if not deadline_ns:

@@ -35,7 +35,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def differences(state: ClusterState) -> list[str]:
-    """What separates a state from the wanted one."""
+    """Return the differences from the desired state."""
     problems = list(state.unfinished)
     for job in state.jobs:
         wanted = {"service": job.count, "system": state.agents}.get(job.kind, 0)

@@ -77,7 +77,7 @@ def _end(
     if (
         known is not None
         and known[0].status != row.status
-        # Reads at the same time may see one the state before the other.
+        # Concurrent reads can observe states in either order.
         and (known[1].end_ns < call.start_ns or row.status in ENDED)
     ):
         details = [_describe(*known), _describe(row, call)]
@@ -104,7 +104,7 @@ def _open(settle: Call, runs: dict[int, Call]) -> Fault | None:
             reason = f"a deployment is still {row.status} {observed.seconds:.0f} s after the run"
             return reason, [_describe(row, settle)], [settle.start_ns]
         run = runs.get(row.version)
-        # Only what began when all faults were over must go well.
+        # Only deployments that started after the faults must succeed.
         after_faults = run is not None and run.invoke.phase == "liveness"
         if run is not None and after_faults and run.invoke.value["good"] and row.status == "failed":
             details = [run.describe(), _describe(row, settle)]

@@ -18,7 +18,7 @@ TOO_SHORT = "the run was too short"
 
 
 def meets(request: str, nemesis: str) -> bool:
-    """Whether a fault is what was asked for: `kill` asks for any of its targets, `kill-leader` for this one."""
+    """Whether a fault matches a request. `kill` matches any target, and `kill-leader` only that one."""
     return request in ANY or nemesis == request or nemesis.startswith(f"{request}-")
 
 

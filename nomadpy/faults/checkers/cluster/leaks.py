@@ -8,9 +8,9 @@ from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 
 MORE_FILES = 12
-"""So many more open files than at the start are connections and the like."""
+"""The tolerated increase in open files, such as for connections."""
 SHOWN = 30
-"""So many things of each kind are named."""
+"""The number of leaks to list per kind."""
 
 
 class Remains(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,7 +43,7 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_clean(self) -> bool:
-        """Whether nothing of it is there."""
+        """Whether no resources remain."""
         return not any(self.kinds.values())
 
 

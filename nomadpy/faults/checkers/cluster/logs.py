@@ -20,12 +20,12 @@ SIGNS = (
     "a server's state has diverged",
 )
 
-# What the kernel refuses when a node starves. Whether the node gets over it is for other checkers to see.
+# Resource exhaustion errors. Other checkers verify that the node recovers.
 REFUSED = ("Cannot allocate memory", "Too many open files", "MemoryError")
 
 
 def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
-    """texts: each node's log by its name. starved: nodes were denied memory or processes on purpose; if not, a refusal is a leak."""
+    """texts: logs by node name. starved: memory or processes were limited on purpose. Otherwise, exhaustion is a leak."""
     for node, log_text in sorted(texts.items()):
         lines = log_text.splitlines()
         version = ""
@@ -54,7 +54,7 @@ def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
                     checker="logs",
                     valid=False,
                     summary=f"{node} logged a secret",
-                    # The report is no place for it either.
+                    # Keep the secret out of the report too.
                     offending=[f"{node}: {line.replace(CANARY, '(redacted)')}"],
                 )
     return Result(
@@ -71,6 +71,6 @@ def _is_accept_race(after: Sequence[str]) -> bool:
 
 
 def _is_refusal(after: Sequence[str]) -> bool:
-    """Whether a traceback, whose lines are indented, ends with what the kernel refused."""
+    """Whether an indented traceback ends with a resource exhaustion error."""
     end = next((line for line in after if line and not line.startswith(" ")), "")
     return any(refused in end for refused in REFUSED)

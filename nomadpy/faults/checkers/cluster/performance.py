@@ -13,14 +13,14 @@ from nomadpy.faults.reports.statistics import faults, quantile
 
 QUANTILES = (0.5, 0.95, 0.99, 1.0)
 AWAY = ("", "?")
-"""What a server that knows no leader, or does not answer, is noted with."""
+"""The values recorded for a server that has no leader or does not respond."""
 NOTICED_NS = 500_000_000
 
 
 def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
-    """The same, but a fault lasts until the servers that it silenced answer again and know a leader.
+    """Return the fault intervals, extended until the affected servers respond and have a leader.
 
-    A killed server is started when its fault is undone, and answers only seconds later.
+    A killed server restarts when its fault ends, and takes seconds to respond.
     """
     seen: dict[str, list[Op]] = {}
     for op in history.events(OBSERVER):
@@ -31,7 +31,7 @@ def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
     for begin, end, description in faults(history):
         back = end
         for observed in seen.values():
-            # Servers are asked some times a second, so the last silence may be seen only after the end.
+            # Servers are polled, so the last missed response may be recorded after the fault ends.
             before = [op for op in observed if op.time <= end + NOTICED_NS]
             if before and before[-1].value in AWAY and before[-1].time >= begin:
                 back = max(
@@ -51,7 +51,7 @@ def is_write(call: Call) -> bool:
 
 
 def longest_outage(calls: Sequence[Call]) -> tuple[int, int]:
-    """The longest time without the end of a successful write, from the first call to the end of the last: (from, to)."""
+    """Return the start and end of the longest gap between successful writes, within the span of all calls."""
     if not calls:
         return 0, 0
     ends = sorted(c.done.time for c in calls if is_write(c) and c.done.type == "ok")
@@ -60,7 +60,7 @@ def longest_outage(calls: Sequence[Call]) -> tuple[int, int]:
 
 
 def check_perf(history: History) -> Result:
-    """Figures; valid unless nothing succeeded."""
+    """Compute statistics. The result is valid unless nothing succeeded."""
     calls = history.calls()
     worked = [c for c in calls if c.invoke.phase == "safety"]
     facts: dict[str, object] = {}
@@ -96,10 +96,9 @@ class Failures(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def failures(history: History) -> list[Failures]:
-    """For each kind of fault the requests that it met, in the order of first beginnings; the time without faults is last.
+    """Count requests by kind of fault, in order of first occurrence, with the baseline last.
 
-    A fault lasts until the servers that it silenced answer again. A request that overlaps several faults counts for each
-    of them.
+    A fault lasts until the affected servers respond again. A request that overlaps several faults counts for each.
     """
     struck = faults_until_answers(history)
     counts: dict[str, list[int]] = {
@@ -125,7 +124,7 @@ def failures(history: History) -> list[Failures]:
 
 
 def _reached(call: Call) -> bool:
-    """Whether a write was done, or refused by whoever knows what is there: both take a leader with a majority."""
+    """Whether a write succeeded or conflicted. Both require a leader with a quorum."""
     return call.done.type == "ok" or call.done.version is not None
 
 

@@ -110,9 +110,9 @@ def _changed(seen: list[Seen]) -> Fault | None:
 
 
 def _ended_without(alloc: str, began: Call, seen: list[Seen], spans: list[tuple[int, int]]) -> bool:
-    """Whether a task may have ended in one of these spans: between the last look that saw it and the next one.
+    """Whether a task may have exited during one of these spans, judging by when it was last observed.
 
-    What a container says while its daemon is dead is lost by Docker when it ends before the daemon is back.
+    Docker loses output written while its daemon is down if the container exits before the daemon returns.
     """
     with_it = [
         observation
@@ -142,7 +142,7 @@ def _judge(
         return fault("its final state could not be read")
     end = msgspec.convert(call.done.value, End)
     if end.alloc in lost_by or (end.allocs > 1 and lost_by):
-        # Its node was given up; replacing it was right, and placement judges that.
+        # Its node was marked down, so replacing it is correct. The placement checker covers that.
         return None
     if (
         end.refused

@@ -46,19 +46,19 @@ class Randomness:
         self._drawn = 0
 
     def bytes(self, count: int) -> bytes:
-        """The next ones."""
+        """Return the next random bytes."""
         self._drawn += 1
         return hashlib.shake_256(self._seed + self._drawn.to_bytes(8, "big")).digest(count)
 
     def below(self, limit: int) -> int:
-        """An integer from 0 up to `limit`, which it does not reach."""
+        """Return an integer from 0 to `limit`, exclusive."""
         return int.from_bytes(self.bytes(16 + limit.bit_length() // 8), "big") % limit
 
 
 def functions(
     lookups: Lookups, now_ns: int, seed: bytes, denied: Iterable[str]
 ) -> Mapping[str, Callable[..., Any]]:
-    """All of them by name. denied: the operator's `function_denylist`."""
+    """Return all functions by name. denied: the operator's `function_denylist`."""
     now = datetime.fromtimestamp(now_ns / 1_000_000_000, tz=UTC)
     randomness, scratch = Randomness(seed), Scratch()
 

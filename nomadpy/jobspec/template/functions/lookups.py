@@ -123,7 +123,7 @@ class Lookups:
         self.names: dict[str, None] = {}
 
     def functions(self) -> dict[str, Callable[..., Any]]:
-        """By the names that templates use."""
+        """Return the functions by their template names."""
         return {
             "nomadVar": self.variable,
             "nomadVarExists": self.variable_exists,
@@ -183,7 +183,7 @@ class Lookups:
         return self._list_variables(prefix)[1]
 
     def some_variables(self, *prefix: str) -> list[Metadata]:
-        """As `variables`; an empty list is waited for."""
+        """Like `variables`, but wait while the list is empty."""
         wanted, variables = self._list_variables(prefix)
         if not variables:
             self.missing[wanted] = None
@@ -209,7 +209,7 @@ class Lookups:
     # -- services ---------------------------------------------------------------------------------
 
     def service(self, *words: Any) -> list[dict[str, Any]]:
-        """`name`, or a number, a key and `name` for a part of the instances that stays the same for a key."""
+        """Take `name`, or a count, a key and `name` to select a stable subset of the instances."""
         match words:
             case [str(name)]:
                 return self._instances(name, "")

@@ -79,7 +79,7 @@ def _quotient(first: Number, second: Number) -> Number:
     if isinstance(first, int) and isinstance(second, int):
         if second == 0:
             raise TemplateError("integer divide by zero")
-        # Towards zero, where Python's // goes down.
+        # Truncate toward zero, unlike Python's floor division.
         quotient = abs(first) // abs(second)
         return quotient if (first < 0) == (second < 0) else -quotient
     if second == 0:

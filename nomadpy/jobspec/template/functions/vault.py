@@ -24,7 +24,7 @@ class VaultLookups:
         self._lookups = lookups
 
     def functions(self) -> dict[str, Callable[..., Any]]:
-        """By the names that templates use."""
+        """Return the functions by their template names."""
         return {"secret": self.secret, "secrets": self.secrets, "pkiCert": self.certificate}
 
     def secret(self, *arguments: str) -> Fields | None:
