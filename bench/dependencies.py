@@ -206,7 +206,7 @@ def main() -> None:
             retried = sum(0 < step.failures <= step.attempts for step in steps)
             failed = sum(step.gives_up for step in steps)
             print(
-                f"graph of {len(steps)} jobs, {retried} with retries and {failed} that fail for good: exact, {elapsed_s:.1f} s"
+                f"graph of {len(steps)} jobs, {retried} with retries and {failed} that fail permanently: exact, {elapsed_s:.1f} s"
             )
             elapsed_s = run_dispatches(
                 api, Journal(folder / "queue"), options.dispatches, options.at_once

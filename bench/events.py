@@ -103,7 +103,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             latencies, done = await write(api, options, name)
             used = (target.cpu_since(cpu_s) or 0.0) / (time.monotonic() - began)
             print(_milliseconds("  a write", latencies))
-            print(f"  server: {used:.2f} processors, {target.rss_mb() or 0:.0f} MiB", flush=True)
+            print(f"  server: {used:.2f} cores, {target.rss_mb() or 0:.0f} MiB", flush=True)
             return done
 
         print("Without readers")

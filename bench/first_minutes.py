@@ -55,7 +55,7 @@ def demo(command: Path) -> float:
                 with urllib.request.urlopen(match[1]) as response:
                     assert b"<script" in response.read()
                 return time.monotonic() - began
-        raise SystemExit("the demo ended by itself")
+        raise SystemExit("the demo exited unexpectedly")
     finally:
         process.send_signal(signal.SIGTERM)
         process.wait()
@@ -98,12 +98,12 @@ def main() -> None:
         job_s = first_job(command, folder)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-    print(f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} processors")
+    print(f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} cores")
     print("| | measured | target |\n|---|---|---|")
-    print(f"| wheel with the web interface | {wheel_mb:.1f} MB | 2 |")
+    print(f"| wheel with the web UI | {wheel_mb:.1f} MB | 2 |")
     print(f"| installation, packages in the cache | {install_s:.1f} s | |")
     print(
-        f"| from the installation's begin to the open web interface | {install_s + first_s:.1f} s | 30 |"
+        f"| from the start of installation to the open web UI | {install_s + first_s:.1f} s | 30 |"
     )
     print(
         f"| `nomadpy demo` until its service answers, first and second start | {first_s:.1f}, {again_s:.1f} s | 8 |"

@@ -2,9 +2,9 @@
 
 The trace is openb (Alibaba, 2023): 1,213 nodes with 6,212 GPUs of several models, and 8,152 jobs that want nothing, a share
 of a GPU, or up to eight. It is not part of this repository: https://github.com/alibaba/clusterdata, folder
-`cluster-trace-gpu-v2023/csv`; `--trace` is that folder. The figures to compare with are those of "Beware of
+`cluster-trace-gpu-v2023/csv`; `--trace` is that folder. The results to compare with are those of "Beware of
 Fragmentation" (USENIX ATC 2023), figure 9(a): GPUs allocated when 100 % (130 %) of them have been asked for, mean of ten
-orders. In-process, on the real scheduler; a job that finds no room is not tried again.
+orders. In-process, on the real scheduler; a job that does not fit is not retried.
 
     ./run bench fragmentation --trace PATH
     ./run bench fragmentation --trace PATH --jobs openb_pod_list_multigpu50.csv --seeds 1-3

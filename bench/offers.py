@@ -101,7 +101,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
             offers_per_s = await rate(session, target, paths, answer, options.seconds)
             used = (target.cpu_since(cpu_s) or 0.0) / options.seconds
             print(
-                f"{title}: {offers_per_s:,.0f} offers a second; servers: {used:.2f} processors",
+                f"{title}: {offers_per_s:,.0f} offers a second; servers: {used:.2f} cores",
                 flush=True,
             )
 

@@ -151,7 +151,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
     pressing.join()
     reads = [span for task in reading for span in task.result()]
     print(
-        "\n| expensive request | times | longest, s | slowest read beside it, ms |\n|---|---|---|---|"
+        "\n| expensive request | times | longest, s | slowest concurrent read, ms |\n|---|---|---|---|"
     )
     for name, spans in pressed.items():
         overlapping = (read.took_s for read in reads if any(map(read.overlaps, spans)))

@@ -260,7 +260,7 @@ def measure(arguments: argparse.Namespace, folder: Path) -> None:
         leader = leader_of(servers)
         follower = next(s for s in servers if s is not leader)
         print(f"{SERVERS} servers, {arguments.size}-byte commands, fsync {arguments.fsync}, mTLS")
-        print(f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} processors")
+        print(f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} cores")
         header = "what    proposers      per s   p50 ms   p99 ms  CPU us leader/follower  batch  loop lag p99 ms  errors"
         print(header)
         for operation in ("write", "read"):

@@ -1,10 +1,10 @@
-"""Reads: how many requests a server answers in one second of its processor time.
+"""Reads: how many requests a server answers in one second of its CPU time.
 
     ./run bench reads [--nodes 1000] [--jobs 1000] [--count 10] [--seconds 2] [--only PATH]
                       [--against http://HOST:PORT --against-pid PID] [--access-control] [--turns 1]
 
 One server over plain HTTP with simulated nodes, filled with --jobs jobs of --count allocations. One connection asks for
-each path for --seconds; what the idle server uses is subtracted. Processor time does not depend on what else the
+each path for --seconds; what the idle server uses is subtracted. CPU time does not depend on what else the
 machine does, as long as it is the same machine. --against asks another server of this machine the same, after the same
 jobs were placed there. --access-control asks a second server the same by a client token with a policy. With --turns the
 servers alternate on each path, so that a busy machine slows all of them alike.
@@ -178,7 +178,7 @@ def main() -> None:
             second.mkdir()
             targets.append(others.enter_context(with_access_control(second, options)))
         columns = measure(targets, options)
-    print("Requests per second of the server's processor time\n")
+    print("Requests per second of the server's CPU time\n")
     print("| GET | " + " | ".join(columns) + " |")
     print("|---|" + "---|" * len(columns))
     for path in next(iter(columns.values())):

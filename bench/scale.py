@@ -5,11 +5,11 @@
 nodes    Live nodes register, get services, and report them running and healthy. Then nothing happens for --seconds.
 million  Batch jobs of a thousand allocations, in ten equal steps. Then all are stopped and collected. The nodes only
          heartbeat, so an allocation counts when it is placed; with --mode live, when it is reported running.
-storms   Half the nodes fall silent and return; --burst jobs are registered at once; one write wakes --watches queries,
+storms   Half the nodes fall silent and return; --burst jobs are registered concurrently; one write wakes --watches queries,
          and their clients disconnect.
 
-Each phase prints one row: its time, the processor time of all servers, the memory and the data directory of one server
-(the mean), all traffic on loopback, the latency of heartbeats meanwhile (heartbeats.py), the holds of the
+Each phase prints one row: its time, the CPU time of all servers, the memory and the data directory of one server
+(the mean), all traffic on loopback, heartbeat latency (heartbeats.py), the holds of the
 servers' event loops (holds.py), and the elections. The right number of those is 0.
 """
 
@@ -225,7 +225,7 @@ async def storms(bench: Bench, options: argparse.Namespace) -> None:
         await bench.until(f"{down}&per_page=1", lambda got: not got)
         await bench.wait_calm()
     burst = _ids("burst", options.burst)
-    async with bench.phase(f"{options.burst:,} jobs are registered at once, and run"):
+    async with bench.phase(f"{options.burst:,} jobs are registered concurrently, and run"):
         await bench.run_jobs(burst, 1, "batch", clients=options.clients)
         await bench.wait_jobs(burst, 1, "Running")
     await _wake_watches(bench, options.watches)

@@ -188,16 +188,16 @@ def measure(folder: Path, runs: int, idle_s: float) -> None:
             agent.stop()
     quiet = idles[-1]
     print(
-        f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} processors, {runs} starts, idle for {idle_s:g} s"
+        f"load average {os.getloadavg()[0]:.1f}, {os.cpu_count()} cores, {runs} starts, idle for {idle_s:g} s"
     )
     print(f"{'':44} {'median':>8} {'least':>8} {'most':>8}       target")
     print(row("spawn to a leader", [s.leader_s for s in starts], 1.5, "s"))
     print(row("spawn to a ready node", [s.ready_s for s in starts], None, "s"))
-    print(row("processor time up to the ready node", [s.cpu_s for s in starts], None, "s"))
+    print(row("CPU time up to the ready node", [s.cpu_s for s in starts], None, "s"))
     print(row("memory, idle (RSS, process tree)", [quiet.rss / MB], 120, "MB"))
     print(row("memory, idle (PSS, process tree)", [quiet.pss / MB], None, "MB"))
-    print(row("processor, idle, of one core", [quiet.cpu_percent], 2, "%"))
-    print(row("processor time of `nomadpy job status`", asks, 0.25, "s"))
+    print(row("CPU, idle, of one core", [quiet.cpu_percent], 2, "%"))
+    print(row("CPU time of `nomadpy job status`", asks, 0.25, "s"))
 
 
 def main() -> None:

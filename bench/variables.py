@@ -197,7 +197,7 @@ def main() -> None:
 def _show(r: Result) -> None:
     print(
         f"{r.where:8} {r.clients:3} clients: {r.answers_s:6.0f} answers/s  p50 {r.p50_ms:6.2f} ms  "
-        f"p99 {r.p99_ms:6.2f} ms  max {r.max_ms:6.1f} ms  {r.cpu_us:5.0f} us of servers' processor an answer  "
+        f"p99 {r.p99_ms:6.2f} ms  max {r.max_ms:6.1f} ms  {r.cpu_us:5.0f} us of server CPU per response  "
         f"client {r.client_share:.0%}  errors {r.errors}",
         flush=True,
     )

@@ -127,7 +127,7 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         f"99 % {ordered[int(len(ordered) * 0.99)] * 1e3:.1f} ms, longest {ordered[-1] * 1e3:.1f} ms"
     )
     print(f"  answers that said nothing new: {idle}")
-    print(f"  server: {used:.2f} processors, {target.rss_mb() or 0:.0f} MiB")
+    print(f"  server: {used:.2f} cores, {target.rss_mb() or 0:.0f} MiB")
 
 
 def main() -> None:

@@ -157,8 +157,8 @@ def break_agent(drivers: Iterable[Driver], name: str) -> None:
         if name == "forget-task":
             _replace(driver, "recover", _find_nothing)
         else:
-            beside = {"leak-process": _leave_behind, "print-secret": _print}[name]
-            _replace(driver, "start", _start_and(driver.start, beside))
+            side_effect = {"leak-process": _leave_behind, "print-secret": _print}[name]
+            _replace(driver, "start", _start_and(driver.start, side_effect))
 
 
 # -- reads ------------------------------------------------------------------------------------------------------
@@ -434,10 +434,10 @@ _LEFT: dict[str, Callable[[str, str], None]] = {
 
 
 def _start_and(
-    start: Callable[[TaskConfig], Awaitable[Started]], beside: Callable[[TaskConfig], None]
+    start: Callable[[TaskConfig], Awaitable[Started]], side_effect: Callable[[TaskConfig], None]
 ) -> Callable[[TaskConfig], Awaitable[Started]]:
     async def broken(task: TaskConfig) -> Started:
-        beside(task)
+        side_effect(task)
         return await start(task)
 
     return broken
@@ -472,12 +472,12 @@ async def _nothing() -> None:
 
 def _is_kits(ca_pem: str) -> bool:
     try:
-        authorities = x509.load_pem_x509_certificates(ca_pem.encode())
+        ca_certs = x509.load_pem_x509_certificates(ca_pem.encode())
     except ValueError:
         return False
     names = [
         attribute.value
-        for authority in authorities
-        for attribute in authority.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+        for ca_cert in ca_certs
+        for attribute in ca_cert.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     ]
     return names == [KIT_CA]

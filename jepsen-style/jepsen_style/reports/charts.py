@@ -132,16 +132,16 @@ def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
 
 
 def _pieces(
-    axis: Axis, found: Sequence[tuple[int, dict[str, Any]]], what: str, top: float
+    axis: Axis, samples: Sequence[tuple[int, dict[str, Any]]], metric: str, top: float
 ) -> list[str]:
     """The points of a line, which is broken where the node was not there for some seconds."""
     pieces: list[list[str]] = [[]]
     before = None
-    for time, value in found:
+    for time, value in samples:
         if before is not None and time - before > 3 * S:
             pieces.append([])
         before = time
-        pieces[-1].append(f"{axis.x(time):.1f},{78 - 72 * value[what] / top:.1f}")
+        pieces[-1].append(f"{axis.x(time):.1f},{78 - 72 * value[metric] / top:.1f}")
     return [" ".join(piece) for piece in pieces if piece]
 
 

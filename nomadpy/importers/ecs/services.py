@@ -184,20 +184,20 @@ def _endpoints(service: Field, name: str, group: Group) -> None:
     if not connect["enabled"].flag():
         return
     domain = connect["namespace"].text()
-    for balancer in connect["services"]:
-        label = balancer["portName"].required().replace("-", "_")
+    for connect_service in connect["services"]:
+        label = connect_service["portName"].required().replace("-", "_")
         if label not in group.ports:
-            raise balancer["portName"].invalid("the name of a port mapping")
-        usual = f"{balancer['discoveryName'].text(balancer['portName'].text())}.{domain}".rstrip(
+            raise connect_service["portName"].invalid("the name of a port mapping")
+        usual = f"{connect_service['discoveryName'].text(connect_service['portName'].text())}.{domain}".rstrip(
             "."
         )
         aliases = [
             (alias["dnsName"].text(usual), alias["port"].port())
-            for alias in balancer["clientAliases"]
+            for alias in connect_service["clientAliases"]
         ]
         for host, number in aliases or [(usual, group.ports[label].inside)]:
             if ":" in host:
-                raise balancer.error(
+                raise connect_service.error(
                     "requires a dnsName in clientAliases because the namespace is an ARN"
                 )
             group.endpoints.append(Endpoint(slug(name, host, number), label, number, [host]))

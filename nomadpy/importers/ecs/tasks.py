@@ -93,9 +93,9 @@ def _container(spec: Field, task: Field) -> Container:
         container.env[secret["name"].required()] = container.reveal(
             _secret(secret, container.name, task)
         )
-    for secret in spec["resourceRequirements"]:
-        if secret["type"].text() == "GPU":
-            container.gpus = secret["value"].integer()
+    for requirement in spec["resourceRequirements"]:
+        if requirement["type"].text() == "GPU":
+            container.gpus = requirement["value"].integer()
     health = spec["healthCheck"]
     if command := health_command(health["command"]):
         interval_s = health["interval"].integer(30)

@@ -29,10 +29,10 @@ def documents(units: list[Unit]) -> list[Block]:
         project["services"][name] = service | given(depends_on=_dependencies(unit, names))
         for task in others:
             task.differs("the task shares the first task's network, which Swarm does not support")
-            beside = _service(unit, task, project) | {"network_mode": f"service:{name}"}
+            sidecar = _service(unit, task, project) | {"network_mode": f"service:{name}"}
             its_name = slug(name, task["Name"].text())
             taken.take("service", its_name, f"{unit.name}/{task['Name'].text()}", task)
-            project["services"][its_name] = beside
+            project["services"][its_name] = sidecar
         for task in unit.tasks:
             if task["Lifecycle"]:
                 task.skip("Compose services have no prestart, sidecar, or poststop tasks")

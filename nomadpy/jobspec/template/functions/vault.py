@@ -56,8 +56,8 @@ class VaultLookups:
         data = response.get("data") or {}
         if not data.get("certificate"):
             raise TemplateError(f"the response from {arguments[0]!r} has no certificate")
-        authorities = [data.get("issuing_ca"), *(data.get("ca_chain") or ())]
-        chain = list(dict.fromkeys(_pem(ca) for ca in authorities if ca))
+        ca_certs = [data.get("issuing_ca"), *(data.get("ca_chain") or ())]
+        chain = list(dict.fromkeys(_pem(ca) for ca in ca_certs if ca))
         fields = Fields(
             Cert=_pem(data["certificate"]),
             Key=_pem(data.get("private_key")),
