@@ -4,12 +4,13 @@ import configparser
 import itertools
 import os
 import random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from nomadpy._postgres import job, record, volumes
-from nomadpy._postgres.image.member import backups, configuration, monitor, seed
+from nomadpy._postgres.image.member import backups, configuration, monitor, rebuild, seed
 from nomadpy._postgres.image.member.local import MemberError
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands._postgres import options
@@ -149,3 +150,33 @@ def test_any_image_name_stays_text_in_the_job():
         assert (
             parsed(database(image=image))["TaskGroups"][0]["Tasks"][0]["Config"]["image"] == image
         )
+
+
+@pytest.mark.parametrize(
+    ("role", "oldest_wal", "advance", "rebuilt_at_s"),
+    [
+        ("replica", 900, 0, 10),
+        ("replica", 0, 0, 130),
+        ("replica", 900, 1, None),
+        ("replica", None, 0, None),
+        ("sync_standby", 900, 0, None),
+    ],
+)
+def test_only_an_expendable_replica_that_stands_still_is_rebuilt(
+    monkeypatch, role, oldest_wal, advance, rebuilt_at_s
+):
+    cluster = {"members": [{"name": "a", "role": "leader"}, {"name": "b", "role": role}]}
+    rebuilt, now_s = [], 0
+    monkeypatch.setattr(rebuild, "time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(rebuild, "get", lambda path: cluster)
+    monkeypatch.setattr(rebuild, "_oldest_wal", lambda leader: oldest_wal)
+    monkeypatch.setattr(rebuild, "request", lambda *_, method: (rebuilt.append(now_s), ""))
+    member = monitor.Monitor("b", backups.Schedule())
+    patroni = {"role": "replica", "state": "running"}
+    monkeypatch.setattr(monitor, "get", lambda path: patroni)
+    for now_s in range(0, 200, 10):
+        patroni["xlog"] = {"replayed_location": 1 + now_s * advance}
+        # Each failed attempt to stream is visible for an instant.
+        patroni["replication_state"] = "streaming" if now_s % 20 else None
+        assert "member" in member.observe(settings(database()))["problems"]
+    assert next(iter(rebuilt), None) == rebuilt_at_s

@@ -48,6 +48,7 @@ class PostgresLedger(OnAgents):
     pace_s: ClassVar[float] = 1.0
     fault_scale: ClassVar[float] = 4.0
     port: ClassVar[int] = 5432
+    user: ClassVar[str] = "postgres"
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
@@ -55,7 +56,7 @@ class PostgresLedger(OnAgents):
 
     @abstractmethod
     def deploy(self, client: NodeClient) -> None:
-        """Submit jobs that serve `port` on their nodes, to the user postgres with the password CANARY."""
+        """Submit jobs that serve `port` on their nodes, to `user` with the password CANARY."""
 
     def set_up(self) -> None:
         with contextlib.closing(self.cluster.client(self.cluster.names[0], 30.0)) as client:
@@ -106,7 +107,7 @@ class PostgresLedger(OnAgents):
         env = {
             "PGHOST": ",".join(self.cluster.hosts[name].address for name in names),
             "PGPORT": str(self.port),
-            "PGUSER": "postgres",
+            "PGUSER": self.user,
             "PGPASSWORD": CANARY,
             "PGCONNECT_TIMEOUT": "2",
             "PGTARGETSESSIONATTRS": "read-write",

@@ -29,6 +29,7 @@ class ReplicatedLedger(PostgresLedger):
         "server": _NETWORK,
         "client": "consul {\n  builtin = true\n}\n",
     }
+    user: ClassVar[str] = "app"
     default_agents: ClassVar[int] = 4
     fault_scale: ClassVar[float] = 6.0
     replication: ClassVar[str] = "sync"
@@ -37,7 +38,7 @@ class ReplicatedLedger(PostgresLedger):
         self._build_image()
         database = record.new(self.job_id("db").lower(), "default")
         database.members, database.replication, database.memory_mb = 3, self.replication, 512
-        database.image, database.postgres_password = _IMAGE, CANARY
+        database.image, database.app_password = _IMAGE, CANARY
         certificates = self.cluster.certificates
         settings = Settings(
             address=f"https://{self.cluster.hosts[client.name].http}",

@@ -15,6 +15,8 @@ RUN set -e; missing=; \
     groupmod -g 5432 postgres; \
     usermod -u 5432 -d /tmp postgres; \
     ln -s "$(dirname "$(ls -v /usr/lib/postgresql/*/bin/postgres | tail -n 1)")" /opt/bin
+COPY marked_rewind /usr/local/bin/
+RUN chmod 755 /usr/local/bin/marked_rewind
 COPY --chown=5432:5432 member/*.py /opt/member/
 ENV PATH=/opt/bin:/usr/local/bin:/usr/bin:/bin PYTHONPATH=/opt LANG=C.UTF-8 PGHOST=/tmp PGUSER=postgres \
     PGBACKREST_CONFIG=/secrets/pgbackrest.conf PATRONICTL_CONFIG_FILE=/secrets/patroni.yml

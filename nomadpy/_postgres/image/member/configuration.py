@@ -37,6 +37,7 @@ def patroni(settings: Settings, name: str, address: str, memory_mb: int, *, has_
             "data_dir": str(DATA),
             "pgpass": "/secrets/pgpass",
             "use_unix_socket": True,
+            "bin_name": {"pg_rewind": "marked_rewind"},
             "authentication": {
                 "superuser": {"username": "postgres", "password": settings["postgres_password"]},
                 "replication": {
@@ -82,6 +83,8 @@ _SHARED: Json = {
         "parameters": {
             "archive_timeout": "60s",
             "max_slot_wal_keep_size": "4GB",
+            # Commits that wait for a replica use up the connections, and repairing one needs some.
+            "superuser_reserved_connections": 10,
             "wal_keep_size": "256MB",
             # Commits wait this long for a synchronous replica that has vanished.
             "wal_sender_timeout": "10s",

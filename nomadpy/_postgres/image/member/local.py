@@ -15,6 +15,8 @@ VOLUME = Path("/data")
 DATA = VOLUME / "postgres"
 STAGING = VOLUME / "staging"
 """A data directory is built here, so that an interrupted copy is never started."""
+REWINDING = VOLUME / "rewinding"
+"""See ../marked_rewind."""
 PATRONI = "127.0.0.1:8008"
 
 Json = dict[str, Any]
@@ -41,14 +43,22 @@ def write_file(path: Path, text: str) -> None:
 def publish_staging() -> None:
     """Turn the staging directory into the data directory, which must be missing or empty."""
     STAGING.rename(DATA)
+    REWINDING.unlink(missing_ok=True)
     run("sync", str(VOLUME))
 
 
-def run(*command: str, stdin: str = "", timeout_s: float | None = None) -> str:
+def run(
+    *command: str, stdin: str = "", env: Settings | None = None, timeout_s: float | None = None
+) -> str:
     """Return a program's output. Raises MemberError."""
     try:
         done = subprocess.run(
-            command, input=stdin, capture_output=True, errors="replace", timeout=timeout_s
+            command,
+            input=stdin,
+            env=os.environ | (env or {}),
+            capture_output=True,
+            errors="replace",
+            timeout=timeout_s,
         )
     except subprocess.TimeoutExpired as error:
         raise MemberError(f"{command[0]} timed out") from error

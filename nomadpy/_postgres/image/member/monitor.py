@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import time
-from pathlib import Path
 from urllib.parse import urlsplit
 
 from . import backups, configuration
-from .local import DATA, Json, MemberError, Settings, get, log, request, run, sql
+from .local import DATA, REWINDING, Json, MemberError, Settings, get, request, run, sql
+from .rebuild import Rebuilder
 
 MAX_LAG_BYTES = 64 << 20
 MAX_LAG_S = 30
-STUCK_S = 120
 _REPLICAS = """
 SELECT coalesce(json_object_agg(application_name, json_build_object(
     'sync', sync_state = 'sync',
@@ -45,8 +43,8 @@ class Monitor:
     def __init__(self, name: str, schedule: backups.Schedule) -> None:
         self._name = name
         self._schedule = schedule
-        self._progress: object = None
-        self._progress_s = time.monotonic()
+        self._rebuilder = Rebuilder(name)
+        self._streaming_for = 0
         self.must_step_down = False
 
     def observe(self, settings: Settings) -> Json:
@@ -54,12 +52,21 @@ class Monitor:
         patroni = get("/patroni")
         state = patroni.get("replication_state") or patroni.get("state", "starting")
         if (patroni.get("role"), state) == ("primary", "running"):
-            self._progress = None
+            self._rebuilder.reset()
+            REWINDING.unlink(missing_ok=True)
             self.must_step_down = self._is_cut_off(patroni)
             status = self._of_primary(settings)
         else:
-            state = "not streaming" if state == "running" else state
-            self._rebuild_if_stuck(patroni, state)
+            # A replica whose WAL is gone also streams, for an instant on every retry.
+            self._streaming_for = self._streaming_for + 1 if state == "streaming" else 0
+            if state == "running" or 0 < self._streaming_for < 3:
+                state = "not streaming"
+            if state == "streaming":
+                REWINDING.unlink(missing_ok=True)
+            if state in ("streaming", "creating replica") or patroni.get("pause"):
+                self._rebuilder.reset()
+            else:
+                self._rebuilder.observe(patroni)
             status = self._of_replica(settings, state)
         return status | {"state": state, "version": patroni.get("server_version", 0)}
 
@@ -111,38 +118,6 @@ class Monitor:
                     time.sleep(5)
                     return get("/patroni").get("dcs_last_seen") == patroni.get("dcs_last_seen")
         return False
-
-    def _rebuild_if_stuck(self, patroni: Json, state: str) -> None:
-        """Clone a working primary again if this replica cannot follow it, as when the WAL that it needs is gone."""
-        progress = None
-        if state not in ("streaming", "creating replica") and not patroni.get("pause"):
-            progress = self._recovery_position(patroni)
-        if progress is None or progress != self._progress:
-            self._progress, self._progress_s = progress, time.monotonic()
-        elif time.monotonic() - self._progress_s > STUCK_S:
-            _, answer = request("/reinitialize", {}, method="POST")
-            log(f"this replica cannot catch up, so it needs a new copy: {answer}")
-            self._progress = None
-
-    def _recovery_position(self, patroni: Json) -> object:
-        """Return None unless another member is a reachable primary that does not rely on this copy."""
-        members = get("/cluster").get("members", [])
-        roles = {member["name"]: member["role"] for member in members}
-        leader = next((member for member in members if member["role"] == "leader"), None)
-        if leader is None or roles.get(self._name) != "replica":
-            return None
-        if request("/primary", address=urlsplit(leader["api_url"]).netloc)[0] != 200:
-            return None
-        return leader["name"], patroni.get("xlog", {}).get("replayed_location") or _wal_in_replay()
-
-
-def _wal_in_replay() -> bytes:
-    """Until the server accepts connections, only a process title shows its progress."""
-    for file in Path("/proc").glob("[0-9]*/cmdline"):
-        with contextlib.suppress(OSError):
-            if b": startup " in (title := file.read_bytes()):
-                return title.strip(b"\0 ").split()[-1]
-    return b""
 
 
 def _apply_replication_mode(settings: Settings, replicas: Json) -> bool:

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -18,7 +19,18 @@ from pathlib import Path
 from typing import Any
 
 from . import backups, configuration, seed
-from .local import DATA, VOLUME, Json, MemberError, Settings, log, read_settings, run, write_file
+from .local import (
+    DATA,
+    REWINDING,
+    VOLUME,
+    Json,
+    MemberError,
+    Settings,
+    log,
+    read_settings,
+    run,
+    write_file,
+)
 from .monitor import Monitor
 
 
@@ -103,6 +115,9 @@ def _member_name() -> str:
 
 
 def _prepare_data(settings: Settings, server: _StatusServer) -> None:
+    if REWINDING.exists() and DATA.exists():
+        log("pg_rewind was interrupted, so this replica needs a new copy")
+        shutil.rmtree(DATA)
     if (version := DATA / "PG_VERSION").exists():
         stored, installed = version.read_text().strip(), Path("/opt/bin").resolve().parent.name
         if stored != installed:
