@@ -42,6 +42,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotFoundError, UnsupportedError
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
@@ -59,7 +60,6 @@ REMOVE_MOST_S = 60.0
 MAX_COLLECTED = 10_000
 """How many removed allocations have their removal time remembered."""
 
-_SECOND = 1_000_000_000
 _CALL_TIMEOUT_S = 15.0
 _LEASE_TIMEOUT_S = 3.0
 
@@ -310,7 +310,7 @@ class AllocSync:
             ClientAllocsRequest(
                 node_id=proof.node_id,
                 secret_id=proof.secret_id,
-                options=QueryOptions(min_index=index, wait_ns=int(WAIT_S * _SECOND)),
+                options=QueryOptions(min_index=index, wait_ns=int(WAIT_S * SECOND)),
                 held=self._listed,
             ),
             timeout_s=longest_wait_s(WAIT_S) + _CALL_TIMEOUT_S,

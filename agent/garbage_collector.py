@@ -17,10 +17,9 @@ from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
-
-_SECOND = 1_000_000_000
 
 
 class GarbageLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,7 +51,7 @@ def choose(
     surplus = max(total - limits.max_allocs, 0)
     chosen = [e.alloc_id for e in oldest[:surplus]]
     if limits.max_age_s > 0:
-        before_ns = now_ns - int(limits.max_age_s * _SECOND)
+        before_ns = now_ns - int(limits.max_age_s * SECOND)
         chosen += [e.alloc_id for e in oldest[surplus:] if e.finished_ns < before_ns]
     if not chosen and oldest and disk_percent > limits.disk_percent:
         chosen = [oldest[0].alloc_id]

@@ -25,13 +25,13 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
 INITIALIZING = "initializing"
 READY = "ready"
 
-_SECOND = 1_000_000_000
 _CALL_TIMEOUT_S = 10.0
 _DEFAULT_TTL_S = 10.0
 _PROBE_RETRY_S = 2.0
@@ -241,7 +241,7 @@ class Registration:
 
     def _pause_s(self, reply: NodeReply) -> float:
         # Early enough to retry within the TTL, with jitter so that nodes do not heartbeat in lockstep.
-        ttl_s = reply.ttl_ns / _SECOND if reply.ttl_ns > 0 else _DEFAULT_TTL_S
+        ttl_s = reply.ttl_ns / SECOND if reply.ttl_ns > 0 else _DEFAULT_TTL_S
         self._ttl_s = ttl_s
         pause_s = ttl_s * self._entropy.uniform(0.5, 0.75)
         # Silence between heartbeats is normal; only an unanswered heartbeat counts.

@@ -37,10 +37,10 @@ from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
-_SECOND = 1_000_000_000
 _ATTEMPTS = 3
 _HELD_BACK = (Phase.LEAVING, Phase.DRAINING)
 
@@ -460,7 +460,7 @@ class AllocRunner:
         await self._hooks.before_stop()
         delay_ns = self._group.shutdown_delay or 0
         if self._stop is not None and delay_ns > 0:
-            await self._ends_within(delay_ns / _SECOND, no_delay=True)
+            await self._ends_within(delay_ns / SECOND, no_delay=True)
         for wave in lifecycle.kill_waves(self.definitions()):
             assert self._end is not None
             runners = [self.tasks[name] for name in wave]

@@ -19,8 +19,8 @@ from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentSta
 from nomadpy.models.jobs._stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.units import SECOND
 
-_SECOND = 1_000_000_000
 _COMPOSE_RESTARTS = 5
 
 
@@ -92,7 +92,7 @@ class HealthWatch:
     def __init__(self, rule: HealthRule, tasks: Sequence[Task], now_s: float) -> None:
         self._rule = rule
         self._tasks = [t for t in tasks if lifecycle.hook(t) != "poststop"]
-        self._deadline_s = now_s + rule.deadline_ns / _SECOND
+        self._deadline_s = now_s + rule.deadline_ns / SECOND
         self._good_since: float | None = None
         self._runs: dict[str, str] = {}
         self._earlier_restarts: dict[str, int] = {}
@@ -133,7 +133,7 @@ class HealthWatch:
             self._good_since = now_s
         self._runs = runs
         if self._good_since is not None:
-            good_at = self._good_since + self._rule.min_healthy_ns / _SECOND
+            good_at = self._good_since + self._rule.min_healthy_ns / SECOND
             if now_s >= good_at:
                 return Finding(healthy=True)
             if good_at <= self._deadline_s:

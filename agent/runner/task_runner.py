@@ -46,10 +46,10 @@ from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.nodes.stats import TaskResourceUsage
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
-_SECOND = 1_000_000_000
 _FORCE_TIMEOUT_S = 1.0
 _RECOVER_AGAIN = 5
 _END_WAIT_S = 10.0
@@ -258,7 +258,7 @@ class TaskRunner:
             await driver.stop(
                 self.task_id,
                 signal=self.machine.spec.kill_signal,
-                timeout_s=self.machine.spec.kill_timeout_ns / _SECOND,
+                timeout_s=self.machine.spec.kill_timeout_ns / SECOND,
             )
             await driver.destroy(self.task_id)
         except TaskNotFoundError:
@@ -352,11 +352,11 @@ class TaskRunner:
                 case messages.Stop(signal=signal, timeout_ns=timeout_ns):
                     self._spawn(
                         "stop",
-                        partial(self._stop, signal, timeout_ns / _SECOND),
+                        partial(self._stop, signal, timeout_ns / SECOND),
                         self._on_stop_error,
                     )
                 case messages.StartTimer(delay_ns=delay_ns):
-                    self._spawn("timer", partial(self._timer, delay_ns / _SECOND), _ignore_error)
+                    self._spawn("timer", partial(self._timer, delay_ns / SECOND), _ignore_error)
                 case messages.CancelTimer():
                     self._cancel("timer")
         remover = self._children.get("remove")

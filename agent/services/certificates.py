@@ -47,6 +47,7 @@ from nomadpy.runtime.errors import (
     UnreachableError,
     UnsupportedError,
 )
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
@@ -54,7 +55,6 @@ CERTIFICATE = "secrets/task-cert.pem"
 KEY = "secrets/task-key.pem"
 BUNDLE = "secrets/task-ca.pem"
 
-_SECOND = 1_000_000_000
 _CALL_TIMEOUT_S = 10.0
 
 
@@ -291,7 +291,7 @@ class ServerCredentials:
             return 0.0
         begin = certificate.not_valid_before_utc.timestamp()
         end = certificate.not_valid_after_utc.timestamp()
-        return begin + (end - begin) * 2 / 3 - self._clock.now_ns() / _SECOND
+        return begin + (end - begin) * 2 / 3 - self._clock.now_ns() / SECOND
 
     async def _issue(self, alloc: Allocation, task: Task) -> None:
         key, csr = key_and_request(f"{alloc.job_id}/{alloc.task_group}/{task.name}")

@@ -16,6 +16,7 @@ from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.catalog import CheckState, CheckStatus
 from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck
+from nomadpy.runtime.units import SECOND
 
 Status = Literal["success", "warning", "failure", "pending"]
 
@@ -31,7 +32,6 @@ _IN_CONSUL: dict[Status, CheckStatus] = {
     "pending": "critical",
 }
 _MAX_NOTES = 255
-_SECOND = 1_000_000_000
 
 
 class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,22 +58,22 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def interval_s(self) -> float:
         """Seconds between two runs."""
-        return self.definition.interval / _SECOND
+        return self.definition.interval / SECOND
 
     @property
     def timeout_s(self) -> float:
         """Seconds that a run may take."""
-        return self.definition.timeout / _SECOND
+        return self.definition.timeout / SECOND
 
     @property
     def start_period_s(self) -> float:
         """Seconds after the task starts in which failures do not count, until the check first passes."""
-        return (self.definition.start_period or 0) / _SECOND
+        return (self.definition.start_period or 0) / SECOND
 
     @property
     def initial_delay_s(self) -> float:
         """Seconds after the task starts in which the check does not run."""
-        return (self.definition.initial_delay or 0) / _SECOND
+        return (self.definition.initial_delay or 0) / SECOND
 
     @property
     def decides_health(self) -> bool:
@@ -166,7 +166,7 @@ def after(spec: CheckSpec, before: Record, outcome: Outcome, *, now_s: int, age_
     }.get(outcome.status, 0)
     rule = definition.check_restart or CheckRestart()
     ignored = ("success", "warning") if rule.ignore_warnings else ("success",)
-    is_bad = outcome.status not in ignored and age_s >= (rule.grace or 0) / _SECOND
+    is_bad = outcome.status not in ignored and age_s >= (rule.grace or 0) / SECOND
     status = outcome.status if in_a_row >= needed else before.status
     failing = (outcome.status, status) == ("failure", "success")
     if failing and 0 < definition.failures_before_warning <= in_a_row:

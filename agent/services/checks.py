@@ -30,6 +30,7 @@ from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
@@ -45,7 +46,6 @@ EARLY_SHARE = 0.25
 JITTER = 0.05
 MAX_REPORTED = 200
 """The maximum number of output characters in an event."""
-_SECOND = 1_000_000_000
 
 
 class Check:
@@ -300,4 +300,4 @@ class Checks:
             check.changed()
 
     def _now_s(self) -> int:
-        return self._clock.now_ns() // _SECOND
+        return self._clock.now_ns() // SECOND

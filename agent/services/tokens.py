@@ -22,12 +22,12 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
 DEFAULT_IDENTITY = "default"
 
-_SECOND = 1_000_000_000
 _LONGEST_SLEEP_S = 3600.0
 
 Sign = Callable[[Allocation, Task], Awaitable[list[SignedIdentity]]]
@@ -88,7 +88,7 @@ class TaskTokens:
             left_ns = min(lives.due[identity.name] for identity in ending) - now_ns
             if left_ns > 0:
                 # Sleep for at most an hour, so that a clock jump cannot delay renewal for long.
-                await asyncio.sleep(min(left_ns / _SECOND, _LONGEST_SLEEP_S))
+                await asyncio.sleep(min(left_ns / SECOND, _LONGEST_SLEEP_S))
                 continue
             due = [identity for identity in ending if lives.due[identity.name] <= now_ns]
             try:
@@ -100,7 +100,7 @@ class TaskTokens:
                     task=task.name,
                     error=cause.message,
                 )
-                shortest_s = min(identity.ttl for identity in due) / _SECOND
+                shortest_s = min(identity.ttl for identity in due) / SECOND
                 await asyncio.sleep(min(backoff.next_s(), shortest_s / 10))
             else:
                 backoff.reset()

@@ -14,8 +14,8 @@ from nomadpy.agent.template.reads import TaskReads
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.models.jobs.task_blocks import ChangeScript, Template
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.units import SECOND
 
-_SECOND = 1_000_000_000
 _READ_WRITE_EXECUTE = 0o777
 
 
@@ -70,7 +70,7 @@ async def _definition(
         mode=_mode(name, block.perms or "0644"),
         user=owner(subject.task.user, block.uid, block.gid),
         wait=wait_of(block, settings),
-        splay_s=(block.splay or 0) / _SECOND,
+        splay_s=(block.splay or 0) / SECOND,
         once=bool(block.once),
         env=bool(block.envvars),
         change_mode=block.change_mode or "restart",
@@ -115,8 +115,8 @@ def wait_of(block: Template, settings: TemplateSettings) -> Wait:
     """Return the template's quiet period, clamped to the operator's bounds."""
     if block.wait is None:
         return settings.wait
-    min_s = (block.wait.min or 0) / _SECOND
-    max_s = (block.wait.max or 0) / _SECOND or min_s * 4
+    min_s = (block.wait.min or 0) / SECOND
+    max_s = (block.wait.max or 0) / SECOND or min_s * 4
     if (bounds := settings.bounds) is not None:
         min_s = min(max(min_s, bounds.least_s), bounds.most_s)
         max_s = min(max(max_s, bounds.least_s), bounds.most_s)

@@ -32,6 +32,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
@@ -42,7 +43,6 @@ UNANSWERED_S = 30.0
 AGAIN_S = 30.0
 """The retry interval when rendering fails because of a client error."""
 _NAMED = 5
-_SECOND = 1_000_000_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -337,7 +337,7 @@ class TaskTemplates:
     async def _run_script(self, script: ChangeScript) -> str:
         """Return an error message, or "" on success. The script's output is not shown, since it may contain secrets."""
         command = [script.command or "", *(script.args or ())]
-        limit_s = (script.timeout or 5 * _SECOND) / _SECOND
+        limit_s = (script.timeout or 5 * SECOND) / SECOND
         try:
             async with asyncio.timeout(limit_s):
                 async for piece in self._subject.exec(command, _no_input()):

@@ -8,8 +8,8 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.vault.client import Response
+from nomadpy.runtime.units import SECOND
 
-SECOND = 1_000_000_000
 NEVER = (1 << 63) - 1
 MIN_MARGIN_S = 30.0
 """Leaves time for a template's quiet period, its splay and the task's restart."""

@@ -27,7 +27,7 @@ from nomadpy.agent.vault.client import (
     VaultUnavailableError,
 )
 from nomadpy.agent.vault.events import ProblemEvents
-from nomadpy.agent.vault.leases import NEVER, SECOND, Term
+from nomadpy.agent.vault.leases import NEVER, Term
 from nomadpy.agent.vault.saved_session import SavedSession, Secret, SessionFile
 from nomadpy.agent.vault.secret_requests import SecretRequests
 from nomadpy.config.integrations.vault import VaultCluster
@@ -40,6 +40,7 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.units import SECOND
 
 TOKEN_FILE = "secrets/vault_token"  # noqa: S105 - a file name
 MAX_BACKOFF_S = 30.0

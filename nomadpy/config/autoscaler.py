@@ -15,8 +15,8 @@ import msgspec
 from nomadpy._compat import keep_former_attributes
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.base import Duration
+from nomadpy.runtime.units import SECOND
 
-_S = 1_000_000_000
 DRIVERS = ("prometheus", "url")
 RESERVED = ("nomad-apm", "proxy", "dispatch")
 """The built-in sources."""
@@ -46,8 +46,8 @@ class Apm(msgspec.Struct, frozen=True, kw_only=True):
 class ApplicationSizing(msgspec.Struct, frozen=True, kw_only=True):
     """evaluate_after: how long a task is observed before its first recommendation."""
 
-    evaluate_after: Duration = 86_400 * _S
-    sample_interval: Duration = 60 * _S
+    evaluate_after: Duration = 86_400 * SECOND
+    sample_interval: Duration = 60 * SECOND
 
 
 class ScaledPool(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,21 +63,21 @@ class ScaledPool(msgspec.Struct, frozen=True, kw_only=True):
     min: int = 0
     max: int = 0
     max_step: int = 10
-    evaluation_interval: Duration = 10 * _S
-    cooldown: Duration = 60 * _S
+    evaluation_interval: Duration = 10 * SECOND
+    cooldown: Duration = 60 * SECOND
     unneeded_percent: int = 50
-    unneeded_time: Duration = 600 * _S
-    timeout: Duration = 300 * _S
-    node_timeout: Duration = 900 * _S
-    drain_timeout: Duration = 1800 * _S
+    unneeded_time: Duration = 600 * SECOND
+    timeout: Duration = 300 * SECOND
+    node_timeout: Duration = 900 * SECOND
+    drain_timeout: Duration = 1800 * SECOND
 
 
 class AutoscalerBlock(msgspec.Struct, frozen=True, kw_only=True):
     """The `autoscaler` block. Its defaults apply to policies that do not set their own."""
 
     enabled: bool = True
-    default_cooldown: Duration = 300 * _S
-    default_evaluation_interval: Duration = 10 * _S
+    default_cooldown: Duration = 300 * SECOND
+    default_evaluation_interval: Duration = 10 * SECOND
     apm: dict[str, Apm] = {}
     dynamic_application_sizing: ApplicationSizing = ApplicationSizing()
     node_pool: dict[str, ScaledPool] = {}
@@ -106,14 +106,14 @@ def autoscaler_errors(block: AutoscalerBlock) -> list[tuple[str, str]]:
     problems: list[tuple[str, str]] = []
     if block.default_cooldown < 0:
         problems.append(("default_cooldown", "must not be negative"))
-    if block.default_evaluation_interval < _S:
+    if block.default_evaluation_interval < SECOND:
         problems.append(("default_evaluation_interval", "must be at least 1s"))
     for name, apm in block.apm.items():
         problems += [(f"apm.{name}", problem) for problem in _apm_errors(name, apm)]
     sizing = block.dynamic_application_sizing
     if sizing.evaluate_after < 0:
         problems.append(("dynamic_application_sizing.evaluate_after", "must not be negative"))
-    if not _S <= sizing.sample_interval <= 3600 * _S:
+    if not SECOND <= sizing.sample_interval <= 3600 * SECOND:
         problems.append(("dynamic_application_sizing.sample_interval", "must be between 1s and 1h"))
     for name, pool in block.node_pool.items():
         if name == "all" or not re.fullmatch(r"[a-zA-Z0-9_-]{1,128}", name):
@@ -142,7 +142,7 @@ def _pool_errors(pool: ScaledPool) -> list[tuple[str, str]]:
     problems += [
         (key, "must be between 1s and 8760h")
         for key in _POOL_TIMES
-        if not _S <= getattr(pool, key) <= 8760 * 3600 * _S
+        if not SECOND <= getattr(pool, key) <= 8760 * 3600 * SECOND
     ]
     return problems
 

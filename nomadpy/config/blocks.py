@@ -18,9 +18,9 @@ from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
+from nomadpy.runtime.units import SECOND
 
-_S = 1_000_000_000
-_M = 60 * _S
+_M = 60 * SECOND
 _H = 60 * _M
 
 
@@ -58,7 +58,7 @@ class Join(ConfigBlock, frozen=True, kw_only=True):
     start_join: list[str] = []
     retry_join: list[str] = []
     retry_max: int = 0
-    retry_interval: Duration = 30 * _S
+    retry_interval: Duration = 30 * SECOND
 
 
 class Search(ConfigBlock, frozen=True, kw_only=True):
@@ -80,7 +80,7 @@ class EvictionPaceBlock(ConfigBlock, frozen=True, kw_only=True):
     silent_share: float = 0.3
     window: Duration = _M
     min_nodes: int = 20
-    interval: Duration = 10 * _S
+    interval: Duration = 10 * SECOND
 
 
 class Boltdb(ConfigBlock, frozen=True, kw_only=True):
@@ -188,15 +188,15 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     node_certificate_ttl: Duration = 90 * 24 * _H
     state_check_interval: Duration = 5 * _M
     auto_finalize_after: Duration = 168 * _H
-    heartbeat_grace: Duration = 10 * _S
-    min_heartbeat_ttl: Duration = 10 * _S
+    heartbeat_grace: Duration = 10 * SECOND
+    min_heartbeat_ttl: Duration = 10 * SECOND
     max_heartbeats_per_second: float = 50.0
     failover_heartbeat_ttl: Duration = 5 * _M
     suspect_after_probes: int = 4
     start_join: list[str] = []
     retry_join: list[str] = []
     retry_max: int = 0
-    retry_interval: Duration = 30 * _S
+    retry_interval: Duration = 30 * SECOND
     rejoin_after_leave: bool = False
     non_voting_server: bool = False
     redundancy_zone: str = ""
@@ -235,7 +235,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     image_limit_mb: int = 20 * 1024
     raft_reserve_mb: int = 2
     oidc_issuer: str = ""
-    start_timeout: Duration = 30 * _S
+    start_timeout: Duration = 30 * SECOND
     log_file: str = ""
     non_production: bool = False
 
@@ -302,7 +302,7 @@ class Retry(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Wait(ConfigBlock, frozen=True, kw_only=True):
-    min: Duration = 5 * _S
+    min: Duration = 5 * SECOND
     max: Duration = 4 * _M
 
 
@@ -330,7 +330,7 @@ class PressureBlock(ConfigBlock, frozen=True, kw_only=True):
     disk: float = 95.0
     memory: float = 95.0
     relief: float = 5.0
-    interval: Duration = 10 * _S
+    interval: Duration = 10 * SECOND
 
 
 class Client(ConfigBlock, frozen=True, kw_only=True):
@@ -359,7 +359,7 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
     disk_total_mb: int = 0
     disk_free_mb: int = 0
     reservable_cores: str = ""
-    max_kill_timeout: Duration = 30 * _S
+    max_kill_timeout: Duration = 30 * SECOND
     client_max_port: int = 14_512
     client_min_port: int = 14_000
     max_dynamic_port: int = 32_000
@@ -409,9 +409,9 @@ class Acl(ConfigBlock, frozen=True, kw_only=True):
 
     enabled: bool = False
     restrict_service_lookups: bool = False
-    token_ttl: Duration = 30 * _S
-    policy_ttl: Duration = 30 * _S
-    role_ttl: Duration = 30 * _S
+    token_ttl: Duration = 30 * SECOND
+    policy_ttl: Duration = 30 * SECOND
+    role_ttl: Duration = 30 * SECOND
     replication_token: str = ""
     token_min_expiration_ttl: Duration = _M
     token_max_expiration_ttl: Duration = 24 * _H
@@ -442,7 +442,7 @@ class Telemetry(ConfigBlock, frozen=True, kw_only=True):
     """
 
     require_token: bool = False
-    in_memory_collection_interval: Duration = 10 * _S
+    in_memory_collection_interval: Duration = 10 * SECOND
     in_memory_retention_period: Duration = _M
     statsite_address: str = ""
     statsd_address: str = ""
@@ -451,7 +451,7 @@ class Telemetry(ConfigBlock, frozen=True, kw_only=True):
     prometheus_metrics: bool = False
     disable_hostname: bool = False
     use_node_name: bool = False
-    collection_interval: Duration = _S
+    collection_interval: Duration = SECOND
     publish_allocation_metrics: bool = False
     publish_node_metrics: bool = False
     include_alloc_metadata_in_metrics: bool = False
@@ -478,9 +478,9 @@ class Telemetry(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Limits(ConfigBlock, frozen=True, kw_only=True):
-    https_handshake_timeout: Duration = 5 * _S
+    https_handshake_timeout: Duration = 5 * SECOND
     http_max_conns_per_client: int = 100
-    rpc_handshake_timeout: Duration = 5 * _S
+    rpc_handshake_timeout: Duration = 5 * SECOND
     rpc_max_conns_per_client: int = 100
 
 
@@ -530,7 +530,7 @@ class SnapshotAgent(ConfigBlock, frozen=True, kw_only=True):
 
 class Autopilot(ConfigBlock, frozen=True, kw_only=True):
     cleanup_dead_servers: bool = True
-    server_stabilization_time: Duration = 10 * _S
+    server_stabilization_time: Duration = 10 * SECOND
     last_contact_threshold: Duration = 200_000_000
     max_trailing_logs: int = 250
     min_quorum: int = 0
@@ -541,11 +541,11 @@ class Autopilot(ConfigBlock, frozen=True, kw_only=True):
 
 class Rpc(ConfigBlock, frozen=True, kw_only=True):
     accept_backlog: int = 256
-    keep_alive_interval: Duration = 30 * _S
-    connection_write_timeout: Duration = 10 * _S
-    stream_open_timeout: Duration = 75 * _S
+    keep_alive_interval: Duration = 30 * SECOND
+    connection_write_timeout: Duration = 10 * SECOND
+    stream_open_timeout: Duration = 75 * SECOND
     stream_close_timeout: Duration = 5 * _M
-    dial_timeout: Duration = 10 * _S
+    dial_timeout: Duration = 10 * SECOND
 
 
 class UiLink(ConfigBlock, frozen=True, kw_only=True):

@@ -9,9 +9,9 @@ import msgspec
 
 from nomadpy.models.base import Duration
 from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.runtime.units import SECOND
 
 _DEFAULT = ClusterNetwork()
-_S = 1_000_000_000
 
 
 class ServerNetworkBlock(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,14 +41,14 @@ class ClientNetworkBlock(msgspec.Struct, frozen=True, kw_only=True):
     address: str = ""
     mtu: int = 0
     behind_nat: bool = False
-    key_rotation: Duration = 720 * 3600 * _S
+    key_rotation: Duration = 720 * 3600 * SECOND
 
 
 def client_network_errors(block: ClientNetworkBlock) -> Iterator[tuple[str, str]]:
     """Yield each error with its setting's name."""
     if block.mtu and not 576 <= block.mtu <= 65_000:
         yield "mtu", f"must be between 576 and 65000, not {block.mtu}"
-    if block.key_rotation < 60 * _S:
+    if block.key_rotation < 60 * SECOND:
         yield "key_rotation", "must be at least 1m"
     try:
         ipaddress.ip_address(block.address or "::1")

@@ -8,8 +8,7 @@ import msgspec
 
 from nomadpy._compat import keep_former_attributes
 from nomadpy.models.base import Duration
-
-_S = 1_000_000_000
+from nomadpy.runtime.units import SECOND
 
 
 class DeviceMount(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,8 +53,8 @@ class DevicePlugin(msgspec.Struct, frozen=True, kw_only=True):
     command: str = ""
     args: list[str] = []
     config: dict[str, Any] = {}
-    fingerprint_interval: Duration = 30 * _S
-    timeout: Duration = 5 * _S
+    fingerprint_interval: Duration = 30 * SECOND
+    timeout: Duration = 5 * SECOND
 
 
 def device_errors(name: str, device: Device) -> list[str]:

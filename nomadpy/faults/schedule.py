@@ -7,8 +7,9 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.units import SECOND
 
 GRACE_S = 3.0
 FAULT_S = (4.0, 9.0)

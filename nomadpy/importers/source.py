@@ -9,9 +9,10 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
-from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.jobspec.parsing.document import Items, Node, Scalar
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.units import SECOND
 
 T = TypeVar("T")
 

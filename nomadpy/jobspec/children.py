@@ -8,8 +8,9 @@ import msgspec
 
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
+from nomadpy.runtime.units import SECOND
 
-SECOND_NS = 1_000_000_000
+SECOND_NS = SECOND
 MAX_PAYLOAD = 16 * 1024
 MAX_QUEUED = 10_000
 """The maximum number of queued or running children for a job that limits its concurrency."""

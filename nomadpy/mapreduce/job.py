@@ -5,10 +5,11 @@ from __future__ import annotations
 from importlib import resources
 from typing import Any, NamedTuple
 
+from nomadpy.runtime.units import SECOND
+
 TASK = "worker"
 LEASE_S = 120
 """Workers exit if the coordinator has been gone for this long."""
-_SECOND = 1_000_000_000
 _PACKAGE = "mapreduce_worker"
 _START = (
     "import os, sys; sys.path.insert(0, os.environ['NOMAD_TASK_DIR']); "
@@ -46,8 +47,8 @@ def job_of(workers: Workers) -> dict[str, Any]:
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         "ReschedulePolicy": {
             "Attempts": 3,
-            "Interval": 3600 * _SECOND,
-            "Delay": 5 * _SECOND,
+            "Interval": 3600 * SECOND,
+            "Delay": 5 * SECOND,
             "DelayFunction": "constant",
             "Unlimited": False,
         },

@@ -22,6 +22,7 @@ from nomadpy.models.calls import SignedIdentity
 from nomadpy.models.jobs.task_blocks import WorkloadIdentity
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
+from nomadpy.runtime.units import SECOND
 
 DEFAULT_IDENTITY = "default"
 DEFAULT_AUDIENCE = "nomadproject.io"
@@ -29,7 +30,6 @@ INTRODUCTION = "node-introduction"
 ALGORITHM = "RS256"
 KEY_BITS = 2048
 
-_NANOSECONDS = 1_000_000_000
 
 # Allow for clock skew on the verifier, with the same leeway as Nomad.
 LEEWAY_S = 60
@@ -124,7 +124,7 @@ def sign_identity(
     """
     name = identity.name or DEFAULT_IDENTITY
     audience = identity.audience or [DEFAULT_AUDIENCE]
-    now = now_ns // _NANOSECONDS
+    now = now_ns // SECOND
     # Roles in Vault or AWS are bound to the parent of dispatched and periodic jobs, whose own IDs change with each run.
     job_id = (alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id
     subject = (region, alloc.namespace, job_id, alloc.task_group, task, name)
@@ -148,9 +148,9 @@ def sign_identity(
     expires = 0
     if identity.ttl > 0:
         # Never expire in the second it was issued, however short the TTL.
-        claims["exp"] = expires = now + max(1, identity.ttl // _NANOSECONDS)
+        claims["exp"] = expires = now + max(1, identity.ttl // SECOND)
     token = signing_key(key).sign(claims)
-    return SignedIdentity(name=name, jwt=token, expires_ns=expires * _NANOSECONDS)
+    return SignedIdentity(name=name, jwt=token, expires_ns=expires * SECOND)
 
 
 def sign_node_identity(
@@ -192,11 +192,11 @@ def _sign(
     now_ns: int,
     token_id: str,
 ) -> str:
-    now = now_ns // _NANOSECONDS
+    now = now_ns // SECOND
     claims = {
         **facts,
         "aud": DEFAULT_AUDIENCE,
-        "exp": now + max(1, ttl_ns // _NANOSECONDS),
+        "exp": now + max(1, ttl_ns // SECOND),
         "iat": now,
         "jti": token_id,
         "nbf": now,
@@ -223,7 +223,7 @@ def verify_identity(
             # Time is an input here; PyJWT would read the system's clock.
             options={"verify_exp": False, "verify_nbf": False, "verify_iat": False},
         )
-        now = now_ns // _NANOSECONDS
+        now = now_ns // SECOND
         if now > int(claims.get("exp", now)) + LEEWAY_S or now < int(claims["nbf"]) - LEEWAY_S:
             raise PermissionDeniedError()
     except (jwt.PyJWTError, StopIteration, ValueError, TypeError, KeyError) as cause:

@@ -358,15 +358,9 @@ class Reads:
         return values(rows).where(lambda v: v.path.startswith(prefix)) if prefix else values(rows)
 
     def encrypted_with(self, key_id: str) -> int:
-        """Return the number of variables, KV entries, certificate keys and CSI volumes that a root key encrypts."""
-        return (
-            self.rows(schema.VARIABLES).count("root_key", key_id)
-            + self.rows(schema.KV).count("root_key", key_id)
-            + self.rows(schema.ALERT_CHANNELS).count("root_key", key_id)
-            + self.rows(schema.CLUSTER_SETTINGS).count("root_key", key_id)
-            + self.rows(schema.WEB_CERTIFICATES).count("root_key", key_id)
-            + self.rows(schema.CSI_VOLUMES).count("root_key", key_id)
-        )
+        """Return the number of rows that a root key encrypts."""
+        encrypted = (spec for spec in schema.TABLES.values() if "root_key" in spec.indexes)
+        return sum(self.rows(spec).count("root_key", key_id) for spec in encrypted)
 
     def locked_variables(self) -> list[StoredVariable]:
         """Variables that carry a lock, held or in its delay."""

@@ -6,10 +6,10 @@ from typing import Any
 
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.units import SECOND
 
 MEASURED_CPU = ["Throttled Periods", "Throttled Time", "Percent"]
 MEASURED_MEMORY = ["RSS", "Cache", "Swap", "Usage", "Max Usage"]
-_NS = 1_000_000_000
 
 
 class Meter:
@@ -41,7 +41,7 @@ class Meter:
             int(usage.get("usage_in_kernelmode", 0)),
         )
         before, self._before = self._before or now, now
-        elapsed_ns = (now[0] - before[0]) * _NS
+        elapsed_ns = (now[0] - before[0]) * SECOND
         total, user, system = (
             max(0.0, 100 * (new - old) / elapsed_ns) if elapsed_ns > 0 else 0.0
             for new, old in zip(now[1:], before[1:], strict=True)

@@ -17,19 +17,19 @@ from nomadpy.faults.workloads.base import Outcome, Reads, Request
 from nomadpy.faults.workloads.client import NodeClient, NotDoneError
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.units import SECOND
 
 LOOK_S = 0.5
 REST_S = 2.5
 PROGRESS_S = 6
 SLACK_S = 25.0
 
-_S = 1_000_000_000
 UPDATE = {
     "MaxParallel": 1,
     "HealthCheck": "task_states",
-    "MinHealthyTime": _S // 2,
-    "HealthyDeadline": 4 * _S,
-    "ProgressDeadline": PROGRESS_S * _S,
+    "MinHealthyTime": SECOND // 2,
+    "HealthyDeadline": 4 * SECOND,
+    "ProgressDeadline": PROGRESS_S * SECOND,
 }
 
 

@@ -30,10 +30,10 @@ from nomadpy.faults.history import History
 from nomadpy.faults.task_processes import live_tasks
 from nomadpy.faults.workloads.base import Outcome, Reads, Request
 from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
-from nomadpy.hcl.durations import SECOND
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.units import SECOND
 from nomadpy.state.persistence import archive
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from typing import Any
 
 from nomadpy.faults.workloads.base import CANARY
 from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError
-from nomadpy.hcl.durations import SECOND
+from nomadpy.runtime.units import SECOND
 
 PROGRAMS = ("busybox", "haproxy", "nft")
 SERVER_CONFIG = """server {

@@ -9,6 +9,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import find_job, find_node, say_none
 from nomadpy.cli.core.output import duration, pairs, say, section, short, size, stamp, table, warn
+from nomadpy.runtime.units import SECOND
 
 Json = dict[str, Any]
 Columns = Mapping[str, tuple[str, Callable[[float], str]]]
@@ -18,7 +19,6 @@ SINCE_HELP = "The start of the period, as a duration such as 30m or 7d, or an RF
 UNTIL = text("until", "The end of the period, in the same format. Defaults to now.", "time")
 MAX_ROWS = 20
 MAX_WARNINGS = 10
-_SECOND = 1_000_000_000
 _FLAGS = (
     JSON,
     text("since", f"{SINCE_HELP} Defaults to 1h.", "time"),
@@ -177,9 +177,9 @@ def _history(call: Call, query: Json) -> Json:
         return history
     period = {}
     if rows[0] > 0:
-        period["since"] = stamp(times[rows[0]] * _SECOND)
+        period["since"] = stamp(times[rows[0]] * SECOND)
     if rows[-1] < len(times) - 1:
-        period["until"] = stamp((times[rows[-1]] + step_s - 1) * _SECOND)
+        period["until"] = stamp((times[rows[-1]] + step_s - 1) * SECOND)
     return _get(call, {**query, **period, "points": MAX_ROWS}) if period else history
 
 
@@ -204,7 +204,7 @@ def _rows_with_data(series: Json) -> list[int]:
 def _heading(history: Json, series: Json, *names: tuple[str, str]) -> None:
     if series is not history["Series"][0]:
         say()
-    say(pairs([*names, ("Interval", duration(history["StepSeconds"] * _SECOND))]))
+    say(pairs([*names, ("Interval", duration(history["StepSeconds"] * SECOND))]))
 
 
 def _history_table(history: Json, series: Json, columns: Columns) -> str:
@@ -213,7 +213,7 @@ def _history_table(history: Json, series: Json, columns: Columns) -> str:
         "|".join(["Time", *columns]),
         (
             [
-                stamp(history["Timestamps"][row] * _SECOND),
+                stamp(history["Timestamps"][row] * SECOND),
                 *(shown(metrics[metric][row]) for metric, shown in columns.values()),
             ]
             for row in _rows_with_data(series)

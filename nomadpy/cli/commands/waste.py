@@ -8,8 +8,7 @@ from nomadpy.cli.commands.usage import SINCE_HELP, UNTIL, say_empty, warn_of_unr
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import say, section, stamp, table
-
-_SECOND = 1_000_000_000
+from nomadpy.runtime.units import SECOND
 
 
 @command(
@@ -44,7 +43,7 @@ def waste(call: Call) -> int:
     amounts = "CPU Reserved|CPU Used|Memory Reserved|Memory Used"
     if report["Total"]["Cost"] is not None:
         amounts += "|Cost|Idle Cost"
-    say(f"Usage from {stamp(report['Since'] * _SECOND)} to {stamp(report['Until'] * _SECOND)}")
+    say(f"Usage from {stamp(report['Since'] * SECOND)} to {stamp(report['Until'] * SECOND)}")
     jobs = [[row["JobID"], row["Namespace"], *_cells(row)] for row in report["Jobs"]]
     section("Jobs", table(f"Job|Namespace|{amounts}", jobs))
     namespaces = [[row["Namespace"], *_cells(row)] for row in report["Namespaces"]]

@@ -16,8 +16,7 @@ from nomadpy.config.addresses import is_ip
 from nomadpy.config.integrations.free_blocks import decode_block, setting_origin
 from nomadpy.config.model import Config
 from nomadpy.models.base import Duration
-
-_SECOND = 1_000_000_000
+from nomadpy.runtime.units import SECOND
 
 
 class Consul(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,7 +50,7 @@ class Consul(msgspec.Struct, frozen=True, kw_only=True):
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
-    timeout: Duration = 5 * _SECOND
+    timeout: Duration = 5 * SECOND
     service_auth_method: str = "nomad-workloads"
     task_auth_method: str = "nomad-workloads"
 

@@ -26,6 +26,7 @@ from nomadpy.rpc.methods import joining
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
@@ -35,12 +36,11 @@ changed.
 """
 RETRY_S = 60.0
 ANSWER_S = 15.0
-_NS = 1_000_000_000
 
 
 def due_in_s(begins_ns: int, ends_ns: int, now_ns: int) -> float:
     """Return the seconds until renewal, which is due after two thirds of the certificate's lifetime."""
-    return (begins_ns + (ends_ns - begins_ns) * 2 // 3 - now_ns) / _NS
+    return (begins_ns + (ends_ns - begins_ns) * 2 // 3 - now_ns) / SECOND
 
 
 class CertificateRenewal:
@@ -76,7 +76,7 @@ class CertificateRenewal:
             try:
                 await self.renew()
             except (NomadError, OSError) as error:
-                left_s = (material.not_after_ns - self._clock.now_ns()) / _NS
+                left_s = (material.not_after_ns - self._clock.now_ns()) / SECOND
                 log.warning(
                     "certificate renewal failed; retrying",
                     error=str(error),

@@ -9,7 +9,8 @@ import msgspec
 
 from nomadpy.faults.history import Call
 from nomadpy.faults.reports.statistics import quantile
-from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.hcl.durations import parse_duration
+from nomadpy.runtime.units import SECOND
 
 WINDOW_S = 10.0
 """The time over which a condition is judged when it does not say."""

@@ -9,10 +9,11 @@ import msgspec
 
 from nomadpy.faults.history import Call
 from nomadpy.faults.reports.statistics import quantile
+from nomadpy.runtime.units import SECOND
 
 STEADY = 10
 """After this many good answers in a row, a fault that has ended is not blamed for further failures."""
-S = 1_000_000_000
+S = SECOND
 
 
 class Strike(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,8 +18,9 @@ from nomadpy.faults.checkers import timeline
 from nomadpy.faults.checkers.result import Fault, Result, refuted
 from nomadpy.faults.history import OBSERVER, Call, History, by_key
 from nomadpy.faults.reports.statistics import faults
+from nomadpy.runtime.units import SECOND
 
-S = 1_000_000_000
+S = SECOND
 LATE_S = 1.5
 """A wake-up on a busy machine takes this long at most."""
 AFTERMATH_S = 6.0

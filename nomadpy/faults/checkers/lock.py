@@ -21,8 +21,9 @@ import msgspec
 from nomadpy.faults.checkers import timeline
 from nomadpy.faults.checkers.result import Fault, Result, refuted
 from nomadpy.faults.history import FOREVER, NEMESIS, OBSERVER, Call, History, by_key
+from nomadpy.runtime.units import SECOND
 
-S = 1_000_000_000
+S = SECOND
 SLACK_S = 3.0
 """For what the leader does after a deadline, and for a request that is answered late."""
 TOLERANCE_NS = 50_000_000

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from nomadpy.config.byte_sizes import parse_size
-from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.models.faults import KINDS
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.units import SECOND
 
 MAX_CHARACTERS = 32
 

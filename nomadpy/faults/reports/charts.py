@@ -12,6 +12,7 @@ from html import escape
 
 from nomadpy.faults.history import Call, History
 from nomadpy.faults.reports.statistics import faults, quantile
+from nomadpy.runtime.units import SECOND
 
 WIDTH = 1100
 LEFT = 150
@@ -20,7 +21,7 @@ MAX_SHAPES = 6000
 ROW = 18
 CHARACTER = 6.2
 """About the width of a letter of a label."""
-S = 1_000_000_000
+S = SECOND
 TYPES = (
     ("ok", "ok"),
     ("conflict", "expected conflict"),

@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from nomadpy.hcl.durations import SECOND
 from nomadpy.importers.collisions import TakenNames
 from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import slug
@@ -20,6 +19,7 @@ from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.parsing.document import read_json
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
+from nomadpy.runtime.units import SECOND
 
 FIRST_CHOSEN_PORT = 20000
 _STATE = "Name Region Status StatusDescription Stable Version SubmitTime CreateIndex ModifyIndex JobModifyIndex Update".split()

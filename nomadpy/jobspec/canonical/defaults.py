@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.jobspec.parsing.durations import HOUR, MINUTE, SECOND
+from nomadpy.jobspec.parsing.durations import HOUR, MINUTE
+from nomadpy.runtime.units import SECOND
 
 Block = dict[str, Any]
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from nomadpy.jobspec.canonical import defaults
-from nomadpy.jobspec.parsing.durations import SECOND
+from nomadpy.runtime.units import SECOND
 
 _Block = dict[str, Any]
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
-from nomadpy.hcl.durations import SECOND
 from nomadpy.jobspec.hcl.schema import Schema
+from nomadpy.runtime.units import SECOND
 
 _Block = dict[str, Any]
 

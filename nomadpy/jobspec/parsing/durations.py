@@ -8,11 +8,11 @@ from nomadpy.hcl.durations import (
     MILLISECOND,
     MINUTE,
     NANOSECOND,
-    SECOND,
     format_duration,
     go_quote,
     parse_duration,
 )
+from nomadpy.runtime.units import SECOND
 
 __all__ = [
     "HOUR",

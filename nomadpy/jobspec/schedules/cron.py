@@ -21,8 +21,9 @@ from functools import lru_cache
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from nomadpy.jobspec.schedules.repeating_interval import Repeats, is_repeat, parse_repeats
+from nomadpy.runtime.units import SECOND
 
-SECOND_NS = 1_000_000_000
+SECOND_NS = SECOND
 
 _ALIASES = {
     "@yearly": "0 0 0 1 1 * *",

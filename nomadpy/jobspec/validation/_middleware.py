@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from nomadpy.jobspec.parsing.durations import SECOND
 from nomadpy.jobspec.validation.patterns import valid_label
 from nomadpy.models.network._middleware import (
     GROUP_REFERENCE,
@@ -26,6 +25,7 @@ from nomadpy.models.network._middleware import (
     plain_name,
 )
 from nomadpy.models.network.ingress import is_valid_path
+from nomadpy.runtime.units import SECOND
 
 MAX_BYTES = 60_000
 MAX_PAGE_BYTES = 15_000

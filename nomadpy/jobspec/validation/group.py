@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.jobspec.availability import availability_errors, availability_warnings
-from nomadpy.jobspec.parsing.durations import SECOND, format_duration, go_quote
+from nomadpy.jobspec.parsing.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import nested
 from nomadpy.jobspec.validation.network import network_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
@@ -20,6 +20,7 @@ from nomadpy.models.jobs.job import (
     VolumeRequest,
 )
 from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.runtime.units import SECOND
 
 MIN_RESTART_INTERVAL = 5 * SECOND
 MIN_RESCHEDULE_DELAY = 5 * SECOND

@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from nomadpy.jobspec.parsing.durations import SECOND, go_quote
+from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.validation.patterns import valid_label
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.network.ingress import MAX_PREFIXES, Ingress, is_valid_host, is_valid_path
+from nomadpy.runtime.units import SECOND
 
 MAX_TIMEOUT = 24 * 3600 * SECOND
 MAX_BODY_MB = 1_000_000

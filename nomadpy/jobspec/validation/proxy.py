@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
-from nomadpy.jobspec.parsing.durations import SECOND, format_duration, go_quote
+from nomadpy.jobspec.parsing.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
 from nomadpy.models.jobs.service import Service, ServiceProxy
+from nomadpy.runtime.units import SECOND
 
 PROTOCOLS = ("tcp", "udp")
 BALANCES = ("round_robin", "least_connections")

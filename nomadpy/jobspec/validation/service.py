@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from nomadpy.jobspec.parsing.durations import SECOND, format_duration, go_quote
+from nomadpy.jobspec.parsing.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import nested
 from nomadpy.jobspec.validation.ingress import ingress_errors
 from nomadpy.jobspec.validation.patterns import valid_label
@@ -13,6 +13,7 @@ from nomadpy.jobspec.validation.proxy import group_proxy_errors, proxy_errors
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.units import SECOND
 
 ADDRESS_MODES = ("auto", "alloc", "auto_advertise", "driver", "host")
 PROVIDERS = ("consul", "nomad")

@@ -24,13 +24,13 @@ from nomadpy.models.autoscaling.pool_scaling import (
     PoolScalingEvent,
 )
 from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.snapshot import Snapshot
 
 DRAIN_MARK = "autoscaler_request"
 """The drain metadata key that holds the removal's ID."""
 EVENTS_KEPT = 30
-_S = 1_000_000_000
-LONGEST_BACKOFF_NS = 1800 * _S
+LONGEST_BACKOFF_NS = 1800 * SECOND
 
 
 class PoolRules(msgspec.Struct, frozen=True, kw_only=True):

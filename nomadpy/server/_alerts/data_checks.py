@@ -7,11 +7,11 @@ from nomadpy.models.gotime import to_ns
 from nomadpy.models.images import BACKUP_RENEWAL_NS
 from nomadpy.models.nodes._volume_usage import limit_bytes, used_bytes
 from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.runtime.units import SECOND
 from nomadpy.server._alerts.growth import filling
 from nomadpy.server._alerts.problems import (
     HOUR,
     MINUTE,
-    SECOND,
     Condition,
     Facts,
     Results,

@@ -10,8 +10,9 @@ from nomadpy.models.cluster._alerts import HostCheckRequest, HostReport
 from nomadpy.rpc.methods import _alerts as methods
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server._alerts.host_checks import responds
-from nomadpy.server._alerts.problems import SECOND, HostState
+from nomadpy.server._alerts.problems import HostState
 from nomadpy.server.endpoint_base import Services
 from nomadpy.state.tables.node_subnets import node_subnet
 

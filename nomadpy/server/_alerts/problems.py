@@ -13,9 +13,9 @@ from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.images import ImageKey
 from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.snapshot import Snapshot
 
-SECOND = 10**9
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
 MAX_TEXT = 500

@@ -23,6 +23,7 @@ from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.scaling.decide import Bounds, Result, Scaled, Seen, Verdict, decide, wake
 from nomadpy.scheduler.scaling.policy import Check, Policy
 from nomadpy.scheduler.scaling.queries import read_query
@@ -56,7 +57,6 @@ REPEAT_NS = 600 * 1_000_000_000
 """The minimum interval between events for a flapping source, because only recent events are
 retained.
 """
-_NS = 1_000_000_000
 
 _FOLLOWS = {
     "": "the group will not be scaled in",
@@ -212,7 +212,7 @@ class Autoscaler(Duty):
             # Spread evaluations over the interval so that policies created together do not query all nodes at
             # once.
             share = 0.0 if problems else zlib.crc32("/".join(key).encode()) % 1000 / 1000
-            self._plan(key, watched, share * policy.interval_ns / _NS)
+            self._plan(key, watched, share * policy.interval_ns / SECOND)
 
     def _plan(self, key: GroupKey, watched: _Watched, wait_s: float) -> None:
         watched.due_s = self._core.clock.monotonic() + wait_s
@@ -222,7 +222,7 @@ class Autoscaler(Duty):
     # -- one evaluation -----------------------------------------------------------------------------------
 
     async def _evaluate(self, key: GroupKey, watched: _Watched) -> None:
-        wait_s = watched.policy.interval_ns / _NS
+        wait_s = watched.policy.interval_ns / SECOND
         try:
             if not await self._evaluated(key, watched):
                 wait_s = min(wait_s, SOON_S)

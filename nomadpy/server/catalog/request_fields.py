@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NoReturn, TypeVar
 
-from nomadpy.jobspec.parsing.durations import SECOND, go_quote, parse_duration
+from nomadpy.jobspec.parsing.durations import go_quote, parse_duration
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.units import SECOND
 
 MAX_NAME = 255
 MAX_DURATION_S = 366 * 86_400.0

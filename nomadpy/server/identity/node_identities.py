@@ -12,11 +12,11 @@ from nomadpy.pki.identity import sign_introduction, sign_node_identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl, nodes
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.nodes.endpoints import known_node
 
 DAY_NS = 86_400_000_000_000
-_NS = 1_000_000_000
 
 
 class NodeIdentities:
@@ -55,7 +55,7 @@ class NodeIdentities:
         pool = request.node_pool or DEFAULT_POOL
         if core.snapshot().node_pool(pool) is None:
             raise InvalidRequestError(f'node pool "{pool}" does not exist')
-        longest_ns = round(settings.introduction_max_ttl_s * _NS)
+        longest_ns = round(settings.introduction_max_ttl_s * SECOND)
         if request.ttl < 0 or request.ttl > longest_ns:
             raise InvalidRequestError(
                 f"the TTL must be between 0 and {settings.introduction_max_ttl_s:g} seconds "
@@ -66,7 +66,7 @@ class NodeIdentities:
             region=settings.region,
             node_name=request.node_name,
             node_pool=pool,
-            ttl_ns=request.ttl or round(settings.introduction_ttl_s * _NS),
+            ttl_ns=request.ttl or round(settings.introduction_ttl_s * SECOND),
             now_ns=core.clock.now_ns(),
             token_id=core.entropy.uuid(),
         )

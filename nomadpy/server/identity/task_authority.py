@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from nomadpy.models.access.root_key import RootKey
+from nomadpy.runtime.units import SECOND
 
-_NS = 1_000_000_000
 MARGIN = 1.1
 """A margin for clock skew, and for responses that were in flight when the key was created."""
 
@@ -43,7 +43,7 @@ def is_needed(key: RootKey, keys: Iterable[RootKey], *, ttl_s: float, now_ns: in
         for later in candidates
         if later.state == "active" or later.retired_time > key.retired_time
     ]
-    return not taken_over or min(taken_over) + int(ttl_s * _NS) > now_ns
+    return not taken_over or min(taken_over) + int(ttl_s * SECOND) > now_ns
 
 
 def _authorities(keys: Iterable[RootKey]) -> list[RootKey]:
@@ -51,4 +51,4 @@ def _authorities(keys: Iterable[RootKey]) -> list[RootKey]:
 
 
 def _known_ns(key: RootKey, ttl_s: float) -> int:
-    return key.create_time + int(ttl_s * MARGIN * _NS)
+    return key.create_time + int(ttl_s * MARGIN * SECOND)

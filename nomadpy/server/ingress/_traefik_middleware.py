@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from nomadpy.jobspec.parsing.durations import SECOND, parse_duration
+from nomadpy.jobspec.parsing.durations import parse_duration
 from nomadpy.models.network._middleware import (
     MAX_BLOCKS,
     BasicAuth,
@@ -18,6 +18,7 @@ from nomadpy.models.network._middleware import (
     Rewrite,
     plain_name,
 )
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.ingress.traefik_rules import TagError
 
 _FIXED_HEADERS = {

@@ -7,12 +7,11 @@ from collections.abc import Mapping
 import msgspec
 
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.scaling.policy import Defaults, Read, read_policy
 from nomadpy.scheduler.scaling.queries import BUILT_IN, read_query
 from nomadpy.scheduler.scaling.sizing import read_sizings
 from nomadpy.server.settings import AutoscalerSettings
-
-_NS = 1_000_000_000
 
 
 def drivers(settings: AutoscalerSettings) -> dict[str, str]:
@@ -44,7 +43,8 @@ def policy_of(group: TaskGroup, settings: AutoscalerSettings, known: Mapping[str
     """Return a group's policy with all its errors, those of its queries included. known: from `drivers`."""
     block = None if group.scaling is None else group.scaling.policy
     defaults = Defaults(
-        interval_ns=round(settings.interval_s * _NS), cooldown_ns=round(settings.cooldown_s * _NS)
+        interval_ns=round(settings.interval_s * SECOND),
+        cooldown_ns=round(settings.cooldown_s * SECOND),
     )
     found = read_policy(block, defaults, sources=known)
     if found.problems:

@@ -17,6 +17,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -31,7 +32,6 @@ RETRY_S = 1.0
 AT_ONCE = 64
 LOOK_AGAIN_S = 30.0
 """The maximum sleep, in case the wall clock is changed."""
-_NS = 1_000_000_000
 
 
 class PeriodicJobs(Duty):
@@ -97,7 +97,7 @@ class PeriodicJobs(Duty):
             self._changed.clear()
             wait_s = LOOK_AGAIN_S
             if self._heap:
-                wait_s = min(wait_s, max(0.0, (self._heap[0][0] - now_ns) / _NS))
+                wait_s = min(wait_s, max(0.0, (self._heap[0][0] - now_ns) / SECOND))
             try:
                 async with asyncio.timeout(wait_s):
                     await self._changed.wait()

@@ -28,6 +28,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
 from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.identity.task_authority import is_needed
@@ -44,7 +45,6 @@ log = logs.get(__name__)
 RETRY_S = 5.0
 BATCH = 100
 BATCH_BYTES = 512 * 1024
-_NS = 1_000_000_000
 LEAD_S = 48 * 3600.0
 """How far ahead a key is published, so that verifiers have it before its first use."""
 
@@ -146,9 +146,9 @@ class KeyRotation(Duty):
             return
         lead_s = min(LEAD_S, threshold_s / 2)
         began_ns = max(active.create_time, active.publish_time)
-        if now_ns < began_ns + int((threshold_s - lead_s) * _NS):
+        if now_ns < began_ns + int((threshold_s - lead_s) * SECOND):
             return
-        publish_ns = max(now_ns + int(lead_s * _NS), began_ns + int(threshold_s * _NS))
+        publish_ns = max(now_ns + int(lead_s * SECOND), began_ns + int(threshold_s * SECOND))
         key = await self.new_key(state="prepublished", publish_time=publish_ns)
         log.info("root key rotation scheduled", key_id=key.key_id, publish_time=publish_ns)
         await self._core.propose(RootKeyUpsert(key=key))
@@ -160,7 +160,7 @@ class KeyRotation(Duty):
             for key in self._core.snapshot().root_keys()
             if key.state == "prepublished"
         ]
-        return max(RETRY_S, (min(times) - now_ns) / _NS) if times else float("inf")
+        return max(RETRY_S, (min(times) - now_ns) / SECOND) if times else float("inf")
 
     async def _reseal(self) -> None:
         """Re-encrypt, in batches, every variable and KV entry that uses a rekeying key."""
@@ -254,7 +254,7 @@ def unused_keys(snapshot: Snapshot, settings: ServerSettings, *, now_ns: int) ->
     kept_s = max(settings.root_key_gc_s, settings.task_certificate_ttl_s)
     found: list[str] = []
     for key in snapshot.root_keys():
-        if key.state != "inactive" or key.retired_time > now_ns - int(kept_s * _NS):
+        if key.state != "inactive" or key.retired_time > now_ns - int(kept_s * SECOND):
             continue
         if snapshot.encrypted_with(key.key_id):
             continue

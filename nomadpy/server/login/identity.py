@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from nomadpy.models.access.auth_method import AuthMethodConfig
 from nomadpy.runtime.errors import LoginDeniedError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.login.claims import Raw
 
 LEEWAY_NS = 150_000_000_000
 """The default leeway, which also sets the validity period of a token with only a start or end time.
 """
 CLOCK_SKEW_NS = 60_000_000_000
-_SECOND = 1_000_000_000
 
 
 def check_claims(config: AuthMethodConfig, claims: Raw, now_ns: int) -> None:
@@ -74,4 +74,4 @@ def _moment(claims: Raw, name: str) -> int:
         return 0
     if isinstance(found, bool) or not isinstance(found, (int, float)) or abs(found) > 1e12:
         raise LoginDeniedError(f"the {name} claim is not a valid timestamp")
-    return int(found * _SECOND)
+    return int(found * SECOND)

@@ -16,6 +16,7 @@ import msgspec
 
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
@@ -25,7 +26,6 @@ from nomadpy.server.settings import ApmSettings
 
 MAX_POINTS = 60
 """Of a time series."""
-_NS = 1_000_000_000
 
 
 class PrometheusQuery:
@@ -38,10 +38,10 @@ class PrometheusQuery:
 
     async def __call__(self, group: Group, check: Check, query: Query) -> Measurement:  # noqa: ARG002
         """See Source. The values of the check's window, or the present one."""
-        end_s = (self._clock.now_ns() - check.offset_ns) // _NS
+        end_s = (self._clock.now_ns() - check.offset_ns) // SECOND
         fields: dict[str, Any] = {"query": query.metric}
         if check.window_ns:
-            window_s = max(1, check.window_ns // _NS)
+            window_s = max(1, check.window_ns // SECOND)
             step_s = -(-window_s // MAX_POINTS)
             fields |= {"start": end_s - window_s, "end": end_s, "step": step_s}
             path = "/api/v1/query_range"

@@ -32,6 +32,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services, done, written
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
@@ -39,9 +40,8 @@ from nomadpy.state.tables.trust import is_key_revoked, trust_state, trusted_cas
 
 log = logs.get(__name__)
 
-_NS = 1_000_000_000
-TTL_NS = 3600 * _NS
-MIN_TTL_NS, MAX_TTL_NS = _NS, 7 * 24 * 3600 * _NS
+TTL_NS = 3600 * SECOND
+MIN_TTL_NS, MAX_TTL_NS = SECOND, 7 * 24 * 3600 * SECOND
 MAX_USES = 1000
 ADVERTISED_SERVERS = 3
 """The maximum number of addresses in a token, to keep it short."""
@@ -223,7 +223,7 @@ class Joining:
             region=core.settings.region,
             node_name=asked.node_name,
             node_pool=asked.node_pool or DEFAULT_POOL,
-            ttl_ns=round(core.settings.introduction_ttl_s * _NS),
+            ttl_ns=round(core.settings.introduction_ttl_s * SECOND),
             now_ns=core.clock.now_ns(),
             token_id=core.entropy.uuid(),
         )

@@ -24,6 +24,7 @@ from nomadpy.rpc.authorization import granted, namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import usage
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, UnsupportedError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.usage import parameters, waste
 from nomadpy.server.usage.merge import MergedSeries
@@ -32,7 +33,6 @@ CONCURRENCY = 32
 NODE_TIMEOUT_S = 5.0
 QUERY_TIMEOUT_S = 20.0
 _SERIES_PER_YIELD = 50
-_SECOND = 1_000_000_000
 
 
 class Usage:
@@ -61,7 +61,7 @@ class Usage:
 
     async def waste(self, context: CallContext, request: UsageRead) -> Answer:
         """Return reserved and used resources by job and namespace."""
-        now_s = self._core.clock.now_ns() // _SECOND
+        now_s = self._core.clock.now_ns() // SECOND
         prices = waste.Prices(
             parameters.price(request.flags, "cpu_price"),
             parameters.price(request.flags, "memory_price"),
@@ -94,7 +94,7 @@ class Usage:
     async def _history(
         self, context: CallContext, request: UsageRead, by: str, namespaces: tuple[str, ...] | None
     ) -> Answer:
-        window = parameters.history_window(request.flags, self._core.clock.now_ns() // _SECOND)
+        window = parameters.history_window(request.flags, self._core.clock.now_ns() // SECOND)
         query = NodeUsageRequest(
             window=window,
             by=by,
@@ -143,7 +143,7 @@ class Usage:
         if not context.principal.rights.management:
             rows = map(self._core.snapshot().namespace, query.namespaces or ())
             starts = {
-                row.name: row.history_start // _SECOND for row in rows if row and row.history_start
+                row.name: row.history_start // SECOND for row in rows if row and row.history_start
             }
             query = msgspec.structs.replace(query, not_before_s=starts)
         merged = MergedSeries(query)

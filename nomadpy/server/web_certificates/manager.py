@@ -22,13 +22,14 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.web import KeyPair, issue_from_ca, new_key
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, InvalidRequestError, NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server._cluster_settings.store import SettingsStore
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.web_certificates import _renewal_info, orders
 from nomadpy.server.web_certificates.order_error import OrderError
-from nomadpy.server.web_certificates.plan import SECOND, Issuers, attempting, plan
+from nomadpy.server.web_certificates.plan import Issuers, attempting, plan
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet

@@ -13,8 +13,8 @@ from nomadpy.models.network.certificates import (
     StoredCertificate,
     WantedCertificate,
 )
+from nomadpy.runtime.units import SECOND
 
-SECOND = 1_000_000_000
 BACKOFF_S = (120, 600, 1800, 3600, 7200, 14_400, 28_800, 86_400)
 """The delay after each failed order. It allows four in the first hour; Let's Encrypt allows five."""
 KEEP_NS = 86_400 * SECOND

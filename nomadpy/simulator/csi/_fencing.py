@@ -11,9 +11,10 @@ from typing import Any
 
 from nomadpy.models.csi.volume import CSIVolumeCapability
 from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.units import SECOND
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator._pauses import PausingLoop
-from nomadpy.simulator.csi.scenario import DATABASES, SECOND, _Scenario, database_job
+from nomadpy.simulator.csi.scenario import DATABASES, _Scenario, database_job
 from nomadpy.simulator.csi.storage import SHARED
 from nomadpy.simulator.real_agents.faults import AgentFaults
 from nomadpy.simulator.scenario import Verdict

@@ -18,6 +18,7 @@ from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import csi, jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.csi.views import attachment_status
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
@@ -29,7 +30,6 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import CSI_ATTACHMENTS
 
-SECOND = 10**9
 CALL_TIMEOUT_S = 5.0
 WRITER = CSIVolumeCapability(access_mode="single-node-writer", attachment_mode="file-system")
 DATABASES = {"db-0": BLOCK, "db-1": BLOCK, "db-2": SHARED}

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from nomadpy.runtime.units import SECOND
 from nomadpy.simulator.workloads.jobs import User
 
-_SECOND = 1_000_000_000
 RECONCILE = ("best_score", "keep_original", "keep_replacement", "longest_running")
 
 
@@ -21,8 +21,8 @@ class TaskUser(User):
         group = job["TaskGroups"][0]
         group["RestartPolicy"] = {
             "Attempts": 2,
-            "Delay": _SECOND,
-            "Interval": 60 * _SECOND,
+            "Delay": SECOND,
+            "Interval": 60 * SECOND,
             "Mode": "fail",
         }
         if self.promise.kind == "batch":
@@ -30,14 +30,14 @@ class TaskUser(User):
             group["ReschedulePolicy"] = {
                 "Attempts": 0,
                 "Interval": 0,
-                "Delay": 5 * _SECOND,
+                "Delay": 5 * SECOND,
                 "DelayFunction": "constant",
                 "Unlimited": True,
             }
         elif int(self.promise.job_id.rpartition("-")[2]) % 2:
             group["Disconnect"] = self._disconnect()
         if uniform(0, 1) < 0.3:
-            group["ShutdownDelay"] = _SECOND
+            group["ShutdownDelay"] = SECOND
         if uniform(0, 1) < 0.3:
             group["EphemeralDisk"] = {"Sticky": True, "SizeMB": 300}
         main = group["Tasks"][0]
@@ -49,14 +49,14 @@ class TaskUser(User):
                 _lifecycle_task("sidecar", "prestart", {}, sidecar=True),
                 _lifecycle_task("last", "poststop", {"run_for": 0.5}),
             ]
-        main["KillTimeout"] = 3 * _SECOND
+        main["KillTimeout"] = 3 * SECOND
         return job
 
     def _disconnect(self) -> dict[str, Any]:
         if self._entropy.uniform(0, 1) < 0.2:
-            return {"StopOnClientAfter": 12 * _SECOND}
+            return {"StopOnClientAfter": 12 * SECOND}
         return {
-            "LostAfter": int(self._entropy.uniform(3, 20)) * _SECOND,
+            "LostAfter": int(self._entropy.uniform(3, 20)) * SECOND,
             "Replace": self._entropy.uniform(0, 1) < 0.7,
             "Reconcile": self._entropy.choice(RECONCILE),
         }

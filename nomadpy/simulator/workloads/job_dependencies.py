@@ -24,6 +24,7 @@ from nomadpy.rpc.method import Method, Q
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -35,10 +36,9 @@ QUEUE = "queue"
 MOST = 2
 """The concurrency limit for each of two keys."""
 _KEYS = ("red", "blue")
-_SECOND = 1_000_000_000
 _FOR_EVER = {
     "Attempts": 0,
-    "Delay": 5 * _SECOND,
+    "Delay": 5 * SECOND,
     "DelayFunction": "constant",
     "Unlimited": True,
 }
@@ -176,7 +176,7 @@ class GraphUser:
             "TaskGroups": [group],
         }
         if planned.service:
-            job["Update"] = {"MinHealthyTime": _SECOND // 2, "HealthCheck": "task_states"}
+            job["Update"] = {"MinHealthyTime": SECOND // 2, "HealthCheck": "task_states"}
         return await self._call(jobs.REGISTER, JobWrite(job=job, options=self._options()))
 
     async def _register_queue(self) -> bool:

@@ -18,11 +18,11 @@ from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import deployments
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.workloads.jobs import CALL_TIMEOUT_S, User
 from nomadpy.state.engine.snapshot import Snapshot
 
-SECOND = 1_000_000_000
 DEADLINE_S = 20
 ENDS_S = 300.0
 """A deployment has a step for each allocation, and each may take DEADLINE_S."""

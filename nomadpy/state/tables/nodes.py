@@ -30,12 +30,13 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     ValidationError,
 )
+from nomadpy.runtime.units import SECOND
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import host_volumes, node_subnets
 
 EVENTS_KEPT = 10
-SECOND_NS = 1_000_000_000
+SECOND_NS = SECOND
 
 ELIGIBLE = "eligible"
 INELIGIBLE = "ineligible"

@@ -30,13 +30,13 @@ from nomadpy.models.images import PREFIX, parse_reference
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
 START_WITHIN_S = 60.0
 """How long an image is kept for a task that is about to start."""
 LEDGER = "docker-images.json"
-_SECOND = 1_000_000_000
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class Images:
         self._engine = engine
         self._policy = policy
         self._clock = clock
-        self._delay_ns = int(seconds(policy.gc.image_delay, "gc.image_delay") * _SECOND)
+        self._delay_ns = int(seconds(policy.gc.image_delay, "gc.image_delay") * SECOND)
         self._path = Path(folder) / LEDGER if folder else None
         self._pulled: dict[str, Pulled] | None = None
         self._uses: collections.Counter[str] = collections.Counter()
@@ -342,7 +342,7 @@ class Images:
         since_ns = [p.unused_since_ns for p in self._pulled.values() if p.unused_since_ns]
         if not since_ns:
             return None
-        return max(0.0, (min(since_ns) + self._delay_ns - self._clock.now_ns()) / _SECOND)
+        return max(0.0, (min(since_ns) + self._delay_ns - self._clock.now_ns()) / SECOND)
 
     async def _collect(self) -> None:
         assert self._pulled is not None

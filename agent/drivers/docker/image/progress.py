@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.jobspec.parsing.durations import SECOND, format_duration
+from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.runtime.units import SECOND
 
 _UNITS = ("B", "KiB", "MiB", "GiB")
 # The statuses that the daemon reports for a layer, in order.

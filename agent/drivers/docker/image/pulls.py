@@ -13,8 +13,9 @@ from typing import Any
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.image.progress import PullProgress
-from nomadpy.jobspec.parsing.durations import SECOND, format_duration
+from nomadpy.jobspec.parsing.durations import format_duration
 from nomadpy.runtime import logs
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 

@@ -18,8 +18,9 @@ import msgspec
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import Call, History, by_key
 from nomadpy.faults.task_processes import Live
+from nomadpy.runtime.units import SECOND
 
-S = 1_000_000_000
+S = SECOND
 STOP_S = 20.0
 """An agent that is in touch ends an unwanted task in this time; the tasks' own time to stop is 2 seconds."""
 BLIND_S = 3.0

@@ -14,12 +14,13 @@ from nomadpy.faults.checkers.cluster.performance import is_write
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import NEMESIS, OBSERVER, Call, History
 from nomadpy.faults.reports.statistics import faults
+from nomadpy.runtime.units import SECOND
 
 UNHEALED = "unhealed"
 """The event of a cluster that did not come back; its error says what was missing."""
 
 SILENT = "?"
-S = 1_000_000_000
+S = SECOND
 
 # Seconds, where a promise was made: without a write from the fault's beginning, and from when all nodes answer again.
 PROMISED_S = {

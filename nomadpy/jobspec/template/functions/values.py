@@ -7,8 +7,7 @@ from typing import Any
 from gotime.go import Time
 
 from nomadpy.jobspec.template.engine import INVALID, UNTYPED_NIL, TemplateExecutionError
-
-_SECOND = 1_000_000_000
+from nomadpy.runtime.units import SECOND
 
 
 def is_nil(value: Any) -> bool:
@@ -52,7 +51,7 @@ class Moment(str):
 
     def __new__(cls, nanoseconds: int) -> Moment:
         """nanoseconds: since 1970."""
-        time = Time.from_unix(*divmod(nanoseconds, _SECOND)).utc()
+        time = Time.from_unix(*divmod(nanoseconds, SECOND)).utc()
         moment = super().__new__(cls, time.format("2006-01-02 15:04:05.999999999 -0700 MST"))
         moment._time = time
         return moment
