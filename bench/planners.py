@@ -38,13 +38,13 @@ WORKERS = "/v1/agent/schedulers/config"
 
 def registration(name: str, number: int, count: int, *, spread: bool) -> dict[str, Any]:
     """A batch job of one of four sizes; a node holds 8 to 32 of its allocations."""
-    made = job(name, count, "batch", "raw_exec")
+    body = job(name, count, "batch", "raw_exec")
     size = 1 + number % 4
-    task = made["Job"]["TaskGroups"][0]["Tasks"][0]
+    task = body["Job"]["TaskGroups"][0]["Tasks"][0]
     task["Resources"] = {"CPU": 250 * size, "MemoryMB": 256 * size}
     if spread:
-        made["Job"]["Spreads"] = [{"Attribute": "${node.datacenter}", "Weight": 50}]
-    return made
+        body["Job"]["Spreads"] = [{"Attribute": "${node.datacenter}", "Weight": 50}]
+    return body
 
 
 def node_flags(cluster: LocalCluster) -> list[str]:
@@ -63,7 +63,9 @@ class Bench:
     def __init__(self, cluster: LocalCluster, options: argparse.Namespace) -> None:
         self.leader = cluster.wait_leader(seconds=60)
         self._api = cluster.api(self.leader)
-        self._followers = [cluster.api(one) for one in cluster.servers if one is not self.leader]
+        self._followers = [
+            cluster.api(server) for server in cluster.servers if server is not self.leader
+        ]
         self._options = options
         self._declined_s = 0.0
 
@@ -76,7 +78,7 @@ class Bench:
         wanted = [registration(name, n, count, spread=spread) for n, name in enumerate(names)]
         with concurrent.futures.ThreadPoolExecutor(8) as clients:
             self._pause(paused=True)
-            list(clients.map(lambda one: api.put("/v1/jobs", one), wanted))
+            list(clients.map(lambda body: api.put("/v1/jobs", body), wanted))
             if followers:
                 time.sleep(max(0.0, self._declined_s + PAUSE_S - time.monotonic()))
             figures = self._place(len(names) * count)
@@ -151,9 +153,11 @@ def main() -> None:
             cluster.wait_nodes(options.nodes)
             for kind in ("plain", "spread") * options.runs:
                 for side, results in columns.items():
-                    found = bench.measure(followers=side != "leader alone", spread=kind == "spread")
+                    result = bench.measure(
+                        followers=side != "leader alone", spread=kind == "spread"
+                    )
                     results.setdefault(f"{options.jobs} {kind} jobs x {options.count}", []).append(
-                        found
+                        result
                     )
     print(f"{options.nodes:,} nodes, load average at the end {os.getloadavg()[0]:.1f}\n")
     print(table(columns))

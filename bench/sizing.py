@@ -1,9 +1,9 @@
-"""What node scaling and recommendations cost the leader of a large cluster, in processor time.
+"""Measure the leader's CPU time for node scaling and recommendations in a large cluster.
 
-    python -m bench.sizing [NODES]
+python -m bench.sizing [NODES]
 
-Each node has 20 allocations, in jobs of 100 whose tasks all ask for recommendations. There is no network: an agent's
-answer is a constant, so the figure for the recommender lacks the rpc of its calls.
+Each node has 20 allocations, in jobs of 100 with recommendations enabled. Agent responses are stubbed, so the
+recommender's result excludes RPC costs.
 """
 
 from __future__ import annotations
@@ -62,7 +62,9 @@ def run_job(world: World, name: str, count: int, cpu: int) -> None:
     world.schedule_job(("default", name))
     with world.entry() as tx:
         placed = tx.allocs_by_job("default", name)
-        allocs.update_from_clients(tx, [replace(one, client_status="running") for one in placed])
+        allocs.update_from_clients(
+            tx, [replace(alloc, client_status="running") for alloc in placed]
+        )
 
 
 def decision(label: str, world: World) -> None:
@@ -71,8 +73,8 @@ def decision(label: str, world: World) -> None:
     unneeded = {node.id: 0 for node in snapshot.nodes()}
     began_s = time.process_time()
     step, _ = decide(Pool(snapshot, rules, NOW_NS), unneeded, servers=(), entropy=chance)
-    told = step.scaling.events[0].message if step else "no step"
-    print(f"{label:<28} {time.process_time() - began_s:6.2f} s  {told}")
+    message = step.scaling.events[0].message if step else "no step"
+    print(f"{label:<28} {time.process_time() - began_s:6.2f} s  {message}")
 
 
 class Agents:

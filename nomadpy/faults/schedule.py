@@ -15,7 +15,7 @@ GRACE_S = 3.0
 FAULT_S = (4.0, 9.0)
 CALM_S = (4.0, 8.0)
 LENGTH_S = 5.0
-"""How long a fault lasts when the schedule does not say."""
+"""The default fault duration."""
 MAX_FAULTS = 1000
 MAX_S = 86_400.0
 NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
@@ -32,20 +32,21 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def chance(seed: int, who: str) -> SeededEntropy:
-    """The chance of one client or of the nemesis; theirs do not depend on one another."""
+    """Return an independent random source for a client or the nemesis."""
     return SeededEntropy(f"{seed}/{who}")
 
 
 Requests = Sequence[Collection[str]]
-"""For each fault that was asked for the nemeses that it means, such as all that kill for `kill`."""
+"""Return the nemeses that match each requested fault, such as every target of `kill`."""
 
 
 def schedule(
     seed: int, nemeses: Sequence[str], time_limit_s: float, requests: Requests = ()
 ) -> list[Step]:
-    """Faults one after another with calm between; each nemesis comes before any comes again, one of each request first.
+    """Return sequential faults separated by quiet periods.
 
-    Nothing strikes in the first seconds, and all is undone before the limit.
+    One nemesis per request runs first, and all run before any repeats. The first seconds have no faults, and all faults
+    end before the limit.
     """
     if not nemeses:
         return []
@@ -59,12 +60,12 @@ def schedule(
             source.shuffle(waiting)
             waiting = one_of_each(waiting, requests)
         length = source.uniform(*FAULT_S)
-        calm = source.uniform(*CALM_S)
+        pause_s = source.uniform(*CALM_S)
         if now + 1.0 > time_limit_s:
             return steps
         end = min(now + length, time_limit_s)
         steps.append(Step(waiting.pop(), now, end, f"{seed}/fault-{len(steps)}"))
-        now = end + calm
+        now = end + pause_s
 
 
 def one_of_each(order: list[str], requests: Requests) -> list[str]:
@@ -79,10 +80,9 @@ def one_of_each(order: list[str], requests: Requests) -> list[str]:
 
 
 def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
-    """Read `NAME@10s+5s, NAME@20s`: a fault's name, when it begins, and how long it lasts; in the order of beginnings.
+    """Parse `NAME@10s+5s, NAME@20s` (name, start and duration), sorted by start time.
 
-    Commas or line ends separate the entries.
-    names: the faults that there are. Raises ValueError that names the entry and says what is wrong with it.
+    Commas or newlines separate entries. names: the valid faults. Raises ValueError for an invalid entry.
     """
     entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
     if len(entries) > MAX_FAULTS:

@@ -51,8 +51,8 @@ class Field:
 
     def __getitem__(self, key: str) -> Field:
         self.asked.add(key)
-        found = self.entries().get(key)
-        return Field(None, self.file, self.line, below(self.path, key)) if found is None else found
+        child = self.entries().get(key)
+        return Field(None, self.file, self.line, below(self.path, key)) if child is None else child
 
     def __iter__(self) -> Iterator[Field]:
         if self.value is not None and not isinstance(self.value, list):
@@ -76,7 +76,7 @@ class Field:
         return {} if self.value is None else self.value
 
     def each(self) -> list[Field]:
-        """The items of a list; a single item may stand without the list."""
+        """Return a list's items. A single value counts as a list of one."""
         return list(self) if self.is_list or not self else [self]
 
     def children(self) -> list[Field]:
@@ -99,18 +99,18 @@ class Field:
         return default if self.value is None else self.value
 
     def required(self) -> str:
-        """A text that must be there."""
+        """Return a required string."""
         if not self.text():
             raise self.error("is missing")
         return self.text()
 
     def texts(self) -> list[str]:
-        """A list of texts, or one."""
-        return [one.text() for one in self.each()]
+        """Return a list of strings. A single string is also accepted."""
+        return [item.text() for item in self.each()]
 
     def mapping(self) -> dict[str, str]:
-        """A map of texts."""
-        return {key: one.text() for key, one in self.entries().items()}
+        """Return a map of strings."""
+        return {key: item.text() for key, item in self.entries().items()}
 
     def number(self, default: float = 0, *, least: int = 0, most: int = MAX_NUMBER) -> float:
         """A number, with or without quotes."""
@@ -122,14 +122,14 @@ class Field:
         return float(text)
 
     def integer(self, default: int = 0, *, least: int = 0, most: int = MAX_NUMBER) -> int:
-        """A whole number."""
-        found = self.number(default, least=least, most=most)
-        if found != int(found):
+        """Return an integer."""
+        value = self.number(default, least=least, most=most)
+        if value != int(value):
             raise self.invalid("a whole number")
-        return int(found)
+        return int(value)
 
     def port(self, default: int = 0) -> int:
-        """The number of a port."""
+        """Return a port number."""
         return self.integer(default, most=65535)
 
     def seconds(self, default: float = 0) -> float:
@@ -141,8 +141,8 @@ class Field:
 
     def file_mode(self, default: int) -> int:
         """Permissions: octal with a leading 0 or 0o, else decimal, as JSON has them."""
-        if found := re.fullmatch(r"0o?([0-7]{1,4})", self.text()):
-            return int(found[1], 8)
+        if match := re.fullmatch(r"0o?([0-7]{1,4})", self.text()):
+            return int(match[1], 8)
         return self.integer(default, most=0o777)
 
     def flag(self, default: bool = False) -> bool:
@@ -150,7 +150,7 @@ class Field:
         return self.choice(_FLAGS, default)
 
     def choice(self, meanings: Mapping[str, T], default: T) -> T:
-        """What one of several words means, in any case."""
+        """Look up the value among the choices, ignoring case."""
         if not self.text():
             return default
         for word, meaning in meanings.items():
@@ -161,7 +161,7 @@ class Field:
     # -- the report -------------------------------------------------------------------------------
 
     def skip(self, reason: str) -> None:
-        """Report it as not taken, if it is there."""
+        """If the field is present, report it as not imported."""
         self.read = True
         if self:
             self.remarks.append(("not taken", reason))
@@ -218,11 +218,11 @@ def field_of(node: Node, file: str, path: str = "", line: int = 0) -> Field:
     if isinstance(node, Scalar):
         return Field(None if node.value is None else node.text, file, line, path)
     if isinstance(node, Items):
-        items = [field_of(one, file, f"{path}[{at}]") for at, one in enumerate(node.items)]
+        items = [field_of(item, file, f"{path}[{at}]") for at, item in enumerate(node.items)]
         return Field(items, file, line, path)
     entries = {}
-    for one in node.entries:
-        key = Field(one.key, file, one.place.line, path).text()
-        entries[key] = field_of(one.node, file, below(path, key), one.place.line)
-        entries[key].tag = one.tag
+    for entry in node.entries:
+        key = Field(entry.key, file, entry.place.line, path).text()
+        entries[key] = field_of(entry.node, file, below(path, key), entry.place.line)
+        entries[key].tag = entry.tag
     return Field(entries, file, line, path)

@@ -102,16 +102,16 @@ class Deploy(OnAgents):
         )
 
     def _settle(self, client: NodeClient) -> deployments.Deployments:
-        """Look until all have ended, or for longer than they may take."""
+        """Poll until all deployments finish or the timeout expires."""
         clock, pause = SystemClock(), threading.Event()
         began, limit_s = clock.monotonic(), self.patience(PROGRESS_S + SLACK_S)
         while True:
             waited = clock.monotonic() - began
             over = waited > limit_s
             try:
-                found = msgspec.structs.replace(self._rows(client), seconds=waited)
-                if over or all(row.status in deployments.ENDED for row in found.rows):
-                    return found
+                observation = msgspec.structs.replace(self._rows(client), seconds=waited)
+                if over or all(row.status in deployments.ENDED for row in observation.rows):
+                    return observation
             except NotDoneError:
                 if over:
                     raise

@@ -185,7 +185,7 @@ class Soak(Leaks):
             case "visit":
                 job_id = self.job_id(request.key)
                 soak_site.inspect(client, job_id)
-                pages = [soak_site.visit(one, job_id) for one in self._ingresses().values()]
+                pages = [soak_site.visit(ingress, job_id) for ingress in self._ingresses().values()]
                 return Outcome(type="ok", value=pages)
         return super().perform(client, request)
 
@@ -236,8 +236,8 @@ class Soak(Leaks):
         job_id = self.job_id(key)
         children = [row["ID"] for row in self.ask(client, "/v1/jobs", prefix=f"{job_id}/").body]
         # The search for leaks needs the ids, and servers collect them long before the end.
-        for one in (job_id, *children[-2:]):
-            allocs = self.ask(client, f"/v1/job/{one}/allocations").body
+        for target_id in (job_id, *children[-2:]):
+            allocs = self.ask(client, f"/v1/job/{target_id}/allocations").body
             self._allocs.update([row["ID"] for row in allocs])
         answer = self.ask(client, f"/v1/job/{job_id}")
         if answer.status == 404:
@@ -253,21 +253,21 @@ class Soak(Leaks):
     # -- the whole cluster --------------------------------------------------------------------------------------
 
     def _sample(self) -> dict[str, dict[str, float]]:
-        found = {}
+        samples = {}
         for host in (self.cluster.hosts[name] for name in self.spared):
             with contextlib.suppress(psutil.Error):
                 if host.alive:
-                    found[host.name] = footprint(host.pid, host.data)
-        return found
+                    samples[host.name] = footprint(host.pid, host.data)
+        return samples
 
     def _poll(self, look: Callable[[], T], faults: Callable[[T], list[str]], limit_s: float) -> T:
-        """Look until a result has no faults or the time is over; return the last one."""
+        """Poll until a result has no problems or the timeout expires, and return the last one."""
         clock, pause = SystemClock(), threading.Event()
         deadline = clock.monotonic() + self.patience(limit_s)
         while clock.monotonic() < deadline:
             with contextlib.suppress(NotDoneError, OutcomeUnknownError):
-                if not faults(found := look()):
-                    return found
+                if not faults(result := look()):
+                    return result
             pause.wait(2.0)
         return look()
 

@@ -81,7 +81,7 @@ def publish(client: NodeClient, edition: int) -> None:
         {"Verb": "set", "Key": _KEY, "Value": value},
         {"Verb": "lock", "Key": f"{_LOCK}/{edition}", "Session": session["ID"]},
     ]
-    _accepted(client.send("PUT", "/v1/kv/txn", [{"KV": one} for one in operations]))
+    _accepted(client.send("PUT", "/v1/kv/txn", [{"KV": operation} for operation in operations]))
 
 
 def unpublish(client: NodeClient) -> None:

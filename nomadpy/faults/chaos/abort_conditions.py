@@ -13,10 +13,10 @@ from nomadpy.hcl.durations import parse_duration
 from nomadpy.runtime.units import SECOND
 
 WINDOW_S = 10.0
-"""The time over which a condition is judged when it does not say."""
+"""The default evaluation window."""
 LONGEST_WINDOW_S = 3600.0
 FEWEST = 10
-"""Requests that must have ended in the window: one failed request of two says nothing."""
+"""The minimum number of completed requests for a meaningful result."""
 
 _FORM = re.compile(
     r"\s*(errors|p\d{1,2}(?:\.\d+)?)\s*>\s*([0-9.]+)\s*(%|[a-z]+)\s*(?:over\s+(\S+)\s*)?",
@@ -34,29 +34,29 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse_condition(text: str) -> Condition:
-    """Read a condition. Raises ValueError that says how one is written."""
+    """Parse a condition. Raises ValueError with the expected syntax."""
     form = _FORM.fullmatch(text)
     how = "write it as 'errors > 5 %', 'errors > 5 % over 30s' or 'p99 > 500ms'"
     if form is None:
         raise ValueError(f'"{text[:80]}" is not a valid condition: {how}')
-    what, number, unit, over = form[1].lower(), form[2], form[3], form[4]
-    if (what == "errors") != (unit == "%"):
+    metric, number, unit, over = form[1].lower(), form[2], form[3], form[4]
+    if (metric == "errors") != (unit == "%"):
         raise ValueError(
             f'"{text[:80]}": errors take a percentage, and percentiles take a duration; {how}'
         )
     try:
         window_s = parse_duration(over) / SECOND if over else WINDOW_S
-        if what == "errors":
-            asked, most = None, float(number) / 100
+        if metric == "errors":
+            fraction, most = None, float(number) / 100
         else:
-            asked, most = float(what[1:]) / 100, parse_duration(number + unit) / 1e6
+            fraction, most = float(metric[1:]) / 100, parse_duration(number + unit) / 1e6
     except ValueError as cause:
         raise ValueError(f'"{text[:80]}": {cause}; {how}') from cause
-    if what == "errors" and most >= 1:
+    if metric == "errors" and most >= 1:
         raise ValueError(f'"{text[:80]}": the error rate cannot exceed 100 %')
     if not 1 <= window_s <= LONGEST_WINDOW_S:
         raise ValueError(f'"{text[:80]}": the window must be between 1s and 1h')
-    return Condition(text=text.strip(), quantile=asked, most=most, window_s=window_s)
+    return Condition(text=text.strip(), quantile=fraction, most=most, window_s=window_s)
 
 
 class Watch:
@@ -74,7 +74,7 @@ class Watch:
             self._ended.popleft()
 
     def too_much(self) -> str:
-        """What was found, in words, when it is more than the condition allows; else ""."""
+        """Describe the violation if the threshold is exceeded, or return ""."""
         if len(self._ended) < FEWEST:
             return ""
         count = f"of {len(self._ended)} requests"
@@ -82,5 +82,5 @@ class Watch:
             share = sum(not good for _, good, _ in self._ended) / len(self._ended)
             return f"{share:.1%} {count} failed" if share > self.condition.most else ""
         # A failed request counts with the time that it took, so that timeouts are seen.
-        found = quantile(sorted(ms for _, _, ms in self._ended), self.condition.quantile)
-        return f"{found:.0f} ms {count}" if found > self.condition.most else ""
+        latency_ms = quantile(sorted(ms for _, _, ms in self._ended), self.condition.quantile)
+        return f"{latency_ms:.0f} ms {count}" if latency_ms > self.condition.most else ""

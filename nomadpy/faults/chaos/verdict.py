@@ -54,24 +54,26 @@ class Row(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 
 def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]) -> list[Row]:
-    """A row for each fault and probe, in the order of beginnings; the time without faults is last.
+    """Return a row per fault and probe, by start time, followed by the baseline rows.
 
-    A fault's time is from its beginning until its end, or until the service was well again if that is later. A request
-    belongs to every fault in whose time it was sent; else to one that began before the answer.
+    A fault's window lasts until it ends or the service recovers, whichever is later. A request belongs to every window
+    in which it was sent, or otherwise to a fault that started before its response.
     """
-    found: list[Row] = []
-    calm: list[Row] = []
+    fault_rows: list[Row] = []
+    baseline_rows: list[Row] = []
     for probe in probes:
-        mine = sorted((c for c in calls if c.invoke.key == probe), key=lambda c: c.start_ns)
-        last_ns = max((c.done.time for c in mine), default=0)
+        probe_calls = sorted((c for c in calls if c.invoke.key == probe), key=lambda c: c.start_ns)
+        last_ns = max((c.done.time for c in probe_calls), default=0)
         spans: list[tuple[int, int]] = []
         for strike in strikes:
             following = [
                 s.begin_ns for s in strikes if s.begin_ns >= max(strike.end_ns, strike.begin_ns + 1)
             ]
             until = min(following, default=last_ns + 1)
-            # What was sent in an earlier fault's time is not this one's, though it failed only now.
-            own = [c for c in mine if c.start_ns >= strike.begin_ns or not _sent_in(c, spans)]
+            # Requests sent during an earlier fault belong to that fault, even if they fail later.
+            own = [
+                c for c in probe_calls if c.start_ns >= strike.begin_ns or not _sent_in(c, spans)
+            ]
             well = well_ns(own, strike, until)
             span = strike.begin_ns, max(strike.end_ns, until if well is None else well)
             spans.append(span)
@@ -79,7 +81,7 @@ def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]
             row = _row(
                 [c for c in own if _meets(c, span)], strike.fault, probe, strike.confirmed_ns
             )
-            found.append(
+            fault_rows.append(
                 msgspec.structs.replace(
                     row,
                     begin_s=round(strike.begin_ns / S, 2),
@@ -88,16 +90,18 @@ def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]
                     well_after_s=after,
                 )
             )
-        calm.append(_row([c for c in mine if not any(_meets(c, s) for s in spans)], "", probe))
-    found.sort(key=lambda row: row.begin_s)
-    return [*found, *calm]
+        baseline_rows.append(
+            _row([c for c in probe_calls if not any(_meets(c, s) for s in spans)], "", probe)
+        )
+    fault_rows.sort(key=lambda row: row.begin_s)
+    return [*fault_rows, *baseline_rows]
 
 
 def well_ns(calls: Sequence[Call], strike: Strike, until_ns: int) -> int | None:
-    """When the service was well again: the beginning of the first good request after the last failure that is the fault's.
+    """Return the recovery time: the start of the first success after the fault's last failure.
 
-    calls: of one probe, by their beginnings. until_ns: the next fault's beginning. Failures belong to the fault while it is
-    at work, and after that until STEADY good answers came in a row. The fault's beginning when there were none.
+    calls: one probe's calls, by start time. until_ns: the next fault's start. Failures count while the fault is active,
+    and afterward until STEADY consecutive successes. Returns the fault's start if there were no failures.
     """
     well: int | None = strike.begin_ns
     row = 0

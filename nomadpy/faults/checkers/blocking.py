@@ -24,7 +24,7 @@ S = SECOND
 LATE_S = 1.5
 """A wake-up on a busy machine takes this long at most."""
 AFTERMATH_S = 6.0
-"""After a fault, until all nodes know each other again."""
+"""The time that nodes need to reconnect after a fault."""
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,7 +62,7 @@ class _Writes:
 
 def check_blocking(history: History) -> Result:
     """`write` (version: as acknowledged, value: {"element": n}) and `wait` (value: as Wait), per key."""
-    calm = _Calm(history)
+    quiet_periods = _Calm(history)
     waits = woken = 0
     for key, calls in by_key(history.calls("write", "wait")):
         writes = [c for c in calls if c.invoke.f == "write"]
@@ -71,7 +71,7 @@ def check_blocking(history: History) -> Result:
             _gone_back(answered)
             or _indexes(answered)
             or _bodies(writes, answered)
-            or _slept(answered, _Writes(writes), calm)
+            or _slept(answered, _Writes(writes), quiet_periods)
         )
         if fault is not None:
             return refuted("blocking", key, fault)
@@ -106,17 +106,17 @@ def _gone_back(answered: list[Call]) -> Fault | None:
 
 def _indexes(answered: list[Call]) -> Fault | None:
     for call in answered:
-        got = _wait(call)
-        early = (call.end_ns - call.start_ns) / S < got.wait_s
-        if got.index and early and got.found <= got.index:
+        result = _wait(call)
+        early = (call.end_ns - call.start_ns) / S < result.wait_s
+        if result.index and early and result.found <= result.index:
             return "a query was woken without a newer index", [call]
-        if got.found < got.version:
+        if result.found < result.version:
             return "the index is older than the body", [call]
     return None
 
 
 def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
-    """Check what the bodies say: of one version, of their index, and of the time."""
+    """Check each body against its version, its index and real time."""
     writers = {c.invoke.value["element"]: c for c in writes}
     versions: dict[int, tuple[int, Call]] = {}
     elements: dict[int, tuple[int, Call]] = {}
@@ -135,10 +135,10 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
             return f"{element} is present but was never written", [*refused, call]
     ordered = sorted(versions)
     for call in answered:
-        got = _wait(call)
-        place = bisect.bisect_right(ordered, got.version)
-        if place < len(ordered) and ordered[place] <= got.found:
-            reason = f"the body of index {got.found} lacks the write of version {ordered[place]}"
+        result = _wait(call)
+        place = bisect.bisect_right(ordered, result.version)
+        if place < len(ordered) and ordered[place] <= result.found:
+            reason = f"the body of index {result.found} lacks the write of version {ordered[place]}"
             return reason, [versions[ordered[place]][1], call]
     wrong = timeline.contradiction(
         [
@@ -148,22 +148,24 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
     )
     if wrong is None:
         return None
-    earlier, later = (one.call for one in wrong)
+    earlier, later = (item.call for item in wrong)
     if later.invoke.f == "wait":
         return "the body is older than what was known before the query", [earlier, later]
     return "a write has an older version than what was known before it", [earlier, later]
 
 
-def _slept(answered: list[Call], writes: _Writes, calm: _Calm) -> Fault | None:
+def _slept(answered: list[Call], writes: _Writes, quiet_periods: _Calm) -> Fault | None:
     for call in answered:
-        got = _wait(call)
-        if not got.index or (call.end_ns - call.start_ns) / S < got.wait_s:
+        result = _wait(call)
+        if not result.index or (call.end_ns - call.start_ns) / S < result.wait_s:
             continue
-        change = writes.first_after(got.index)
+        change = writes.first_after(result.index)
         if change is None:
             continue
         since = max(change.end_ns, call.start_ns)
-        if call.end_ns - since > LATE_S * S and calm.throughout(change.start_ns, call.end_ns):
+        if call.end_ns - since > LATE_S * S and quiet_periods.throughout(
+            change.start_ns, call.end_ns
+        ):
             return "a query slept through a change", [change, call]
     return None
 
@@ -176,11 +178,11 @@ class _Calm:
         self._unrest = [(start, end + after) for start, end, _ in faults(history)]
         seen: set[str] = set()
         for op in history.events(OBSERVER):
-            # What a node says first is no change.
+            # A node's first report is not a change.
             if op.node in seen or op.value in ("", "?"):
                 self._unrest.append((op.time, op.time + after))
             seen.add(op.node)
 
     def throughout(self, start_ns: int, end_ns: int) -> bool:
-        """Whether the whole time was calm."""
+        """Whether the entire interval was undisturbed."""
         return not any(start < end_ns and start_ns < end for start, end in self._unrest)

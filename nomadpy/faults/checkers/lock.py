@@ -25,7 +25,7 @@ from nomadpy.runtime.units import SECOND
 
 S = SECOND
 SLACK_S = 3.0
-"""For what the leader does after a deadline, and for a request that is answered late."""
+"""Slack for the leader's work after a deadline, and for late responses."""
 TOLERANCE_NS = 50_000_000
 STRAY_S = 15.0
 """A request of unknown outcome is done by then, or never: servers give up proposals after ten seconds."""
@@ -46,13 +46,13 @@ class Lease(msgspec.Struct):
     releases: list[Call]
 
     def sure_until_ns(self, ttl_ns: int) -> int:
-        """Until when nobody else may have got it: the end of the lease, or the beginning of its release."""
+        """The end of guaranteed exclusivity: the lease's expiry or the start of its release."""
         confirmed = [self.acquired, *(c for c in self.renewals if c.done.type == "ok")]
         end = max(c.start_ns for c in confirmed) + ttl_ns
         return min([end, *(c.start_ns for c in self.releases if c.done.type != "fail")])
 
     def perhaps_until_ns(self, ttl_ns: int, delay_ns: int) -> int:
-        """Until when it may be in the way of others, if nothing prolongs it."""
+        """The latest time at which it can block others, unless extended."""
         done = [c.done.time for c in self.releases if c.done.type == "ok"]
         if done:
             return min(done)
@@ -96,23 +96,23 @@ def _over_ns(call: Call) -> int:
 
 def _leases(calls: list[Call]) -> list[Lease]:
     """All acquisitions that succeeded or may have, in the order of their ends; those of unknown outcome have no id."""
-    found: dict[str, Lease] = {}
+    leases: dict[str, Lease] = {}
     for number, call in enumerate(c for c in calls if c.invoke.f == "acquire"):
         if call.done.type == "fail":
             continue
         known = call.done.type == "ok"
         identity = call.done.value["lock"] if known else f"unknown-{number}"
         token = (call.done.version or 0) if known else 0
-        found[identity] = Lease(call, identity, token, [], [], [])
+        leases[identity] = Lease(call, identity, token, [], [], [])
     for call in calls:
         if call.invoke.f in ("acquire", "take") or not isinstance(call.invoke.value, dict):
             continue
-        lease = found.get(call.invoke.value.get("lock", ""))
+        lease = leases.get(call.invoke.value.get("lock", ""))
         if lease is not None:
             {"renew": lease.renewals, "write": lease.writes, "release": lease.releases}[
                 call.invoke.f
             ].append(call)
-    return sorted(found.values(), key=lambda lease: lease.acquired.end_ns)
+    return sorted(leases.values(), key=lambda lease: lease.acquired.end_ns)
 
 
 def _takes(calls: Iterable[Call]) -> list[Call]:
@@ -173,7 +173,7 @@ def _fence(leases: list[Lease]) -> Fault | None:
 
 
 def _order(calls: list[Call]) -> Fault | None:
-    """Whether all that changed the variable has versions of its own, in the order of time."""
+    """Check that every change has a unique version, increasing over time."""
     changes = [
         c
         for c in calls
@@ -187,7 +187,7 @@ def _order(calls: list[Call]) -> Fault | None:
     wrong = timeline.contradiction(timeline.change(c.done.version or 0, c) for c in changes)
     if wrong is None:
         return None
-    earlier, later = (one.call for one in wrong)
+    earlier, later = (item.call for item in wrong)
     reason = (
         f"version {later.done.version} was created after version {earlier.done.version} was known"
     )
@@ -236,11 +236,11 @@ def _stuck(
         for c in calls
         if c.invoke.f == "acquire" and c.done.type == "fail" and c.done.error.startswith("409")
     ]
-    # By their beginnings, with the latest end of all that began before.
+    # Sort by start time, and track the latest end so far.
     ordered = sorted(leases, key=lambda lease: lease.acquired.start_ns)
     starts = [lease.acquired.start_ns for lease in ordered]
     ends = list(
-        itertools.accumulate((_prolonged(one, ttl, delay, disturbances) for one in ordered), max)
+        itertools.accumulate((_prolonged(hold, ttl, delay, disturbances) for hold in ordered), max)
     )
     first_take = min((c.start_ns for c in taken), default=FOREVER)
     for refused in refusals:
@@ -271,6 +271,6 @@ def _prolonged(lease: Lease, ttl: int, delay: int, disturbances: list[int]) -> i
 
 
 def _disturbances(history: History) -> list[int]:
-    """When leaders may have changed, in order: faults, their ends, and what nodes said."""
+    """Return the sorted times of possible leader changes: fault starts and ends, and reported changes."""
     ops = [*history.events(NEMESIS), *history.events(OBSERVER)]
     return sorted(op.time for op in ops)

@@ -32,7 +32,7 @@ TYPES = (
 
 
 class Axis:
-    """Maps nanoseconds to pixels, and draws the background that all charts share."""
+    """Operation outcomes, as labeled in the legend."""
 
     def __init__(self, history: History, window: tuple[int, int] | None = None) -> None:
         """window: (from, to) in nanoseconds; the whole run without one."""
@@ -43,12 +43,12 @@ class Axis:
         self._heal = heals[0] if heals else None
 
     def x(self, ns: int) -> float:
-        """A moment's place, within the picture."""
+        """Return a time's x coordinate within the chart."""
         part = (ns - self.start_ns) / (self.end_ns - self.start_ns)
         return LEFT + (WIDTH - LEFT - RIGHT) * min(1.0, max(0.0, part))
 
     def bar(self, start: int, end: int, y: float, height: float, kind: str, tooltip: str) -> str:
-        """A piece of time. told: what is shown when one points at it."""
+        """Draw a time span. told: its tooltip."""
         width = max(0.8, self.x(end) - self.x(start))
         return (
             f"<rect x={self.x(start):.1f} y={y:.1f} width={width:.1f} height={height:.1f} class='{kind}'>"
@@ -56,10 +56,10 @@ class Axis:
         )
 
     def svg(self, height: float, shapes: Iterable[str]) -> str:
-        """A whole picture; 20 pixels below are for the seconds."""
+        """Return a complete chart, with 20 pixels at the bottom for the time axis."""
         behind = [
-            self.bar(s, e, 0, height, "fault", what)
-            for s, e, what in self.faults
+            self.bar(s, e, 0, height, "fault", description)
+            for s, e, description in self.faults
             if e >= self.start_ns and s <= self.end_ns
         ]
         if self._heal is not None and self.start_ns <= self._heal <= self.end_ns:
@@ -111,19 +111,19 @@ def lines_key(marks: Iterable[tuple[str, str, str]]) -> str:
 
 
 def fault_lanes(axis: Axis) -> str:
-    """A row for each kind of fault, with whom it struck."""
-    names = list(dict.fromkeys(what.split(" ")[0] for _, _, what in axis.faults))
+    """Draw a row for each kind of fault, labeled with its targets."""
+    names = list(dict.fromkeys(description.split(" ")[0] for _, _, description in axis.faults))
     if not names:
         return ""
     shapes = []
     for row, name in enumerate(names):
         y = 4 + row * ROW
         shapes.append(label(y + 11, name))
-        for start, end, what in axis.faults:
-            nemesis, _, whom = what.partition(" ")
+        for start, end, description in axis.faults:
+            nemesis, _, whom = description.partition(" ")
             if nemesis != name:
                 continue
-            shapes.append(axis.bar(start, end, y, 14, "struck", what))
+            shapes.append(axis.bar(start, end, y, 14, "struck", description))
             whom = _affected(whom)
             if not whom:
                 continue
@@ -135,14 +135,14 @@ def fault_lanes(axis: Axis) -> str:
 
 
 def _affected(words: str) -> str:
-    """Whom a fault struck; of a partition, the smallest group of nodes that were cut off from the same others."""
+    """Return a fault's targets. For a partition, this is the smallest group cut off from the same peers."""
     pairs = re.findall(r"([^\s;]+) -/-> ([^\s;]+)", words)
     if not pairs:
         return words
     cut_from: dict[str, set[str]] = {}
-    for one, other in pairs:
-        cut_from.setdefault(one, set()).add(other)
-        cut_from.setdefault(other, set()).add(one)
+    for first, other in pairs:
+        cut_from.setdefault(first, set()).add(other)
+        cut_from.setdefault(other, set()).add(first)
     groups: dict[frozenset[str], list[str]] = {}
     for node, others in sorted(cut_from.items()):
         groups.setdefault(frozenset(others), []).append(node)
@@ -206,11 +206,11 @@ def quantiles(calls: Sequence[Call], axis: Axis) -> str:
     for q, kind in _QUANTILES:
         pieces: list[list[str]] = []
         before = None
-        for second, found in sorted(buckets.items()):
+        for second, latencies in sorted(buckets.items()):
             if before is None or second != before + 1:
                 pieces.append([])
             before = second
-            y = _log_y(quantile(sorted(found), q))
+            y = _log_y(quantile(sorted(latencies), q))
             pieces[-1].append(f"{axis.x(second * S + S // 2):.1f},{y:.1f}")
         shapes += [
             f"<polyline points='{' '.join(piece)}' class='line {kind}'><title>{q:g}</title></polyline>"

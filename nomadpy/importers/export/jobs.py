@@ -58,20 +58,20 @@ def job_fields(raw: dict[str, Any]) -> Field:
 
 def _fields(raw: dict[str, Any]) -> Field:
     job = canonicalize(decode(raw, Job))
-    found = field_of(read_json(msgspec.json.encode(job).decode(), job.id), job.id)
-    for one in found.walk():
-        one.line = 0
-    return found
+    root = field_of(read_json(msgspec.json.encode(job).decode(), job.id), job.id)
+    for child in root.walk():
+        child.line = 0
+    return root
 
 
 def _accept_defaults(field: Field, usual: Field | None) -> None:
     known = usual.value if usual is not None else None
     if isinstance(field.value, dict):
-        for key, one in field.value.items():
-            _accept_defaults(one, known.get(key) if isinstance(known, dict) else None)
+        for key, child in field.value.items():
+            _accept_defaults(child, known.get(key) if isinstance(known, dict) else None)
     elif isinstance(field.value, list):
-        for one in field.value:
-            _accept_defaults(one, known[0] if known and isinstance(known, list) else None)
+        for child in field.value:
+            _accept_defaults(child, known[0] if known and isinstance(known, list) else None)
     else:
         field.read = field.value in (("", "0", "false") if known is None else (known,))
 
@@ -103,7 +103,7 @@ class Unit:
         parts = job["ID"].text(), group["Name"].text()
         self.name = slug(*parts[: len(list(job["TaskGroups"]))])
         self.namespace = str(job["Namespace"].value)
-        self.tasks = [one for one in group["Tasks"] if one["Driver"].text() == "docker"]
+        self.tasks = [task for task in group["Tasks"] if task["Driver"].text() == "docker"]
         for task in group["Tasks"]:
             task["Config"].ignore("ports")
             _accept_defaults(task["RestartPolicy"], group["RestartPolicy"])
@@ -120,18 +120,23 @@ class Unit:
                 self.ports[label] = (
                     inside or self.static[label] or FIRST_CHOSEN_PORT + len(self.ports)
                 )
-        self.services = [one for holder in (group, *self.tasks) for one in holder["Services"]]
-        for one in self.services:
-            one.ignore("Name", "Namespace", "Provider", "TaskName")
+        self.services = [
+            service for holder in (group, *self.tasks) for service in holder["Services"]
+        ]
+        for service in self.services:
+            service.ignore("Name", "Namespace", "Provider", "TaskName")
 
     def port(self, label: Field) -> int:
         """The port inside that a label or number stands for; 0 for none."""
         return label.port() if label.text().isdecimal() else self.ports.get(label.text(), 0)
 
     def text(self, field: Field) -> str:
-        """A text as the task gets it, as far as that is known before it runs."""
+        """Return the string as the task sees it, resolving what is known before it runs."""
         known = _FOLDERS | self._port_variables()
-        if any(one.startswith(_OF_NODES) and one not in known for one in references(field.text())):
+        if any(
+            reference.startswith(_OF_NODES) and reference not in known
+            for reference in references(field.text())
+        ):
             field.differs("${...} references are not interpolated after export")
         return interpolate(field.text(), known)
 
@@ -140,17 +145,17 @@ class Unit:
 
     def words(self, *fields: Field) -> list[str]:
         """A command with its arguments."""
-        return [self.text(one) for field in fields for one in field.each()]
+        return [self.text(item) for field in fields for item in field.each()]
 
     def environment(self, task: Field) -> dict[str, str]:
-        """With the ports, which programs may read there."""
+        """Return the environment, including the port variables."""
         return self._port_variables() | {
-            key: self.text(one) for key, one in task["Env"].entries().items()
+            key: self.text(item) for key, item in task["Env"].entries().items()
         }
 
     def checks(self, task: Field) -> Iterator[tuple[Field, int]]:
         """The checks of a task with their ports. Those that name no task belong to the first main one."""
-        first = next((one for one in self.tasks if not one["Lifecycle"]), task)
+        first = next((candidate for candidate in self.tasks if not candidate["Lifecycle"]), task)
         for service in self.services:
             for check in service["Checks"]:
                 check.ignore("Name")
@@ -164,22 +169,26 @@ class Unit:
     def storage(self, task: Field) -> tuple[dict[str, str], list[Bind]]:
         """Templates that are plain text by their paths in the container, and all other binds."""
         files = {}
-        for one in task["Templates"]:
-            data = one["EmbeddedTmpl"].text()
-            if not data or one["Envvars"].flag() or (one["LeftDelim"].text() or "{{") in data:
-                one.skip(
+        for template in task["Templates"]:
+            data = template["EmbeddedTmpl"].text()
+            if (
+                not data
+                or template["Envvars"].flag()
+                or (template["LeftDelim"].text() or "{{") in data
+            ):
+                template.skip(
                     "templates are not rendered after export, and variables are never exported"
                 )
             else:
-                files[posixpath.join("/", self.text(one["DestPath"]))] = data
+                files[posixpath.join("/", self.text(template["DestPath"]))] = data
         binds = []
         moved = {}
-        for one in task["Config"]["volumes"]:
-            source, target, mode = [*self.text(one).split(":"), "", ""][:3]
+        for template in task["Config"]["volumes"]:
+            source, target, mode = [*self.text(template).split(":"), "", ""][:3]
             if (path := posixpath.join("/", source)) in files:
                 moved[target] = path
             else:
-                binds.append(Bind(source, target, "ro" in mode.split(","), one))
+                binds.append(Bind(source, target, "ro" in mode.split(","), template))
         kept = {path: data for path, data in files.items() if path not in moved.values()}
         return kept | {target: files[path] for target, path in moved.items()}, binds
 
@@ -190,15 +199,17 @@ class Unit:
         return slug(volume["Source"].text())
 
     def constraints(self) -> Iterator[tuple[Field, str, str, str]]:
-        """Each with attribute, operator and value; the caller reports those that it does not take."""
-        for one in (
-            one for holder in (self.job, self.group, *self.tasks) for one in holder["Constraints"]
+        """Return the constraints with their attribute, operator and value. The caller reports unsupported ones."""
+        for constraint in (
+            constraint
+            for holder in (self.job, self.group, *self.tasks)
+            for constraint in holder["Constraints"]
         ):
-            attribute = re.sub(r"^\$\{|\}$", "", one["LTarget"].text())
+            attribute = re.sub(r"^\$\{|\}$", "", constraint["LTarget"].text())
             if attribute.startswith(_IMPLIED):
-                one.ignore("Operand", "RTarget")
+                constraint.ignore("Operand", "RTarget")
                 continue
-            yield one, attribute, one["Operand"].text(), one["RTarget"].text()
+            yield constraint, attribute, constraint["Operand"].text(), constraint["RTarget"].text()
 
 
 def memory_mb(task: Field) -> tuple[int, int]:
@@ -211,21 +222,21 @@ def memory_mb(task: Field) -> tuple[int, int]:
 
 
 def extra_hosts(task: Field) -> list[str]:
-    """Without the names that an import has added."""
+    """Return the extra hosts, except those that an import added."""
     hosts = task["Config"]["extra_hosts"].texts()
-    return [one for one in hosts if f":{REDIRECTED_PREFIX}" not in one and "${" not in one]
+    return [host for host in hosts if f":{REDIRECTED_PREFIX}" not in host and "${" not in host]
 
 
 def units_of(jobs: list[Field]) -> list[Unit]:
     """The groups that have a main container."""
-    found: dict[str, Unit] = {}
+    units: dict[str, Unit] = {}
     for unit in (Unit(job, group) for job in jobs for group in job["TaskGroups"]):
-        if all(one["Lifecycle"] for one in unit.tasks):
+        if all(task["Lifecycle"] for task in unit.tasks):
             unit.group.skip("only docker tasks have an image")
-        elif found.setdefault(unit.name, unit) is not unit:
+        elif units.setdefault(unit.name, unit) is not unit:
             raise unit.group.error(f'would create a second "{unit.name}"; export them separately')
-    _check_names(list(found.values()))
-    return list(found.values())
+    _check_names(list(units.values()))
+    return list(units.values())
 
 
 def _check_names(units: list[Unit]) -> None:

@@ -128,7 +128,7 @@ def restart_policy(job_type: str) -> Block:
 
 
 def reschedule_policy(job_type: str) -> Block:
-    """What fills the gaps of a reschedule block; all zero for types that do not reschedule."""
+    """Return the reschedule defaults, which are all zero for types that do not reschedule."""
     return _RESCHEDULE.get(job_type, _NO_RESCHEDULE)
 
 

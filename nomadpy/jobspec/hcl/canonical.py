@@ -57,7 +57,7 @@ def canonical(parsed: _Block) -> _Block:
 
 
 def _fill(block: _Block | None, values: _Block) -> None:
-    """Set what is null."""
+    """Fill in null fields."""
     if block is not None:
         for name, value in values.items():
             if block.get(name) is None:
@@ -70,8 +70,8 @@ def _each(block: _Block, name: str) -> Iterable[_Block]:
 
 def _weigh(holder: _Block) -> None:
     for name in ("Affinities", "Spreads"):
-        for one in holder.get(name) or []:
-            _fill(one, {"Weight": 50})
+        for item in holder.get(name) or []:
+            _fill(item, {"Weight": 50})
 
 
 def _multiregion(block: _Block) -> None:

@@ -27,54 +27,54 @@ def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> 
             block.opened,
             block.opened,
             "Missing required argument",
-            f'The argument "{one}" is required, but no definition was found.',
+            f'The argument "{identity}" is required, but no definition was found.',
         )
-        for one in wanted
-        if one not in body.attributes
+        for identity in wanted
+        if identity not in body.attributes
     ]
 
 
-def _constraint(found: _Block, _block: ast.Block) -> None:
+def _constraint(fields: _Block, _block: ast.Block) -> None:
     for name in (*CONSTRAINTS, "set_contains_any", "set_contains_all"):
-        value = found.pop(f"+{name}", None)
+        value = fields.pop(f"+{name}", None)
         if value is None:
             continue
         if name == "distinct_property":
-            found["LTarget"] = value
-            found["Operand"] = name
+            fields["LTarget"] = value
+            fields["Operand"] = name
         else:
-            found["Operand"], found["RTarget"] = name, value
-    found["Operand"] = found["Operand"] or "="
+            fields["Operand"], fields["RTarget"] = name, value
+    fields["Operand"] = fields["Operand"] or "="
 
 
-def _network(found: _Block, _block: ast.Block) -> None:
-    ports = found["DynamicPorts"]
+def _network(fields: _Block, _block: ast.Block) -> None:
+    ports = fields["DynamicPorts"]
     if ports is None:
         return
-    found["ReservedPorts"] = [port for port in ports if port["Value"]] or None
-    found["DynamicPorts"] = [port for port in ports if not port["Value"]] or None
+    fields["ReservedPorts"] = [port for port in ports if port["Value"]] or None
+    fields["DynamicPorts"] = [port for port in ports if not port["Value"]] or None
 
 
-def _template(found: _Block, _block: ast.Block) -> None:
-    _fill(found, ChangeMode="restart", Perms="0644", Splay=5 * SECOND, ErrMissingKey=False)
+def _template(fields: _Block, _block: ast.Block) -> None:
+    _fill(fields, ChangeMode="restart", Perms="0644", Splay=5 * SECOND, ErrMissingKey=False)
 
 
-def _change_script(found: _Block, _block: ast.Block) -> None:
-    _fill(found, Command="", Args=[], Timeout=5 * SECOND, FailOnError=False)
+def _change_script(fields: _Block, _block: ast.Block) -> None:
+    _fill(fields, Command="", Args=[], Timeout=5 * SECOND, FailOnError=False)
 
 
-def _vault(found: _Block, _block: ast.Block) -> None:
-    _fill(found, Env=True, DisableFile=False, ChangeMode="restart")
+def _vault(fields: _Block, _block: ast.Block) -> None:
+    _fill(fields, Env=True, DisableFile=False, ChangeMode="restart")
 
 
-def _periodic(found: _Block, _block: ast.Block) -> None:
-    if found["Spec"] is not None or found["Specs"] is not None:
-        found["SpecType"] = "cron"
+def _periodic(fields: _Block, _block: ast.Block) -> None:
+    if fields["Spec"] is not None or fields["Specs"] is not None:
+        fields["SpecType"] = "cron"
 
 
-def _scaling(found: _Block, block: ast.Block) -> None:
+def _scaling(fields: _Block, block: ast.Block) -> None:
     if not block.labels:
-        found["Type"] = found["Type"] or "horizontal"
+        fields["Type"] = fields["Type"] or "horizontal"
         return
     label = block.labels[0]
     if label.text not in ("cpu", "mem"):
@@ -84,22 +84,22 @@ def _scaling(found: _Block, block: ast.Block) -> None:
             "Invalid scaling policy name",
             'Scaling policies of tasks must be named "cpu" or "mem".',
         )
-    found["Type"] = f"vertical_{label.text}"
+    fields["Type"] = f"vertical_{label.text}"
 
 
-def _task(found: _Block, _block: ast.Block) -> None:
-    identities = found["Identities"]
+def _task(fields: _Block, _block: ast.Block) -> None:
+    identities = fields["Identities"]
     if identities is None:
         return
-    own = [one for one in identities if one["Name"] in ("", "default")]
-    found["Identity"] = own[0] if own else None
-    found["Identities"] = [one for one in identities if one not in own] or None
+    own = [identity for identity in identities if identity["Name"] in ("", "default")]
+    fields["Identity"] = own[0] if own else None
+    fields["Identities"] = [identity for identity in identities if identity not in own] or None
 
 
-def _fill(found: _Block, **defaults: Any) -> None:
+def _fill(fields: _Block, **defaults: Any) -> None:
     for name, value in defaults.items():
-        if found[name] is None:
-            found[name] = value
+        if fields[name] is None:
+            fields[name] = value
 
 
 NORMALIZE: dict[str, Callable[[_Block, ast.Block], None]] = {

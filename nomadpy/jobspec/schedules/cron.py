@@ -85,12 +85,12 @@ class Schedule:
         every = range(1, length + 1)
         if not self.month_days.restricted and not self.week_days.restricted:
             return list(every)
-        found: set[int] = set()
+        matching: set[int] = set()
         if self.month_days.restricted:
-            found |= _by_month_day(self.month_days, length, first)
+            matching |= _by_month_day(self.month_days, length, first)
         if self.week_days.restricted:
-            found |= _by_week_day(self.week_days, length, first)
-        return sorted(found)
+            matching |= _by_week_day(self.week_days, length, first)
+        return sorted(matching)
 
 
 def next_launch(spec: str, after_ns: int, zone: str = "UTC") -> int | None:
@@ -104,14 +104,14 @@ def next_launch(spec: str, after_ns: int, zone: str = "UTC") -> int | None:
         launch_s = schedule.next_s(after_ns // SECOND_NS, tz)
         return None if launch_s is None else launch_s * SECOND_NS
     after = _EPOCH + timedelta(seconds=after_ns // SECOND_NS)
-    found = _next(schedule, after, tz)
-    if found is None:
+    launch = _next(schedule, after, tz)
+    if launch is None:
         return None
-    return int((found - _EPOCH).total_seconds()) * SECOND_NS
+    return int((launch - _EPOCH).total_seconds()) * SECOND_NS
 
 
 def error_of(spec: str) -> str:
-    """Return why `spec` is no cron expression, or ""."""
+    """Return why `spec` is not a valid cron expression, or ""."""
     try:
         _parse_either(spec)
     except CronError as problem:
@@ -229,14 +229,14 @@ def _week_days(text: str) -> _Days:
             day, _, number = part.partition("#")
             if number not in ("1", "2", "3", "4", "5"):
                 raise CronError(f"syntax error in day-of-week field: '{part}'")
-            for one in _part(day, "day-of-week", 0, 7, _WEEKDAYS):
-                nth.add((one % 7, int(number)))
+            for weekday in _part(day, "day-of-week", 0, 7, _WEEKDAYS):
+                nth.add((weekday % 7, int(number)))
         elif part.upper() == "L":
             plain.add(6)
         elif part.upper().endswith("L") and part.lower() not in _WEEKDAYS:
-            last |= {one % 7 for one in _part(part[:-1], "day-of-week", 0, 7, _WEEKDAYS)}
+            last |= {weekday % 7 for weekday in _part(part[:-1], "day-of-week", 0, 7, _WEEKDAYS)}
         else:
-            plain |= {one % 7 for one in _part(part, "day-of-week", 0, 7, _WEEKDAYS)}
+            plain |= {weekday % 7 for weekday in _part(part, "day-of-week", 0, 7, _WEEKDAYS)}
     return _Days(
         restricted=not _is_any(text),
         plain=frozenset(plain),
@@ -250,15 +250,15 @@ def _is_any(text: str) -> bool:
 
 
 def _by_month_day(rule: _Days, length: int, first: int) -> set[int]:
-    found = {day for day in rule.plain if day <= length}
+    days = {day for day in rule.plain if day <= length}
     if rule.last:
-        found.add(length)
+        days.add(length)
     if rule.last_workday:
-        found.add(_nearest_workday(length, length, first))
+        days.add(_nearest_workday(length, length, first))
     for day in rule.near_workday:
         if day <= length:
-            found.add(_nearest_workday(day, length, first))
-    return found
+            days.add(_nearest_workday(day, length, first))
+    return days
 
 
 def _nearest_workday(day: int, length: int, first: int) -> int:
@@ -272,7 +272,7 @@ def _nearest_workday(day: int, length: int, first: int) -> int:
 
 
 def _by_week_day(rule: _Days, length: int, first: int) -> set[int]:
-    found: set[int] = set()
+    days: set[int] = set()
     for day in range(1, length + 1):
         weekday = (first + day - 1) % 7
         if (
@@ -280,8 +280,8 @@ def _by_week_day(rule: _Days, length: int, first: int) -> set[int]:
             or (weekday in rule.last_weekday and day + 7 > length)
             or (weekday, (day - 1) // 7 + 1) in rule.nth_weekday
         ):
-            found.add(day)
-    return found
+            days.add(day)
+    return days
 
 
 @lru_cache(maxsize=256)
@@ -320,9 +320,9 @@ def _dates(schedule: Schedule, start: date) -> Iterator[date]:
             if month not in schedule.months or (year, month) < (start.year, start.month):
                 continue
             for day in schedule.days(year, month):
-                found = date(year, month, day)
-                if found >= start:
-                    yield found
+                candidate = date(year, month, day)
+                if candidate >= start:
+                    yield candidate
 
 
 def _times(schedule: Schedule, day: date, start: datetime) -> Iterator[datetime]:

@@ -67,7 +67,7 @@ def group_errors(group: TaskGroup, job: Job) -> list[str]:
 
 
 def group_warnings(group: TaskGroup) -> list[str]:
-    """Return what is allowed in a group but probably not meant."""
+    """Return warnings about valid but probably unintended group settings."""
     notes: list[str] = []
     update = group.update
     if update is not None:
@@ -97,7 +97,7 @@ def group_warnings(group: TaskGroup) -> list[str]:
 
 
 def scaling_errors(policy: ScalingPolicy, count: int) -> list[str]:
-    """Return what is wrong with a group's scaling policy; the texts are also those of a refused scaling."""
+    """Validate a group's scaling policy. Rejected scaling requests use the same messages."""
     problems: list[str] = []
     if policy.type != "horizontal":
         problems.append(f"scaling policy type {go_quote(policy.type)} is not valid")

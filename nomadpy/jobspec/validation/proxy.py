@@ -14,7 +14,7 @@ PROTOCOLS = ("tcp", "udp")
 BALANCES = ("round_robin", "least_connections")
 MAX_WAIT = 600 * SECOND
 MAX_ENTRIES = 100
-"""Of `allow` and of `host_names`."""
+"""The length limit for `allow` and `host_names`."""
 _RULE = re.compile(r"([A-Za-z0-9-]{1,128}/)?[^\s/\0][^\s\0]*")
 
 
@@ -72,7 +72,7 @@ def proxied_job_errors(job: Job) -> list[str]:
         job.parameterized_job is not None and not job.dispatched
     )
     if not launches or all(
-        one.proxy is None and one.ingress is None for one in proxied_services_of(job)
+        service.proxy is None and service.ingress is None for service in proxied_services_of(job)
     ):
         return []
     return [
@@ -111,4 +111,4 @@ def _list_errors(proxy: ServiceProxy) -> list[str]:
 
 
 def _either(choices: tuple[str, ...]) -> str:
-    return " or ".join(go_quote(one) for one in choices)
+    return " or ".join(go_quote(choice) for choice in choices)

@@ -25,7 +25,7 @@ MIN_CHECK_TIMEOUT = SECOND
 
 
 def group_service_errors(group: TaskGroup) -> list[str]:
-    """Return what is wrong with the services that stand on the group."""
+    """Validate group-level services."""
     labels = _group_ports(group)
     problems: list[str] = []
     problems += _unique(group.services or [])
@@ -46,7 +46,7 @@ def group_service_errors(group: TaskGroup) -> list[str]:
 
 
 def task_service_errors(task: Task, group: TaskGroup) -> list[str]:
-    """Return what is wrong with the services that stand on a task."""
+    """Validate task-level services."""
     labels = _group_ports(group)
     for network in (task.resources.networks if task.resources else None) or []:
         for port in [*(network.reserved_ports or []), *(network.dynamic_ports or [])]:

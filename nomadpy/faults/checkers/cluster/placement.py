@@ -22,9 +22,9 @@ from nomadpy.runtime.units import SECOND
 
 S = SECOND
 STOP_S = 20.0
-"""An agent that is in touch ends an unwanted task in this time; the tasks' own time to stop is 2 seconds."""
+"""The time for a connected client to stop an unwanted task. The tasks' kill timeout is 2 seconds."""
 BLIND_S = 3.0
-"""Without a look for so long, agents may have been without servers too."""
+"""After a gap this long between observations, clients may have been disconnected too."""
 
 Fault = tuple[str, list[str], list[int]]
 
@@ -68,25 +68,25 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 def looks(history: History) -> list[Seen]:
-    """All looks that succeeded, in order."""
-    found = []
+    """Return the successful observations in order."""
+    observations = []
     for call in history.calls("look", "settle"):
         if call.done.type == "ok":
             look = msgspec.convert(call.done.value, Look)
-            found.append(Seen(call, look, {row.id: row for row in look.allocs}))
-    return found
+            observations.append(Seen(call, look, {row.id: row for row in look.allocs}))
+    return observations
 
 
 def check_placement(history: History) -> Result:
     """`run` (value: {"count": n}) and `purge` by job, `look` and `settle` (value: Look)."""
     seen = looks(history)
     fault = None
-    for one in seen:
-        fault = fault or _named_twice(one)
-    for one, later in itertools.pairwise(seen):
-        fault = fault or _runs_twice(one, later) or _twins(one, later)
+    for observation in seen:
+        fault = fault or _named_twice(observation)
+    for observation, later in itertools.pairwise(seen):
+        fault = fault or _runs_twice(observation, later) or _twins(observation, later)
     fault = fault or _wanted_again(seen) or _goes_on(seen) or _unsettled(history, seen)
-    most = max((len(one.look.live) for one in seen), default=0)
+    most = max((len(observation.look.live) for observation in seen), default=0)
     facts: dict[str, Any] = {"looks": len(seen), "most_tasks": most}
     if fault is not None:
         reason, offending, moments = fault
@@ -98,7 +98,7 @@ def check_placement(history: History) -> Result:
             moments=moments,
             facts=facts,
         )
-    settled = [one for one in seen if one.call.invoke.f == "settle"]
+    settled = [observation for observation in seen if observation.call.invoke.f == "settle"]
     if not settled or not most:
         return Result(
             checker="placement",
@@ -116,7 +116,7 @@ def check_placement(history: History) -> Result:
 
 
 def at(seen: Seen, *rest: str) -> str:
-    """A line about a look."""
+    """Format a detail line for an observation."""
     return (
         f"{seen.call.start_ns / 1e9:9.4f} .. {seen.call.done.time / 1e9:9.4f} s  {' '.join(rest)}"
     )
@@ -133,7 +133,7 @@ def _ready(seen: Seen, node: str) -> bool:
 
 
 def _named_twice(seen: Seen) -> Fault | None:
-    """Servers themselves want two of one name."""
+    """Detect two desired allocations with the same name."""
     names = collections.defaultdict(list)
     for row in seen.look.allocs:
         if row.is_wanted and _ready(seen, row.node):
@@ -155,15 +155,15 @@ def _runs_twice(seen: Seen, later: Seen) -> Fault | None:
         if row is not None and row.is_wanted and _ready(seen, row.node) and _ready(later, row.node):
             names[f"{live.name}/{live.task}"].append(live)
     for name, lives in names.items():
-        if len({one.alloc for one in lives}) > 1:
-            details = [at(seen, f"process {one.pid} runs {name};", _describe(later.rows[one.alloc])) for one in lives]  # fmt: skip
+        if len({process.alloc for process in lives}) > 1:
+            details = [at(seen, f"process {process.pid} runs {name};", _describe(later.rows[process.alloc])) for process in lives]  # fmt: skip
             return f"{name} ran twice", details, [seen.call.start_ns]
     return None
 
 
 def _twins(seen: Seen, later: Seen) -> Fault | None:
-    """One allocation's task in two processes, and not just for the moment of a restart."""
-    still = {(one.alloc, one.task, one.identity) for one in later.look.live}
+    """Detect a task that runs in two processes for longer than a restart."""
+    still = {(process.alloc, process.task, process.identity) for process in later.look.live}
     tasks = collections.defaultdict(list)
     for live in seen.look.live:
         if (live.alloc, live.task, live.identity) in still:
@@ -171,24 +171,28 @@ def _twins(seen: Seen, later: Seen) -> Fault | None:
     for (alloc, task), lives in tasks.items():
         if len(lives) > 1:
             details = [
-                at(seen, f"process {one.pid} is task {task} of {alloc[:8]}") for one in lives
+                at(seen, f"process {process.pid} is task {task} of {alloc[:8]}")
+                for process in lives
             ]
             return f"task {task} of {alloc[:8]} ran in two processes", details, [seen.call.start_ns]
     return None
 
 
 def _wanted_again(seen: list[Seen]) -> Fault | None:
-    """Servers want what they had stopped; of looks at one time either may have come first."""
+    """Detect stopped allocations that become desired again. Concurrent observations are unordered."""
     stopped: dict[str, Seen] = {}
-    for one in seen:
-        for row in one.look.allocs:
+    for observation in seen:
+        for row in observation.look.allocs:
             before = stopped.get(row.id)
             if row.desired != "run":
-                if before is None or one.call.end_ns < before.call.end_ns:
-                    stopped[row.id] = one
-            elif before is not None and before.call.end_ns < one.call.start_ns:
-                details = [at(before, _describe(before.rows[row.id])), at(one, _describe(row))]
-                moments = [before.call.start_ns, one.call.start_ns]
+                if before is None or observation.call.end_ns < before.call.end_ns:
+                    stopped[row.id] = observation
+            elif before is not None and before.call.end_ns < observation.call.start_ns:
+                details = [
+                    at(before, _describe(before.rows[row.id])),
+                    at(observation, _describe(row)),
+                ]
+                moments = [before.call.start_ns, observation.call.start_ns]
                 return (
                     f"allocation {row.id[:8]} went from stopped back to desired",
                     details,
@@ -201,35 +205,35 @@ def _goes_on(seen: list[Seen]) -> Fault | None:
     since: dict[tuple[str, int, int], Seen] = {}
     nodes: dict[str, str] = {}
     before: Seen | None = None
-    for one in seen:
-        if before is not None and one.call.start_ns - before.call.end_ns > BLIND_S * S:
+    for observation in seen:
+        if before is not None and observation.call.start_ns - before.call.end_ns > BLIND_S * S:
             since.clear()
-        before = one
+        before = observation
         unwanted = set()
-        for live in one.look.live:
-            row = one.rows.get(live.alloc)
+        for live in observation.look.live:
+            row = observation.rows.get(live.alloc)
             if row is not None:
                 nodes[live.alloc] = row.node
             node = nodes.get(live.alloc)
             in_touch = (
-                _ready(one, node)
+                _ready(observation, node)
                 if node is not None
-                else all(status == "ready" for status in one.look.nodes.values())
+                else all(status == "ready" for status in observation.look.nodes.values())
             )
             if in_touch and not (row is not None and row.is_wanted):
                 unwanted.add((live.alloc, *live.identity))
         for key in unwanted:
-            first = since.setdefault(key, one)
-            if one.call.start_ns - first.call.end_ns > STOP_S * S:
+            first = since.setdefault(key, observation)
+            if observation.call.start_ns - first.call.end_ns > STOP_S * S:
                 alloc, pid, _ = key
                 details = [
                     at(s, f"process {pid} runs {alloc[:8]};", _describe(s.rows.get(alloc)))
-                    for s in (first, one)
+                    for s in (first, observation)
                 ]
                 return (
                     f"a task of {alloc[:8]} kept running after it was stopped",
                     details,
-                    [first.call.start_ns, one.call.start_ns],
+                    [first.call.start_ns, observation.call.start_ns],
                 )
         for key in since.keys() - unwanted:
             del since[key]
@@ -237,7 +241,7 @@ def _goes_on(seen: list[Seen]) -> Fault | None:
 
 
 def possible_counts(calls: list[Call]) -> set[int]:
-    """How many of a job there may be after these `run`s and `purge`s of one client, one after another."""
+    """Return a job's possible counts after one worker's sequential `run` and `purge` calls."""
     last, strays = 0, set()
     for call in calls:
         count = call.invoke.value["count"] if call.invoke.f == "run" else 0
@@ -249,24 +253,28 @@ def possible_counts(calls: list[Call]) -> set[int]:
 
 
 def _unsettled(history: History, seen: list[Seen]) -> Fault | None:
-    settled = [one for one in seen if one.call.invoke.f == "settle"]
+    settled = [observation for observation in seen if observation.call.invoke.f == "settle"]
     if not settled:
         return None
     last = settled[0]
     moments = [last.call.start_ns]
     for key, calls in by_key(history.calls("run", "purge")):
-        there = [count for job, count in last.look.counts.items() if job.endswith(f"-{key}")]
-        count = there[0] if there else 0
+        job_counts = [count for job, count in last.look.counts.items() if job.endswith(f"-{key}")]
+        count = job_counts[0] if job_counts else 0
         if count not in possible_counts(calls):
             details = [c.describe() for c in calls[-3:]]
             return f"{key} has a count of {count} at the end", [*details, at(last)], moments
     for job, count in last.look.counts.items():
         rows = [r for r in last.look.allocs if r.job == job and r.is_wanted]
-        running = [one for one in last.look.live if one.job == job]
-        good = {one.alloc for one in running} == {r.id for r in rows if r.client == "running"}
+        running = [process for process in last.look.live if process.job == job]
+        good = {process.alloc for process in running} == {
+            r.id for r in rows if r.client == "running"
+        }
         if len(running) != count or not good:
             details = [at(last, _describe(r)) for r in last.look.allocs if r.job == job]
-            details += [at(last, f"process {one.pid} runs {one.alloc[:8]}") for one in running]
-            what = f"{len(running)} of {count} tasks of {job} were running {last.look.seconds:.0f} s after healing"
-            return what, details or [at(last, "no matching allocation")], moments
+            details += [
+                at(last, f"process {process.pid} runs {process.alloc[:8]}") for process in running
+            ]
+            message = f"{len(running)} of {count} tasks of {job} were running {last.look.seconds:.0f} s after healing"
+            return message, details or [at(last, "no matching allocation")], moments
     return None

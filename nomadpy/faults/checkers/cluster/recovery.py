@@ -22,7 +22,7 @@ UNHEALED = "unhealed"
 SILENT = "?"
 S = SECOND
 
-# Seconds, where a promise was made: without a write from the fault's beginning, and from when all nodes answer again.
+# Outage targets in seconds, measured from the fault's start and from when all nodes respond again.
 PROMISED_S = {
     "kill-leader": 3.0,
     "pause-leader": 5.0,
@@ -51,14 +51,14 @@ class Outage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 MIN_PAUSE_NS = S
-"""A busy machine lets so much time pass between two writes without any fault."""
+"""The gap between writes that a busy machine can cause without a fault."""
 
 
 def outages(history: History) -> list[Outage]:
-    """One for each fault that struck alone, in the order of their beginnings; none when nothing was written.
+    """Return an outage for each non-overlapping fault, by start time, or none if there were no writes.
 
-    A time without writes belongs to the fault that was at work when it began, and ends for it when the next fault begins.
-    A fault that begins while nobody can write is left out: what it did itself cannot be told.
+    A gap belongs to the fault that was active at its start, until the next fault. A fault that starts during an outage
+    is omitted, because its effect cannot be isolated.
     """
     calls = [c for c in history.calls() if is_write(c) and c.done.type == "ok"]
     acknowledged = sorted(c.done.time for c in calls)
@@ -69,7 +69,7 @@ def outages(history: History) -> list[Outage]:
     over = healed[0] if healed else max(history.ops[-1].time, struck[-1][1] if struck else 0)
     usual = _usual_pause(acknowledged, struck[0][0] if struck else over)
     rest = _rest(history.calls())
-    found = []
+    results = []
     for number, (begin, end, what) in enumerate(struck):
         if any(b < end and begin < e for n, (b, e, _) in enumerate(struck) if n != number):
             continue
@@ -84,9 +84,9 @@ def outages(history: History) -> list[Outage]:
             # They were down again before all had answered.
             up = 0
         after = acknowledged[bisect.bisect_right(acknowledged, up) :][:1]
-        # When the next fault comes first, it is as long as that at least.
+        # If the next fault starts first, this is a lower bound.
         after_up = min([*after, *([] if following is None else [following])], default=up) - up
-        found.append(
+        results.append(
             Outage(
                 nemesis=what.split(" ")[0],
                 begin_ns=begin,
@@ -97,7 +97,7 @@ def outages(history: History) -> list[Outage]:
                 rest_ns=rest,
             )
         )
-    return found
+    return results
 
 
 def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
@@ -107,7 +107,7 @@ def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
 
 
 def _rest(calls: Iterable[Call]) -> int:
-    """How long a client typically sends nothing between two writes, in all; 0 for clients that ask without rest."""
+    """Return a worker's typical total idle time between two writes, or 0 if it never pauses."""
     answered: dict[int, int] = {}
     rested: Counter[int] = Counter()
     rests = []
@@ -134,7 +134,7 @@ def _silence(acknowledged: list[int], begin: int, until: int, *, is_last: bool) 
 
 
 def _all_up(history: History, begin: int, until: int) -> int:
-    """When the last node that did not answer in this time did so again; 0 when all answered, or one never did."""
+    """Return when the last unresponsive node recovered, or 0 if all stayed up or one never recovered."""
     silent: set[str] = set()
     up = 0
     for op in history.events(OBSERVER):
@@ -180,7 +180,7 @@ def by_nemesis(found: Iterable[Outage]) -> list[Longest]:
 
 
 def _promise(nemesis: str, silence: float, after: float | None, rest: float) -> str:
-    """In words, whether a promise was kept; "" when there is none."""
+    """Describe whether the target was met, or return "" if there is none."""
     if nemesis in PROMISED_S:
         limit = PROMISED_S[nemesis]
         return f"at most {limit:g} s: {_kept(silence, limit, rest)}"
