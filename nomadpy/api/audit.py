@@ -48,11 +48,11 @@ class Filter(msgspec.Struct, frozen=True):
     operations: tuple[str, ...]
 
     def matches(self, endpoint: str, stage: Stage, operation: str) -> bool:
-        """Whether an event is left out."""
+        """Whether an event is excluded."""
         return (
-            _named(self.stages, stage)
-            and _named(self.operations, operation)
-            and any(glob_matches(one, endpoint) for one in self.endpoints)
+            _matches_name(self.stages, stage)
+            and _matches_name(self.operations, operation)
+            and any(glob_matches(pattern, endpoint) for pattern in self.endpoints)
         )
 
 
@@ -70,13 +70,13 @@ class AuditLog:
         clock: Clock,
         entropy: Entropy,
     ) -> None:
-        """who: says whose a token is; raises NomadError when that cannot be learned. address: of this node's API.
+        """who: identifies a token's owner, or raises NomadError. address: this agent's API address.
 
-        enforced: a request whose events cannot be written fails; else they are lost, and the log says so.
+        enforced: fail a request whose events cannot be written. Otherwise, the loss is only logged.
         """
         self._sink = sink
         self._filters = filters
-        self._who = who
+        self._identify = who
         self._address = address
         self._enforced = enforced
         self._clock = clock
@@ -86,7 +86,7 @@ class AuditLog:
         """Serve a request between its two events."""
         endpoint, operation = request.rel_url.raw_path, request.method
         stages: tuple[Stage, ...] = ("OperationReceived", "OperationComplete")
-        wanted = [stage for stage in stages if not self._left_out(endpoint, stage, operation)]
+        wanted = [stage for stage in stages if not self._is_excluded(endpoint, stage, operation)]
         if not wanted:
             return await serve()
         event = await self._event(request, endpoint, operation)
@@ -98,8 +98,8 @@ class AuditLog:
             return answer if answer.prepared else _failed("the request was processed")
         return answer
 
-    def _left_out(self, endpoint: str, stage: Stage, operation: str) -> bool:
-        return any(one.matches(endpoint, stage, operation) for one in self._filters)
+    def _is_excluded(self, endpoint: str, stage: Stage, operation: str) -> bool:
+        return any(rule.matches(endpoint, stage, operation) for rule in self._filters)
 
     async def _event(self, request: web.Request, endpoint: str, operation: str) -> dict[str, Any]:
         identity = self._entropy.uuid()
@@ -125,7 +125,7 @@ class AuditLog:
 
     async def _auth(self, token: str) -> dict[str, Any] | None:
         try:
-            principal = await self._who(token)
+            principal = await self._identify(token)
         except NomadError:
             return None
         if principal is None or principal.kind == "open":
@@ -141,9 +141,9 @@ class AuditLog:
         """Write an event, and return whether the request may continue."""
         now = from_ns(self._clock.now_ns())
         payload = {**event, "stage": stage, "timestamp": now}
-        whole = {"created_at": now, "event_type": "audit", "payload": payload}
+        record = {"created_at": now, "event_type": "audit", "payload": payload}
         try:
-            self._sink.write(msgspec.json.encode(whole) + b"\n")
+            self._sink.write(msgspec.json.encode(record) + b"\n")
         except OSError as error:
             log.error("failed to write audit event", error=str(error), enforced=self._enforced)
             return not self._enforced
@@ -160,5 +160,5 @@ def _remote(request: web.Request) -> str:
     return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "unix"
 
 
-def _named(names: tuple[str, ...], name: str) -> bool:
+def _matches_name(names: tuple[str, ...], name: str) -> bool:
     return "*" in names or name in names

@@ -231,7 +231,7 @@ class VariableRequest(Wire, frozen=True, kw_only=True):
     lock: VariableLockRequest | None = None
 
     def __repr__(self) -> str:
-        """What may be logged: no items."""
+        """Omit the items, so that this is safe to log."""
         return f"VariableRequest({self.namespace!r})"
 
 

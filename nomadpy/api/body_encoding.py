@@ -19,10 +19,10 @@ TINY_BYTES = 1024
 """Smaller bodies get a small compressor, because setting up the default 256 KiB costs more than compressing them."""
 _GZIP_FORMAT = 16
 INDENTED_AT_ONCE = 256 * 1024
-"""msgspec holds the interpreter while it indents, so a long list is indented in pieces of about this size."""
+"""msgspec holds the GIL while it indents, so a long list is indented in chunks of about this size."""
 
-_under_way: dict[tuple[object, int, bool, bool], tuple[bytes, asyncio.Future[bytes]]] = {}
-"""By event loop, identity of the body, and form. The body is held so that no other gets its identity."""
+_in_progress: dict[tuple[object, int, bool, bool], tuple[bytes, asyncio.Future[bytes]]] = {}
+"""Keyed by event loop, body ID and format. Holding the body prevents its ID from being reused."""
 
 
 async def in_form(body: bytes, *, pretty: bool, gzip: bool) -> bytes:
@@ -33,11 +33,11 @@ async def in_form(body: bytes, *, pretty: bool, gzip: bool) -> bytes:
         return _cached(body, pretty, gzip)
     loop = asyncio.get_running_loop()
     key = (loop, id(body), pretty, gzip)
-    if key not in _under_way:
+    if key not in _in_progress:
         work = loop.run_in_executor(None, _converted, body, pretty, gzip)
-        work.add_done_callback(lambda _: _under_way.pop(key))
-        _under_way[key] = (body, work)
-    return await asyncio.shield(_under_way[key][1])
+        work.add_done_callback(lambda _: _in_progress.pop(key))
+        _in_progress[key] = (body, work)
+    return await asyncio.shield(_in_progress[key][1])
 
 
 def _converted(body: bytes, pretty: bool, gzip: bool) -> bytes:
@@ -58,7 +58,7 @@ def _indented(body: bytes) -> Iterator[bytes]:
     if not body.startswith(b'[{"'):
         yield msgspec.json.format(body, indent=4) + b"\n"
         return
-    # The rows of a list begin with the same key. A cut is between two rows when what lies before it is valid JSON.
+    # All rows start with the same key. A split is at a row boundary if the text before it is valid JSON.
     between_rows = b"}," + body[1 : body.index(b":")]
     start, size = 1, INDENTED_AT_ONCE
     yield b"["

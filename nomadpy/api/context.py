@@ -19,7 +19,7 @@ from nomadpy.rpc.region_caller import RegionCaller
 
 MEBIBYTE = 1024 * 1024
 LOGINS_AT_ONCE, LOGINS_PER_S = 60, 2.0
-"""Requests of one client address to the routes that log in. A login by OIDC takes two."""
+"""The login rate limit per client address. An OIDC login takes two requests."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -78,9 +78,9 @@ class Api:
     audit: Around | None = None
     """Writes the audit log (audit.py); None without one."""
     guard: Guard | None = None
-    """Asked by routes that need no rpc; None where nobody needs a token."""
+    """Authorizes routes that make no RPC. None if tokens are not required."""
     admit: Callable[[Api, Request], Awaitable[None]] | None = None
-    """Raises an error for requests that are not served here, whatever they ask for."""
+    """Raises an error for requests that this listener rejects on every route."""
     logins: ClientLimit = dataclasses.field(
         default_factory=lambda: ClientLimit(burst=LOGINS_AT_ONCE, per_s=LOGINS_PER_S, what="logins")
     )
@@ -90,7 +90,7 @@ class Api:
     """Deadlines of the responses that are streamed indefinitely. The server expires them when it stops."""
 
     def in_region(self, region: str) -> Api:
-        """The same with a caller that reaches a region; "" changes nothing."""
+        """Return a copy whose caller targets `region`. "" changes nothing."""
         if region in ("", self.local.region, self.other_region):
             return self
         caller = RegionCaller(self.caller, region)

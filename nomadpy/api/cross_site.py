@@ -46,7 +46,7 @@ def refuse_foreign_pages(config: ApiConfig, request: Request) -> None:
 
 
 def is_own_origin(origin: str, host: str) -> bool:
-    """Whether an Origin header names the host that was asked. One that is no URL does not."""
+    """Whether an Origin header matches the requested host. An invalid URL never matches."""
     try:
         return urlsplit(origin).netloc.lower() == host.lower()
     except ValueError:
@@ -54,7 +54,7 @@ def is_own_origin(origin: str, host: str) -> bool:
 
 
 def pages_may_use(api: Api, request: Request) -> bool:
-    """Whether a page of another site may see the answer to this request, if it sends a token."""
+    """Whether a cross-origin page that sends a token may read the response."""
     return (
         "Origin" in request.headers
         and api.guard is not None

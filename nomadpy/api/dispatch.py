@@ -31,7 +31,7 @@ from nomadpy.runtime.errors import NomadError
 log = logs.get(__name__)
 
 PIECE_BYTES = 256 * 1024
-"""A longer body is written in pieces of this size, each when the client has taken most of the one before."""
+"""Longer bodies are written in chunks of this size, with backpressure."""
 
 
 class Connected(Protocol):
@@ -58,8 +58,8 @@ class Entry:
         self._target = functools.lru_cache(maxsize=1024)(self._read_target)
 
     def plain_read(self, data: bytes) -> tuple[HeadRequest, Handler] | None:
-        """The request and its handler when `data` is exactly one plain GET that needs no stream; else None."""
-        # The audit log is written on the way through aiohttp.
+        """Return the request and its handler if `data` is exactly one simple, non-streaming GET."""
+        # Only the aiohttp path writes the audit log.
         parts = split(data) if self.api.audit is None else None
         if parts is None:
             return None
@@ -85,7 +85,7 @@ class Entry:
         return WholeRequest(_method(line), url, headers, names, body=body, remote=remote), handler
 
     async def answer(self, request: Request, handler: Callable[[Api, Any], Awaitable[Any]]) -> Any:
-        """What the handler answers, or the error that it raised. Raises ConnectionError when the client has gone."""
+        """Return the handler's response or error response. Raises ConnectionError if the client disconnected."""
         started_s = self._meter.begin()
         try:
             return await handler(await self.admit(request), request)
@@ -93,10 +93,10 @@ class Entry:
             self._metrics.count(f"{self.metric_prefix}.errors", code=str(error.status))
             return await compressed(request, self.error_response(error))
         except (ConnectionResetError, BrokenPipeError):
-            # The client has gone; there is nobody to answer.
+            # The client disconnected.
             raise
         except Exception as error:
-            if _client_has_gone(error):
+            if _is_disconnect(error):
                 raise ConnectionResetError("the client disconnected") from error
             log.exception("request failed", method=request.method, path=request.path)
             return text_response(
@@ -143,10 +143,10 @@ class Entry:
     async def _serve(self, request: web.Request) -> web.StreamResponse:
         if request.method == "OPTIONS" and pages_may_use(self.api, request):
             return web.Response(status=204)
-        found = self._router.find(request.rel_url.raw_path) or _NOTHING
+        match = self._router.find(request.rel_url.raw_path) or _NOTHING
         request.match_info.clear()
-        request.match_info.update(found.names)
-        route = _route(found, request.method)
+        request.match_info.update(match.names)
+        route = _route(match, request.method)
         connection = self.connections.get(request.protocol)
         if connection is not None:
             connection.request_began(is_stream=isinstance(route, StreamRoute))
@@ -156,7 +156,7 @@ class Entry:
                 response: web.StreamResponse = answer
                 return response
             if request.writer.output_size and request.transport is not None:
-                # A stream failed after its head was sent. The client would read the error as a part of the body.
+                # A stream failed after its headers were sent. The client would read the error as part of the body.
                 request.transport.close()
             if len(answer.body) > PIECE_BYTES and request.method != "HEAD":
                 with self.within_budget(request, answer, request.remote or "") as reply:
@@ -170,39 +170,39 @@ class Entry:
         url = read_url(line)
         if url is None:
             return None
-        found = self._router.find(url.raw_path) or _NOTHING
+        match = self._router.find(url.raw_path) or _NOTHING
         method = _method(line)
-        route = _route(found, method)
+        route = _route(match, method)
         if not isinstance(route, Route):
             return None
         # The digest of an idempotent write's body is kept in aiohttp's request.
         if method != "GET" and (not route.fast_writes or IDEMPOTENCY in url.query):
             return None
-        return url, found.names, route.handler
+        return url, match.names, route.handler
 
 
 def _method(line: bytes) -> str:
     return line[: line.index(b" ")].decode()
 
 
-def _client_has_gone(error: BaseException) -> bool:
-    """Streams write inside task groups, and aiohttp ends a write that waits for the client with a plain ConnectionError."""
+def _is_disconnect(error: BaseException) -> bool:
+    """Streams write inside task groups, and aiohttp fails a blocked write with a plain ConnectionError."""
     if isinstance(error, ExceptionGroup):
-        return all(map(_client_has_gone, error.exceptions))
+        return all(map(_is_disconnect, error.exceptions))
     return type(error) is ConnectionError or isinstance(
         error, ConnectionResetError | BrokenPipeError
     )
 
 
-def _route(found: Found, method: str) -> AnyRoute:
-    return found.by_method.get(method) or found.by_method.get("*") or _WRONG_METHOD
+def _route(match: Found, method: str) -> AnyRoute:
+    return match.by_method.get(method) or match.by_method.get("*") or _WRONG_METHOD
 
 
 async def _wrong_method(_api: Api, request: Request) -> Reply:
     return await compressed(request, text_response(405, "Invalid method"))
 
 
-async def _nothing_here(_api: Api, _request: Request) -> Reply:
+async def _not_found(_api: Api, _request: Request) -> Reply:
     return text_response(404, "")
 
 
@@ -219,6 +219,6 @@ async def _send_in_pieces(request: web.Request, reply: Reply) -> web.StreamRespo
 
 
 _WRONG_METHOD = Route("*", "", _wrong_method)
-_NOTHING = Found({"*": Route("*", "", _nothing_here)}, {})
+_NOTHING = Found({"*": Route("*", "", _not_found)}, {})
 
 ENTRY_KEY: web.AppKey[Entry] = web.AppKey("entry", Entry)

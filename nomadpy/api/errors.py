@@ -32,15 +32,15 @@ def refusal_reason(error: NomadError) -> str:
 
 
 def text_response(status: int, text: str, headers: dict[str, str] | None = None) -> Reply:
-    """A bare text; an empty one has no Content-Type."""
-    mine = {"Vary": "Accept-Encoding", **(headers or {})}
+    """Return a plain text response. An empty one has no Content-Type."""
+    all_headers = {"Vary": "Accept-Encoding", **(headers or {})}
     if text:
-        mine["Content-Type"] = TEXT
-    return Reply(status, mine, text.encode("utf-8", "replace"))
+        all_headers["Content-Type"] = TEXT
+    return Reply(status, all_headers, text.encode("utf-8", "replace"))
 
 
 def index_headers(error: NomadError) -> dict[str, str]:
-    """The read headers of an error's details; none when a server gave no index."""
+    """Return the query headers from an error's details, if they include an index."""
     index = error.details.get("index")
     if not isinstance(index, int):
         return {}

@@ -46,7 +46,7 @@ class LocalNode(Protocol):
         ...
 
     async def health(self) -> AgentHealthResponse:
-        """How the roles of this node are; the role it does not have is None. ok False makes the answer a 500."""
+        """Return the health of each role, or None for a disabled role. An unhealthy role causes a 500."""
         ...
 
     def registration(self) -> AgentHealth:
@@ -54,13 +54,14 @@ class LocalNode(Protocol):
         ...
 
     def servers(self) -> list[str]:
-        """host:port of the rpc of every server the client agent knows. Only asked when node_id is not ""."""
+        """Return the RPC addresses (host:port) of the known servers. Only called on a client."""
         ...
 
     def set_servers(self, addresses: list[str]) -> None:
-        """Replace the servers the client agent talks to (host:port). Only called when node_id is not "".
+        """Replace the known servers (host:port). Only called on a client.
 
-        Raises InvalidRequestError for an address that cannot be one."""
+        Raises InvalidRequestError for an invalid address.
+        """
         ...
 
     def accept_announcement(self, address: str, proof: str) -> None:
@@ -74,13 +75,14 @@ class LocalNode(Protocol):
         ...
 
     async def force_leave(self, name: str, *, prune: bool) -> None:
-        """Treat the server `name` (`<node>.<region>` or `<node>`) as gone; an unknown name is no error.
+        """Mark the server `name` (`<node>.<region>` or `<node>`) as left. Unknown names are ignored.
 
-        prune also forgets it. Only called when is_server."""
+        `prune` also removes it. Only called on a server.
+        """
         ...
 
     def schedulers(self) -> SchedulerWorkers:
-        """The workers that schedule here. Only called when is_server."""
+        """Return the scheduler workers. Only called on a server."""
         ...
 
     def scheduler_config(self) -> SchedulerWorkerConfig:
@@ -88,13 +90,14 @@ class LocalNode(Protocol):
         ...
 
     def set_scheduler_config(self, asked: SchedulerWorkerConfig) -> SchedulerWorkerConfig:
-        """Change that until the process ends, and return what holds. Only called when is_server.
+        """Change the configuration until restart, and return the effective values. Only called on a server.
 
-        Raises InvalidRequestError."""
+        Raises InvalidRequestError.
+        """
         ...
 
     def reload(self) -> str:
-        """Read again what can change while the node runs; returns what that was. Raises ConfigError."""
+        """Reload the configuration, and describe what was reloaded. Raises ConfigError."""
         ...
 
     @property

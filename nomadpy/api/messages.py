@@ -61,6 +61,6 @@ class UntypedResponse(web.Response):
 
 
 def to_aiohttp(reply: Reply) -> web.Response:
-    """The same answer for aiohttp to send."""
+    """Convert a Reply to an aiohttp response."""
     kind = UntypedResponse if reply.body and "Content-Type" not in reply.headers else web.Response
     return kind(status=reply.status, headers=reply.headers, body=reply.body)

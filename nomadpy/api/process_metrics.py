@@ -17,7 +17,7 @@ def process_gauges(registry: Registry) -> None:
         times = process.cpu_times()
         open_files = process.num_fds()
         registry.gauge("nomad.runtime.sys_bytes", memory.rss)
-        # What it has allocated: the rest is code and files that are mapped.
+        # Allocated memory only. The rest is code and mapped files.
         registry.gauge("nomad.runtime.alloc_bytes", memory.rss - getattr(memory, "shared", 0))
         registry.gauge("nomad.process.resident_bytes", memory.rss)
         registry.gauge("nomad.process.virtual_bytes", memory.vms)

@@ -23,7 +23,7 @@ class ClientLimit:
         """Allow `burst` requests, refilled at `per_s` per second. `what` names the requests in the error message."""
         self._burst = burst
         self._per_s = per_s
-        self._what = what
+        self._label = what
         self._clients: dict[str, tuple[float, float]] = {}
 
     def take(self, address: str | None, now_s: float) -> None:
@@ -32,24 +32,24 @@ class ClientLimit:
         left, then_s = self._clients.pop(name, (float(self._burst), now_s))
         left = min(float(self._burst), left + (now_s - then_s) * self._per_s)
         allowed = left >= 1
-        # The clients in the order of their last request: whoever has been silent longest is dropped.
+        # Evict the least recently seen client.
         self._clients[name] = (left - 1 if allowed else left, now_s)
         if len(self._clients) > MAX_CLIENTS:
             del self._clients[next(iter(self._clients))]
         if not allowed:
             raise TooManyRequestsError(
-                f"too many {self._what} from your address (the limit is a burst of {self._burst}, then "
+                f"too many {self._label} from your address (the limit is a burst of {self._burst}, then "
                 f"{self._per_s:g} per second); try again later"
             )
 
 
 def _network(address: str) -> str:
     try:
-        found = ipaddress.ip_address(address.partition("%")[0])
+        ip = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
         return address
-    if isinstance(found, ipaddress.IPv4Address):
+    if isinstance(ip, ipaddress.IPv4Address):
         return address
-    if found.ipv4_mapped is not None:
-        return str(found.ipv4_mapped)
-    return str(ipaddress.ip_network((found, 64), strict=False))
+    if ip.ipv4_mapped is not None:
+        return str(ip.ipv4_mapped)
+    return str(ipaddress.ip_network((ip, 64), strict=False))

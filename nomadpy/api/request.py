@@ -54,7 +54,7 @@ _MAX_INT32 = (1 << 31) - 1
 
 
 def query_options(api: Api, request: Request) -> QueryOptions:
-    """How the read is to be answered. Raises InvalidRequestError (400)."""
+    """Parse a read's options. Raises InvalidRequestError (400)."""
     token = _token(request)
     if not request.rel_url.raw_query_string:
         # The common case: nothing but a path.
@@ -83,7 +83,7 @@ def write_options(
     body_namespace: str = "",
     body_region: str = "",
 ) -> WriteOptions:
-    """Where the write goes; the query wins over what the body says."""
+    """Parse a write's options. The query string overrides the body."""
     query = request.query
     region = api.other_region or query.get("region") or body_region
     namespace = query.get("namespace") or body_namespace or DEFAULT_NAMESPACE
@@ -96,17 +96,17 @@ def write_options(
 
 
 def _request_id(request: Request, namespace: str) -> str:
-    """What a repetition has in common with the first request; "" without an idempotency token.
+    """Return an ID that retries share, or "" without an idempotency token.
 
-    Another write with the same token is no repetition: it would be taken for done, and never happen.
+    A different write with the same token needs a different ID, or it would be skipped as a duplicate.
     """
     token = request.query.get(IDEMPOTENCY)
     if not token:
         return ""
     body = request.get(_BODY_DIGEST, "") if isinstance(request, web.BaseRequest) else ""
-    own = sorted(pair for pair in request.query.items() if pair[0] not in _OF_EVERY_WRITE)
-    same = (request.method, request.rel_url.raw_path, namespace, body, token, *own)
-    return hashlib.sha256(msgspec.msgpack.encode(same)).hexdigest()[:32]
+    parameters = sorted(pair for pair in request.query.items() if pair[0] not in _OF_EVERY_WRITE)
+    identity = (request.method, request.rel_url.raw_path, namespace, body, token, *parameters)
+    return hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:32]
 
 
 def token_of(request: Request) -> str:
@@ -128,9 +128,9 @@ def basic_credentials(request: Request) -> tuple[str, str]:
 def target_of(
     api: Api, request: Request, *, both: str = "Cannot target node and server simultaneously"
 ) -> tuple[str, str]:
-    """?node_id= and ?server_id= of what asks one node: without them this node's server, or its agent where it has none.
+    """Parse ?node_id= and ?server_id=. The default is the local server, or else the local client.
 
-    both: the error where both are given.
+    both: the error message if both are set.
     """
     node_id, server_id = request.query.get("node_id", ""), request.query.get("server_id", "")
     if node_id and server_id:
@@ -153,14 +153,14 @@ def flags(
     if not request.rel_url.raw_query_string:
         return {}
     query = request.query
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for name in switches:
         if name in query:
-            found[name] = "true" if go_bool(query[name], name) else "false"
+            values[name] = "true" if go_bool(query[name], name) else "false"
     for name in words:
         if name in query:
-            found[name] = query[name]
-    return found
+            values[name] = query[name]
+    return values
 
 
 def go_bool(text: str, name: str, *, empty: bool = False) -> bool:
@@ -186,7 +186,7 @@ def go_int(text: str, name: str) -> int:
 
 
 def go_uint(text: str) -> int | None:
-    """An unsigned 64-bit number as Go's strconv reads it; None when it is none."""
+    """Parse an unsigned 64-bit integer like Go's strconv. Return None if it is invalid."""
     if not re.fullmatch(r"[0-9]{1,20}", text):
         return None
     value = int(text)
@@ -289,7 +289,7 @@ def _token(request: Request) -> str:
 
 
 def _sendable(token: str) -> str:
-    """The token; bytes in it that are no text, and which no token has, are written out so that other nodes can be asked."""
+    """Escape undecodable bytes, which no valid token has, so that the token can be sent to other agents."""
     return token if token.isascii() else token.encode(errors="backslashreplace").decode()
 
 

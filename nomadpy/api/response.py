@@ -19,12 +19,12 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.runtime.errors import NomadError
 
 JSON = "application/json"
-# Longer than a refusal takes, with waits for a leader and for the connection of a node.
+# Longer than a rejection takes, including waits for a leader and for a node's connection.
 PATIENCE_S = 60.0
 
 _GZIP = re.compile(r"gzip(?![ \t]*;[ \t]*q=0(?:\.0*)?[ \t]*(?:,|$))", re.IGNORECASE)
 _UNTRUSTED = {
-    # What a task wrote is shown by the agent's own origin; a browser must neither guess its type nor run it.
+    # Task output is served from the agent's origin, so browsers must not sniff or execute it.
     "X-Content-Type-Options": "nosniff",
     "X-XSS-Protection": "1; mode=block",
     "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'; sandbox",
@@ -32,7 +32,7 @@ _UNTRUSTED = {
 
 
 async def read_response(request: Request, answer: Answer) -> Reply:
-    """A read's answer: all three index headers when the server knows its last contact."""
+    """Build a read response, with all three index headers if the last contact is known."""
     headers: dict[str, str] = {}
     if answer.last_contact_ms >= 0:
         headers["X-Nomad-Index"] = str(answer.index)
@@ -55,7 +55,7 @@ async def read_response(request: Request, answer: Answer) -> Reply:
 
 
 async def write_response(request: Request, answer: Answer, *, index_header: bool = True) -> Reply:
-    """A write's answer: the index header, also when nothing changed and the index is 0."""
+    """Build a write response. It has the index header even if nothing changed and the index is 0."""
     headers = {"X-Nomad-Index": str(answer.index)} if index_header else {}
     return await body_response(request, answer.body, headers)
 
@@ -63,7 +63,7 @@ async def write_response(request: Request, answer: Answer, *, index_header: bool
 async def json_response(
     request: Request, value: Any, *, status: int = 200, content_type: str = JSON
 ) -> Reply:
-    """A value this node has made itself; structs are encoded by their wire names."""
+    """Encode a local value as JSON, using the structs' wire names."""
     body = value if isinstance(value, bytes) else msgspec.json.encode(value)
     return await body_response(request, body, {}, status=status, content_type=content_type)
 
@@ -77,7 +77,7 @@ async def body_response(
     content_type: str = JSON,
     is_json: bool = True,
 ) -> Reply:
-    """Bytes as they are, pretty and compressed as the request wishes; an empty body has no Content-Type.
+    """Build a response, indented and compressed as requested. An empty body has no Content-Type.
 
     is_json: False for a body that cannot be indented.
     """
@@ -93,7 +93,7 @@ async def body_response(
 
 
 def accepts_gzip(request: Request) -> bool:
-    """Whether Accept-Encoding names gzip, and not with the weight 0, which refuses it."""
+    """Whether Accept-Encoding lists gzip with a nonzero weight."""
     accepted = request.headers.get(hdrs.ACCEPT_ENCODING)
     return accepted is not None and _GZIP.search(accepted) is not None
 
@@ -109,22 +109,22 @@ async def compressed(request: Request, reply: Reply) -> Reply:
 async def stream_response(
     request: web.Request, stream: Stream, *, content_type: str | None = None
 ) -> web.StreamResponse:
-    """Pass a stream's chunks on until it ends or the client is gone.
+    """Relay a stream until it ends or the client disconnects.
 
-    content_type None is for raw files: the first chunk decides between text and bytes, as Go's sniffer would.
-    An error before the first chunk is raised, so that it has its own status; a later one can only end the body,
-    after its text. A raw file is cut off instead, so that no client takes a part for the whole.
-    A quiet log sends empty chunks. Agents of earlier releases send nothing; then the head goes out after PATIENCE_S.
+    For raw files, `content_type` is None and is sniffed from the first chunk, as in Go. An error before the first chunk
+    is raised, so it gets its own status. A later error is appended to the body, except that a raw file is aborted so
+    that it cannot look complete. An idle log sends empty chunks. Older agents send nothing, so the headers are sent
+    after PATIENCE_S.
     """
     async with asyncio.TaskGroup() as group:
         first = group.create_task(_first_chunk(stream), name="stream-first-chunk")
         await asyncio.wait({first}, timeout=PATIENCE_S)
         if not first.done():
-            return await _pass_on(request, content_type, b"", stream, first)
+            return await _relay(request, content_type, b"", stream, first)
     chunk = first.result()
     if isinstance(chunk, NomadError):
         raise chunk
-    return await _pass_on(request, content_type, chunk or b"", stream, first)
+    return await _relay(request, content_type, chunk or b"", stream, first)
 
 
 async def _begin(
@@ -146,7 +146,7 @@ async def _first_chunk(stream: Stream) -> bytes | NomadError | None:
         return error
 
 
-async def _pass_on(
+async def _relay(
     request: web.Request,
     content_type: str | None,
     start: bytes,
@@ -171,7 +171,7 @@ async def _pass_on(
 
 
 def sniffed(start: bytes) -> str:
-    """text/plain unless the bytes have what text never has. Markup stays text: it is a task's, not ours."""
+    """Return text/plain unless the data is binary. Markup is served as text, because it comes from a task."""
     if any(byte < 9 or 14 <= byte < 27 or 28 <= byte < 32 for byte in start[:512]):
         return "application/octet-stream"
     return "text/plain; charset=utf-8"

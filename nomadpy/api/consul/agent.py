@@ -102,19 +102,21 @@ def _local(method: Method[calls.Read, Answer]) -> Handler:
 
 async def service(call: Call) -> Reply:
     """GET /v1/agent/service/ID."""
-    found = await _fetch(call, catalog.AGENT_SERVICE, call.name(_NO_SERVICE))
-    reply = await call.reply(found)
-    reply.headers["X-Consul-Contenthash"] = found["ContentHash"]
+    instance = await _fetch(call, catalog.AGENT_SERVICE, call.name(_NO_SERVICE))
+    reply = await call.reply(instance)
+    reply.headers["X-Consul-Contenthash"] = instance["ContentHash"]
     return reply
 
 
 async def health_by_name(call: Call) -> Reply:
     """GET /v1/agent/health/service/name/NAME: the worst status of the local instances, as a status code for load balancers."""
     name = call.name("Missing service name")
-    instances = [one for one in await _local_health(call) if one["Service"]["Service"] == name]
+    instances = [
+        instance for instance in await _local_health(call) if instance["Service"]["Service"] == name
+    ]
     if not instances:
         return await _health_reply(call, [], f"ServiceName {name} Not Found")
-    worst = max((one["AggregatedStatus"] for one in instances), key=_SEVERITY.index)
+    worst = max((instance["AggregatedStatus"] for instance in instances), key=_SEVERITY.index)
     return await _health_reply(call, instances, worst)
 
 

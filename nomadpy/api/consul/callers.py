@@ -57,20 +57,22 @@ async def identify(api: ConsulApi, request: Request) -> Identity:
     requested = _requested_namespace(request)
     token, workload = token_of(request), api.workload
     if token and await _is_acl_token(api, token):
-        own = _namespace_claim(token) or (workload.namespace if workload else DEFAULT_NAMESPACE)
-        return Identity(token, requested or own, has_acls=True)
+        caller_namespace = _namespace_claim(token) or (
+            workload.namespace if workload else DEFAULT_NAMESPACE
+        )
+        return Identity(token, requested or caller_namespace, has_acls=True)
     if workload is not None:
-        token, own = await workload.token(), workload.namespace
+        token, caller_namespace = await workload.token(), workload.namespace
     elif token and await _is_workload_identity(api, token):
-        own = _namespace_claim(token)
+        caller_namespace = _namespace_claim(token)
     else:
         return Identity("", requested or DEFAULT_NAMESPACE, is_anonymous=True)
     has_acls = await _is_acl_token(api, token)
-    if requested not in ("", own) and not has_acls:
+    if requested not in ("", caller_namespace) and not has_acls:
         raise PermissionDeniedError(
-            f'Permission denied: without ACLs, a task can only use its own namespace "{own}"'
+            f'Permission denied: without ACLs, a task can only use its own namespace "{caller_namespace}"'
         )
-    return Identity(token, requested or own, has_acls=has_acls)
+    return Identity(token, requested or caller_namespace, has_acls=has_acls)
 
 
 def require_access(api: ConsulApi, identity: Identity, access: str) -> None:

@@ -26,7 +26,7 @@ from nomadpy.runtime.event_loop import fair_selector
 log = logs.get(__name__)
 
 MAX_WAITING_BYTES = 64 * 1024
-"""What a client may send ahead while it waits for an answer, before nothing more is read from it."""
+"""How much a client can pipeline during a request before reading is paused."""
 
 _TOO_MANY = (
     b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\n"
@@ -53,11 +53,11 @@ class Connections:
 
     def close_revoked(self) -> None:
         """Cut off the clients whose certificates have been revoked, including their streams."""
-        for connection in [one for one in self.open if one.is_revoked()]:
+        for connection in [candidate for candidate in self.open if candidate.is_revoked()]:
             connection.abort()
 
     async def close(self, patience_s: float) -> None:
-        """Close those that wait for a request; let the others answer, but not longer than patience_s."""
+        """Close idle connections, and give the others up to `patience_s` to respond."""
         busy = [connection for connection in self.open if connection.finish()]
         for end in (Connection.cut, Connection.abort):
             if busy:
@@ -83,7 +83,7 @@ class Connection(asyncio.Protocol):
         self._read: asyncio.Task[None] | None = None
         self._is_reading = False
         self._waiting = b""
-        # aiohttp's protocol, and what it has been given since it has the connection.
+        # aiohttp's protocol, and what it has received since it took over the connection.
         self._aiohttp: asyncio.Protocol | None = None
         self._is_lent = False
         self._lent_bytes = 0
@@ -99,7 +99,7 @@ class Connection(asyncio.Protocol):
         self._drained: asyncio.Future[None] | None = None
         self.lost: asyncio.Future[None] = self._loop.create_future()
 
-    # -- of asyncio ------------------------------------------------------------------------------------------
+    # -- asyncio callbacks --
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -118,7 +118,7 @@ class Connection(asyncio.Protocol):
                 transport.write(_TOO_MANY if too_many else _REVOKED)
                 transport.close()
                 return
-            # A blocking query may wait for minutes: the system finds out that the client's machine is gone.
+            # A blocking query can wait for minutes, so let the kernel detect dead peers.
             if sock is not None:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         owner.open.add(self)
@@ -139,7 +139,7 @@ class Connection(asyncio.Protocol):
             if plain is not None:
                 self._seen_head = True
                 self._is_reading = True
-                self._read = self._loop.create_task(self._answer(*plain), name="http-read")
+                self._read = self._loop.create_task(self._respond(*plain), name="http-read")
                 return
         self._to_aiohttp(data)
 
@@ -189,7 +189,7 @@ class Connection(asyncio.Protocol):
 
     # -- requests that bypass aiohttp ------------------------------------------------------------------------
 
-    async def _answer(self, request: HeadRequest, handler: Handler) -> None:
+    async def _respond(self, request: HeadRequest, handler: Handler) -> None:
         transport = self._transport
         try:
             reply = await self._owner.entry.answer(request, handler)
@@ -212,7 +212,7 @@ class Connection(asyncio.Protocol):
         if self._closing:
             self._close()
         elif self._waiting:
-            self._loop.call_soon(self._take_waiting)
+            self._loop.call_soon(self._process_buffered)
         else:
             self._is_reading = False
 
@@ -229,7 +229,7 @@ class Connection(asyncio.Protocol):
             # A canceled task holds its frames, and therefore this connection. That cycle would wait for a collection.
             self._read.add_done_callback(lambda _: setattr(self, "_read", None))
 
-    def _take_waiting(self) -> None:
+    def _process_buffered(self) -> None:
         data, self._waiting = self._waiting, b""
         self._is_reading = False
         if self._closing:
@@ -239,9 +239,9 @@ class Connection(asyncio.Protocol):
         self.data_received(data)
 
     def finish(self) -> bool:
-        """Take no more requests, and close after the answer that is under way; return whether there is one.
+        """Stop accepting requests, and close after the current response. Return whether one is in progress.
 
-        What aiohttp serves is left to aiohttp.
+        Requests that aiohttp is serving are not affected.
         """
         if self._serving:
             return False
@@ -257,7 +257,7 @@ class Connection(asyncio.Protocol):
         return certificate is not None and self._owner.config.is_revoked(certificate)
 
     def cut(self) -> None:
-        """End a read that takes too long."""
+        """Cancel a read that takes too long."""
         self._cancel_read()
         self._close()
 
@@ -294,19 +294,20 @@ class Connection(asyncio.Protocol):
         self._is_lent = self._lent_bytes != self._lent_until
 
     def request_began(self, *, is_stream: bool) -> None:
-        """aiohttp calls a handler for a request of this connection."""
+        """Record that aiohttp is calling a handler on this connection."""
         self._serving += 1
         self._lent_requests += 1
         self._is_stream = is_stream
 
     def request_ended(self, request: web.Request) -> None:
-        """The handler has returned. aiohttp writes the answer before anything else runs here."""
+        """Record that the handler returned. aiohttp writes the response before anything else runs here."""
         self._serving -= 1
         self._is_stream = False
         self._idle_since = self._loop.time()
         if (
             request.keep_alive
-            # The first request since then, whose head came whole: so it is known where its body ends.
+            # This is the first request since the handover and its headers arrived complete, so the end of its body is
+            # known.
             and self._lent_requests == 1
             and self._lent_head_bytes >= len(END)
             and "Transfer-Encoding" not in request.headers
@@ -318,9 +319,9 @@ class Connection(asyncio.Protocol):
     # -- time ------------------------------------------------------------------------------------------------
 
     def _look(self) -> None:
-        """Cut a client that sent no whole request in time, and close a connection that was idle for too long."""
+        """Close the connection if its request or idle timeout has expired."""
         if self._owner.config.tls and self._client and self._transport.is_closing():
-            # The end of TLS has its own time limit. aiohttp may have closed twice, and then the transport's methods fail.
+            # TLS shutdown has its own timeout. aiohttp may have closed twice, which makes the transport's methods fail.
             return
         now = self._loop.time()
         idle_s = self._owner.config.keepalive_s

@@ -104,7 +104,7 @@ def split_write(data: bytes) -> tuple[bytes, bytes, bytes] | None:
 
 
 def split(data: bytes) -> tuple[bytes, bytes] | None:
-    """The request line and the header lines of a chunk that may be one plain GET; None when it is not."""
+    """Return the request line and header lines, or None unless the chunk could be a single simple GET."""
     if not data.startswith(START) or len(data) > MAX_HEAD_BYTES or not data.endswith(END):
         return None
     line, _, fields = data.partition(b"\r\n")
@@ -113,12 +113,12 @@ def split(data: bytes) -> tuple[bytes, bytes] | None:
 
 def read_url(line: bytes) -> URL | None:
     """The URL of a plain request line."""
-    found = _LINE.fullmatch(line)
-    if found is None:
+    match = _LINE.fullmatch(line)
+    if match is None:
         return None
-    query = found[2]
+    query = match[2]
     return URL.build(
-        path=found[1].decode("ascii"),
+        path=match[1].decode("ascii"),
         query_string=query.decode("ascii") if query else "",
         encoded=True,
     )
@@ -126,16 +126,16 @@ def read_url(line: bytes) -> URL | None:
 
 @functools.lru_cache(maxsize=256)
 def read_headers(fields: bytes) -> Headers | None:
-    """The headers of a plain request, from lines that end in an empty one. Clients repeat theirs, so they are kept."""
+    """Parse header lines that end with a blank line. Results are cached, because clients repeat their headers."""
     lines = fields.removesuffix(END).split(b"\r\n")
     headers: CIMultiDict[str] = CIMultiDict()
     if len(lines) > _MAX_FIELDS:
         return None
     for line in lines:
-        found = _FIELD.fullmatch(line)
-        if found is None:
+        match = _FIELD.fullmatch(line)
+        if match is None:
             return None
-        name, value = found[1].decode("ascii"), (found[2] or b"").decode("ascii")
+        name, value = match[1].decode("ascii"), (match[2] or b"").decode("ascii")
         if name in headers or name.lower() in _NOT_PLAIN:
             return None
         headers[name] = value

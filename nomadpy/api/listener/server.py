@@ -29,7 +29,7 @@ _UNIX = "unix://"
 STOP_S = 0.5  # aiohttp waits this long twice, and a blocking query uses all of it
 _NEVER_S = 1e9  # idle connections are closed by Connection, which knows more than aiohttp
 MAX_LINE_BYTES = 16 << 10
-"""Of a request line. The longest filter fits when each of its characters takes three."""
+"""The request line limit. It fits the longest filter, fully percent-encoded."""
 
 # From Python 3.13, asyncio stats a Unix socket's path when it starts serving and unlinks it on close. A task's socket is
 # bound through /proc/self/fd/N, and N refers to some other file by then.
@@ -37,7 +37,7 @@ _NO_PATH_CLEANUP: dict[str, Any] = {"cleanup_socket": False} if sys.version_info
 
 
 def _is_own_failure(record: logging.LogRecord) -> bool:
-    """False for a client that has gone, and for a malformed request: aiohttp would log its line, which may hold a token."""
+    """Exclude disconnects and malformed requests. aiohttp would log the request line, which can contain a token."""
     of_client = (HttpProcessingError, ConnectionResetError, BrokenPipeError)
     return not (record.exc_info and isinstance(record.exc_info[1], of_client))
 
@@ -95,7 +95,7 @@ class ApiServer:
             log.info("http api listening", addresses=", ".join(self.addresses))
 
     async def stop(self) -> None:
-        """Close the ports, give requests a moment to end, then cut them; may be called twice."""
+        """Close the ports, and abort requests after a grace period. Idempotent."""
         for server in self._servers:
             server.close()
         self._servers.clear()
@@ -133,7 +133,7 @@ class ApiServer:
 
     @property
     def connections(self) -> int:
-        """Connections over TCP that are open now."""
+        """The number of open TCP connections."""
         return self._connections.per_client.total()
 
     async def _listen(self, address: str) -> None:
@@ -162,19 +162,19 @@ class ApiServer:
         if self._config.tls:
             # It has only resolved the host and bound the sockets.
             with contextlib.closing(server):
-                for one in server.sockets:
-                    self._servers.append(await self._serve_tls(one.dup()))
+                for sock in server.sockets:
+                    self._servers.append(await self._serve_tls(sock.dup()))
         else:
             self._servers.append(server)
             # asyncio accepts as many connections in one iteration as its backlog says. More may wait in the kernel.
-            for one in server.sockets:
-                with one.dup() as listening:
+            for sock in server.sockets:
+                with sock.dup() as listening:
                     listening.listen(BACKLOG)
         shown = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
         self.addresses.append(f"{shown}:{bound[1]}")
 
     async def _serve_tls(self, listening: socket.socket) -> asyncio.Server:
-        """Let connections wait in the kernel until their first bytes have come and it is their turn."""
+        """Leave connections in the kernel's queue until they have sent data and can be served."""
         if hasattr(socket, "TCP_DEFER_ACCEPT"):
             listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
         return await asyncio.get_running_loop().create_server(
@@ -196,7 +196,7 @@ class ApiServer:
 
 
 def _remove_dead_socket(path: str) -> None:
-    """Unlink a unix socket that nobody serves any more. Raises OSError (EADDRINUSE) when somebody does."""
+    """Unlink a stale Unix socket. Raises OSError (EADDRINUSE) if it is in use."""
     # An ordinary file refuses connections as well.
     if not Path(path).is_socket():
         return

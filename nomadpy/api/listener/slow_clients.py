@@ -37,7 +37,7 @@ class SlowClient:
         self._timer = asyncio.get_running_loop().call_later(self._limit_s, self._look)
 
     def resume(self) -> None:
-        """The client has taken most of it, or is gone."""
+        """The buffer has drained, or the client disconnected."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -59,9 +59,9 @@ class SlowClient:
 
 
 def _unread(transport: asyncio.Transport) -> int:
-    """Bytes that the client's machine has not taken yet, those in the socket's own buffer included.
+    """Return the number of undelivered bytes, including the socket buffer.
 
-    That buffer holds megabytes and asks for more in large steps, so without it a slow reader would look like none.
+    That buffer holds megabytes and refills in large steps, so ignoring it would make a slow reader look stalled.
     """
     sock = transport.get_extra_info("socket")
     queued = 0

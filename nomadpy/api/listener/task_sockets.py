@@ -36,11 +36,11 @@ class TaskSockets:
         self._started = False
 
     def serve(self, app: web.Application) -> None:
-        """Say what the sockets serve. app: of create_app, with `admit_task` and without addresses."""
+        """Set the application, which comes from create_app with `admit_task` and no addresses."""
         self._server = ApiServer(app)
 
     async def open(self, folder: str, name: str) -> None:
-        """Serve on a socket in this directory; one that is served already stays. Raises OSError."""
+        """Serve on a socket in this directory, unless one is already open. Raises OSError."""
         assert self._server is not None  # set before the agent runs
         async with self._opening:
             if folder in self._open:
@@ -52,16 +52,16 @@ class TaskSockets:
             self._open[folder] = await self._server.serve_socket(listening), name
 
     def close(self, folder: str) -> None:
-        """Stop serving there; may be called twice."""
+        """Close the directory's socket. Idempotent."""
         server, name = self._open.pop(folder, (None, ""))
         if server is not None:
             server.close()
-            # What the task has put in its place goes with the allocation's directory.
+            # If the task replaced the socket, the replacement is removed with the allocation directory.
             with contextlib.suppress(OSError), _pinned(folder, os.O_DIRECTORY) as place:
                 os.unlink(f"{place}/{name}")
 
     async def stop(self) -> None:
-        """Close all; tasks that run on find their sockets again when the next agent process has taken them up."""
+        """Close all sockets. The next agent process reopens them when it reattaches to the tasks."""
         for folder in list(self._open):
             self.close(folder)
         if self._server is not None:
@@ -69,7 +69,7 @@ class TaskSockets:
 
 
 async def admit_task(api: Api, request: Request) -> None:
-    """Raise the wire's error for a request without a token, or with one that is not known."""
+    """Reject a request with a missing or unknown token."""
     token = token_of(request)
     if not token:
         raise DefiniteError("Unauthorized", status=401)
@@ -86,7 +86,7 @@ async def admit_task(api: Api, request: Request) -> None:
 
 
 def _bind(folder: str, name: str) -> socket.socket:
-    """A listening socket in a directory that a running task may write, so no link is followed."""
+    """Create a listening socket without following symlinks, because the task can write to the directory."""
     listening = socket.socket(socket.AF_UNIX)
     try:
         with _pinned(folder, os.O_DIRECTORY) as place:
@@ -97,7 +97,7 @@ def _bind(folder: str, name: str) -> socket.socket:
             with _pinned(path) as bound:
                 if not stat.S_ISSOCK(os.stat(bound).st_mode):
                     raise OSError(errno.ENOTSOCK, f"{name} was replaced while it was being created")
-                # Who may enter the directory may ask.
+                # The directory's permissions control access.
                 os.chmod(bound, 0o666)  # noqa: S103
         listening.listen(BACKLOG)
     except BaseException:
@@ -108,7 +108,7 @@ def _bind(folder: str, name: str) -> socket.socket:
 
 @contextlib.contextmanager
 def _pinned(path: str, flags: int = 0) -> Iterator[str]:
-    """A path that keeps naming what `path` is now, not a link's target. It fits the 107 bytes of a socket's address."""
+    """Yield a stable alias of `path` that does not follow symlinks and fits a 107-byte socket address."""
     descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW | flags)
     try:
         yield f"/proc/self/fd/{descriptor}"

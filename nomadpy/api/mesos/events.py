@@ -64,7 +64,7 @@ def offer_event(offer: Offer, framework_id: str, role: str) -> Event:
         "framework_id": {"value": framework_id},
         "agent_id": {"value": offer.node_id},
         "hostname": offer.attributes.get("unique.hostname") or offer.node_name,
-        "resources": [{**one, "role": "*", **allocation} for one in resources],
+        "resources": [{**resource, "role": "*", **allocation} for resource in resources],
         "attributes": [
             {"name": name, "type": "TEXT", "text": {"value": value}}
             for name, value in offer.meta.items()

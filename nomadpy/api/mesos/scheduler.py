@@ -59,13 +59,13 @@ async def handle(api: Api, request: web.Request) -> web.StreamResponse:
             # The only status that makes a Mesos client retry.
             return web.Response(status=503, text=error.message)
     framework_id = call.framework_id.value if call.framework_id else ""
-    found = _subscriptions.get((options.namespace, framework_id))
+    subscription = _subscriptions.get((options.namespace, framework_id))
     sent = request.headers.get(STREAM_ID, "").encode(errors="replace")
-    if found is None or not hmac.compare_digest(sent, found.stream_id.encode()):
+    if subscription is None or not hmac.compare_digest(sent, subscription.stream_id.encode()):
         raise PermissionDeniedError(
             f"the framework is not subscribed at this agent, or {STREAM_ID} is wrong"
         )
-    await found.call(api.caller, call, options)
+    await subscription.call(api.caller, call, options)
     response = web.Response(status=202)
     # Mesos never closes an idle connection, so its clients fail when the keep-alive timeout does.
     response.force_close()
@@ -98,7 +98,7 @@ async def _subscribe(
         subscription = _subscriptions.setdefault(key, Subscription(framework.id))
         stream_id = subscription.stream_id = response.headers[STREAM_ID]
         subscription.role = role
-        subscription.capabilities = frozenset(one.type for one in info.capabilities)
+        subscription.capabilities = frozenset(capability.type for capability in info.capabilities)
         subscribed = events.event_of(
             "SUBSCRIBED", framework_id={"value": read.id}, heartbeat_interval_seconds=HEARTBEAT_S
         )

@@ -73,8 +73,8 @@ class Subscription:
         unparsed = b""
         while chunk is not None:
             *complete, unparsed = (unparsed + chunk).split(b"\n\n")
-            for one in complete:
-                event = self._convert(_decode_event(one.partition(b"\ndata: ")[2]))
+            for line in complete:
+                event = self._convert(_decode_event(line.partition(b"\ndata: ")[2]))
                 if event is not None and not self._interrupted:
                     await write(events.record(event))
             chunk = await stream.receive()
@@ -146,11 +146,11 @@ class Subscription:
                 request = own.AcknowledgeCall(body=bodies.TaskAcknowledge(updates=seen), **target)
                 await caller.call(frameworks.ACKNOWLEDGE, request)
             case Call(type="RECONCILE"):
-                asked = bodies.TaskReconcile(
+                reconcile = bodies.TaskReconcile(
                     task_ids=[task.task_id.value for task in call.reconcile.tasks]
                 )
                 answer = await caller.call(
-                    frameworks.RECONCILE, own.ReconcileCall(body=asked, **target)
+                    frameworks.RECONCILE, own.ReconcileCall(body=reconcile, **target)
                 )
                 for status in msgspec.json.decode(answer.body, type=list[TaskStatus]):
                     self._report(status)
@@ -177,7 +177,7 @@ class Subscription:
             )
 
     async def _decline(self, caller: Caller, reply: OfferReply, target: dict[str, Any]) -> None:
-        offer_ids = [one.value for one in reply.offer_ids]
+        offer_ids = [offer_id.value for offer_id in reply.offer_ids]
         for offer_id in offer_ids:
             self._offers.pop(offer_id, None)
         refuse_s = reply.filters.refuse_seconds
@@ -188,12 +188,16 @@ class Subscription:
             await caller.call(frameworks.DECLINE, own.DeclineCall(body=body, **target))
 
     async def _accept(self, caller: Caller, reply: OfferReply, target: dict[str, Any]) -> None:
-        if other := next((one.type for one in reply.operations if one.type != "LAUNCH"), None):
+        if other := next(
+            (operation.type for operation in reply.operations if operation.type != "LAUNCH"), None
+        ):
             raise InvalidRequestError(f'operation "{other[:40]}" is unsupported; use LAUNCH')
-        offer_ids = [one.value for one in reply.offer_ids]
+        offer_ids = [offer_id.value for offer_id in reply.offer_ids]
         offers = [self._offers.pop(offer_id, None) for offer_id in offer_ids]
         offer, tasks = offers[0] if offers else None, []
-        for sent in (info for one in reply.operations for info in one.launch.task_infos):
+        for sent in (
+            info for operation in reply.operations for info in operation.launch.task_infos
+        ):
             task_id = _task_id(sent)
             try:
                 if offer is None:

@@ -32,9 +32,12 @@ def task_of(sent: dict[str, Any], offer: Offer) -> dict[str, Any]:
         **_program(info, offer),
         "Env": {
             "MESOS_SANDBOX": "${NOMAD_TASK_DIR}",
-            **{one.name: _literal(one.value) for one in command.environment.variables},
+            **{
+                variable.name: _literal(variable.value)
+                for variable in command.environment.variables
+            },
         },
-        "Meta": {one.key: _literal(one.value) for one in info.labels.labels},
+        "Meta": {label.key: _literal(label.value) for label in info.labels.labels},
         "User": _literal(command.user),
         "Artifacts": _artifacts(command),
         "Resources": {
@@ -62,7 +65,7 @@ def _program(info: TaskInfo, offer: Offer) -> dict[str, Any]:
     else:
         # Mesos passes a container all arguments, but treats a process's first one as its name.
         program, arguments = command.value, command.arguments[0 if container else 1 :]
-    arguments = [_literal(one) for one in arguments]
+    arguments = [_literal(argument) for argument in arguments]
     if container is None:
         in_sandbox = ["-c", 'cd "$MESOS_SANDBOX" && exec "$@"', "sh", _literal(program)]
         return {
@@ -93,7 +96,11 @@ def _artifacts(command: CommandInfo) -> list[dict[str, Any]]:
 
 
 def _amount(info: TaskInfo, name: str) -> float:
-    amounts = [one.scalar.value for one in info.resources if one.name == name and one.scalar]
+    amounts = [
+        resource.scalar.value
+        for resource in info.resources
+        if resource.name == name and resource.scalar
+    ]
     if not all(0 <= amount <= _MAX_AMOUNT for amount in amounts):
         raise InvalidRequestError(f'resource "{name}" must be between 0 and {_MAX_AMOUNT:.0f}')
     return sum(amounts)
@@ -102,10 +109,13 @@ def _amount(info: TaskInfo, name: str) -> float:
 def _ports(info: TaskInfo) -> list[int]:
     ports: list[int] = []
     for resource in info.resources:
-        for one in resource.ranges.range if resource.ranges else ():
-            if one.end < one.begin or len(ports) + one.end - one.begin >= OFFERED_PORTS:
+        for port_range in resource.ranges.range if resource.ranges else ():
+            if (
+                port_range.end < port_range.begin
+                or len(ports) + port_range.end - port_range.begin >= OFFERED_PORTS
+            ):
                 raise InvalidRequestError(f"a task can use up to {OFFERED_PORTS} offered ports")
-            ports += range(one.begin, one.end + 1)
+            ports += range(port_range.begin, port_range.end + 1)
     return ports
 
 

@@ -26,10 +26,10 @@ async def self_(api: Api, request: Request) -> Reply:
 
 
 async def health(api: Api, request: Request) -> Reply:
-    """GET /v1/agent/health?type=server|client: 500 with the same JSON as text when an asked role is not well.
+    """GET /v1/agent/health?type=server|client: returns 500, with the JSON as text, if a requested role is unhealthy.
 
-    Without a type, the roles that the node has are asked. A named role that it lacks is not well.
-    With registered=true, a client is healthy only while the servers accept its heartbeats.
+    The default is all enabled roles. A requested role that is disabled is unhealthy. With registered=true, a client is
+    healthy only while the servers accept its heartbeats.
     """
     kinds = set(request.query.getall("type", []))
     if unknown := kinds - {"server", "client"}:
@@ -51,7 +51,7 @@ async def health(api: Api, request: Request) -> Reply:
 
 
 async def servers(api: Api, request: Request) -> Reply:
-    """GET /v1/agent/servers: of a client agent."""
+    """GET /v1/agent/servers: the servers that a client knows."""
     await require(api, request, "agent:read")
     _needs_client(api)
     return await json_response(request, api.local.servers())

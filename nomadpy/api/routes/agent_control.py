@@ -36,20 +36,20 @@ async def scheduler_config(api: Api, request: Request) -> Reply:
 
 
 async def set_scheduler_config(api: Api, request: Request) -> Reply:
-    """PUT or POST /v1/agent/schedulers/config; answers with what holds then, which may be less than was asked for."""
+    """PUT or POST /v1/agent/schedulers/config: returns the effective values, which can be lower than requested."""
     await require(api, request, "agent:write")
     _needs_server(api)
     try:
-        asked = as_struct(
+        requested = as_struct(
             await raw_body(api, request, SchedulerWorkerConfig), SchedulerWorkerConfig
         )
     except InvalidRequestError as cause:
         raise InvalidRequestError(f"Invalid request: {cause.message}") from cause
-    return await json_response(request, api.local.set_scheduler_config(asked))
+    return await json_response(request, api.local.set_scheduler_config(requested))
 
 
 async def gossip_keyring(api: Api, request: Request) -> Reply:
-    """/v1/agent/keyring/list, install, use and remove: refused like on a Nomad that does not encrypt its gossip."""
+    """/v1/agent/keyring/list, install, use and remove: rejected, as in Nomad without gossip encryption."""
     await require(api, request, "agent:write")
     if not api.local.is_server:
         raise UnsupportedError("Invalid method")

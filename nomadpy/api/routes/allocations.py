@@ -25,7 +25,7 @@ async def stop(api: Api, request: Request) -> Reply:
 
 
 async def schedule_state(api: Api, request: Request) -> Reply:
-    """GET /v1/client/allocation/:id/pause: what the schedule of a task does; Nomad Enterprise has those."""
+    """GET /v1/client/allocation/:id/pause: a task's schedule state, which is a Nomad Enterprise feature."""
     return await read(api, request, allocs.SCHEDULE_STATE, request.match_info["id"])
 
 

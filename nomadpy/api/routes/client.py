@@ -212,12 +212,12 @@ async def _alloc(
 
 
 def _caller(request: Request) -> dict[str, Any]:
-    """Who asks for an allocation, and in which namespace."""
+    """Return the caller's token and namespace."""
     return {"token": token_of(request), "namespace": request.query.get("namespace", "")}
 
 
 def node_id_of(api: Api, request: Request) -> str:
-    """The node that is asked about: the query's, else this node itself."""
+    """Return the node ID in the query, or the local node's."""
     node_id = request.query.get("node_id") or api.local.node_id
     if not node_id:
         raise InvalidRequestError("this agent is not a client; select a node with ?node_id=")
@@ -276,7 +276,7 @@ ROUTES = [
     StreamRoute("GET", "/v1/client/fs/stream/{id}", files_stream),
     StreamRoute("GET", "/v1/client/fs/logs/{id}", logs),
     *(
-        Route("GET", f"/v1/client/fs/{what}/", no_alloc)
-        for what in ("ls", "stat", "cat", "readat", "stream", "logs")
+        Route("GET", f"/v1/client/fs/{operation}/", no_alloc)
+        for operation in ("ls", "stat", "cat", "readat", "stream", "logs")
     ),
 ]

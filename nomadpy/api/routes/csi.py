@@ -91,10 +91,10 @@ async def detach_volume(api: Api, request: Request) -> Reply:
 
 async def _volumes(api: Api, request: Request) -> calls.CSIVolumeWrite:
     volumes = (await body_of(api, request, CSIVolumesBody, optional=True)).volumes or []
-    named = sorted({volume.namespace for volume in volumes if volume.namespace})
-    if len(named) > 1:
+    namespaces = sorted({volume.namespace for volume in volumes if volume.namespace})
+    if len(namespaces) > 1:
         raise InvalidRequestError("all volumes in a request must be in the same namespace")
-    options = write_options(api, request, body_namespace=named[0] if named else "")
+    options = write_options(api, request, body_namespace=namespaces[0] if namespaces else "")
     return calls.CSIVolumeWrite(payload=volumes, options=options)
 
 
@@ -105,7 +105,7 @@ async def _slow_write(api: Api, request: Request, method: Method[Any, Answer], c
 
 def _secrets(request: Request) -> dict[str, str]:
     pairs = [
-        one.partition("=") for one in request.headers.get(SECRETS_HEADER, "").split(",") if one
+        pair.partition("=") for pair in request.headers.get(SECRETS_HEADER, "").split(",") if pair
     ]
     if not all(key and equals for key, equals, _ in pairs):
         raise InvalidRequestError(f"{SECRETS_HEADER} must be a comma-separated list of key=value")

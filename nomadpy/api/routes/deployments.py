@@ -18,7 +18,7 @@ async def fail(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/deployment/fail/:id; the body is optional."""
     name = request.match_info["id"]
     body = await body_of(api, request, bodies.DeploymentFailRequest, optional=True)
-    _same(body.deployment_id or name, name)
+    _require_same_id(body.deployment_id or name, name)
     call = calls.Write(id=name, options=write_options(api, request))
     return await write_response(request, await api.caller.call(deployments.FAIL, call))
 
@@ -29,7 +29,7 @@ async def pause(api: Api, request: Request) -> Reply:
     body = await body_of(api, request, bodies.DeploymentPauseRequest)
     if not body.deployment_id:
         raise InvalidRequestError("DeploymentID must be specified")
-    _same(body.deployment_id, name)
+    _require_same_id(body.deployment_id, name)
     call = calls.Write(
         id=name,
         options=write_options(api, request),
@@ -44,7 +44,7 @@ async def promote(api: Api, request: Request) -> Reply:
     body = await body_of(api, request, bodies.DeploymentPromoteRequest)
     if not body.deployment_id:
         raise InvalidRequestError("DeploymentID must be specified")
-    _same(body.deployment_id, name)
+    _require_same_id(body.deployment_id, name)
     if body.all == bool(body.groups):
         raise InvalidRequestError("must promote either all or some groups")
     call = calls.DeploymentPromoteWrite(
@@ -61,7 +61,7 @@ async def set_allocation_health(api: Api, request: Request) -> Reply:
     body = await body_of(api, request, bodies.DeploymentAllocHealthRequest)
     if not body.deployment_id:
         raise InvalidRequestError("DeploymentID must be specified")
-    _same(body.deployment_id, name)
+    _require_same_id(body.deployment_id, name)
     call = calls.DeploymentHealthWrite(
         deployment_id=name,
         healthy=body.healthy_allocation_ids or [],
@@ -77,12 +77,12 @@ async def unblock(api: Api, request: Request) -> Reply:
     body = await body_of(api, request, bodies.DeploymentUnblockRequest)
     if not body.deployment_id:
         raise InvalidRequestError("DeploymentID must be specified")
-    _same(body.deployment_id, name)
+    _require_same_id(body.deployment_id, name)
     call = calls.Write(id=name, options=write_options(api, request))
     return await write_response(request, await api.caller.call(deployments.UNBLOCK, call))
 
 
-def _same(in_body: str, in_path: str) -> None:
+def _require_same_id(in_body: str, in_path: str) -> None:
     if in_body != in_path:
         raise InvalidRequestError("Deployment ID does not match")
 

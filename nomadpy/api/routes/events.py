@@ -34,11 +34,11 @@ _NUMBER = re.compile(r"[+-]?[0-9]+")
 async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     """GET /v1/event/stream?topic=Topic:key&topic=...&index=&namespace=."""
     index, topics = _index(request), _topics(request.query.getall("topic", []))
-    asked = EventsRead(topics=topics, index=index, options=query_options(api, request))
+    call = EventsRead(topics=topics, index=index, options=query_options(api, request))
     server_sent = SERVER_SENT in request.headers.get(hdrs.ACCEPT, "")
     written: Callable[[bytes], bytes] = ServerSent().written if server_sent else bytes
-    async with api.caller.open(events.STREAM, asked) as opened:
-        # A refusal has its own status.
+    async with api.caller.open(events.STREAM, call) as opened:
+        # A rejected request fails here, with its own status.
         chunk = await opened.receive()
         response = web.StreamResponse(
             headers={
@@ -48,21 +48,21 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
             }
         )
         await response.prepare(request)
-        whole = True
+        at_line_end = True
         try:
             async with until_shutdown(api):
                 while chunk is not None:
                     await response.write(written(chunk))
-                    whole = chunk.endswith(b"\n")
+                    at_line_end = chunk.endswith(b"\n")
                     chunk = await opened.receive()
         except (ConnectionLostError, UnreachableError) as error:
-            # No answer, but the end of one: the client comes back, and may meet another server.
+            # Just end the stream. The client reconnects, possibly to another server.
             log.debug("event stream failed", error=error.message)
         except NomadError as error:
             text = error.message.replace("\n", " ").encode("utf-8", "replace")
             if server_sent:
                 text = b"event: end\ndata: " + text + b"\n"
-            await response.write((b"" if whole else b"\n") + text + b"\n")
+            await response.write((b"" if at_line_end else b"\n") + text + b"\n")
     await response.write_eof()
     return response
 
@@ -90,12 +90,12 @@ class ServerSent:
         self._within_line = False
 
     def written(self, chunk: bytes) -> bytes:
-        """The next part of the stream; a line may be cut anywhere but in its first bytes."""
+        """Convert the next chunk. A line can be split anywhere except in its first bytes."""
         pieces = []
         for line in chunk.splitlines(keepends=True):
             if not self._within_line:
-                found = _INDEX.match(line)
-                pieces.append(b": " if found is None else b"id: %b\ndata: " % found[1])
+                match = _INDEX.match(line)
+                pieces.append(b": " if match is None else b"id: %b\ndata: " % match[1])
             pieces.append(line)
             self._within_line = not line.endswith(b"\n")
             if not self._within_line:
@@ -104,7 +104,7 @@ class ServerSent:
 
 
 def _index(request: web.Request) -> int:
-    """The first index that is wanted. A browser that comes back says which one it had last."""
+    """Return the starting index. A reconnecting browser sends the last one it received."""
     last = request.headers.get("Last-Event-ID", "")
     text = last or request.query.get("index") or "0"
     if not _NUMBER.fullmatch(text):
@@ -119,7 +119,7 @@ def _index(request: web.Request) -> int:
 
 
 def _topics(values: list[str]) -> dict[str, list[str]]:
-    """From topics to keys; everything when none is named."""
+    """Map topics to keys. The default is all topics."""
     topics: dict[str, list[str]] = {}
     for value in values or [ALL]:
         topic, colon, key = value.partition(":")

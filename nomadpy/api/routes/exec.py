@@ -34,7 +34,7 @@ from nomadpy.runtime.errors import (
 HANDSHAKE_S = 10.0
 PING_S = 30.0
 _SILENT_PINGS = 1.5
-"""A client that sends nothing for so many times PING_S, not even a pong, has gone."""
+"""A client that sends nothing, not even a pong, for this many PING_S intervals is considered disconnected."""
 _REASON_BYTES = 123  # what a close frame holds
 
 
@@ -107,9 +107,9 @@ async def _run(
         await socket.close(code=WSCloseCode.OK)
     except NomadError as error:
         code = WSCloseCode.INTERNAL_ERROR if error.status == 500 else WSCloseCode.POLICY_VIOLATION
-        why = refusal_reason(error) if HEADER in request.headers else ""
+        reason = refusal_reason(error) if HEADER in request.headers else ""
         await socket.close(
-            code=code, message=_reason(f"{error.message}: {why}" if why else error.message)
+            code=code, message=_reason(f"{error.message}: {reason}" if reason else error.message)
         )
     return socket
 
@@ -181,7 +181,7 @@ async def _handshake_token(socket: web.WebSocketResponse) -> str:
 
 
 def _same_origin(request: web.Request) -> None:
-    """A page of another site must not open a shell with the visitor's certificate or network place."""
+    """Prevent a cross-origin page from opening a shell with the user's certificate or network access."""
     origin = request.headers.get("Origin")
     if origin and not is_own_origin(origin, request.host):
         raise PermissionDeniedError("request origin not allowed for websocket")

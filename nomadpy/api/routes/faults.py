@@ -13,31 +13,31 @@ from nomadpy.rpc.methods import faults
 
 async def begin(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/agent/fault?server_id= or ?node_id=. The node undoes the fault by its own timer."""
-    asked = await _asked(api, request)
-    method = faults.NODE_FAULT if asked.node_id else faults.FAULT
-    return await body_response(request, (await api.caller.call(method, asked)).body, {})
+    call = await _parse_fault(api, request)
+    method = faults.NODE_FAULT if call.node_id else faults.FAULT
+    return await body_response(request, (await api.caller.call(method, call)).body, {})
 
 
 async def check(api: Api, request: Request) -> Reply:
-    """PUT or POST /v1/agent/fault/check: refuse what `begin` would refuse, and break nothing."""
-    asked = await _asked(api, request)
-    method = faults.NODE_CHECK if asked.node_id else faults.CHECK
-    return await body_response(request, (await api.caller.call(method, asked)).body, {})
+    """PUT or POST /v1/agent/fault/check: validate a fault without injecting it."""
+    call = await _parse_fault(api, request)
+    method = faults.NODE_CHECK if call.node_id else faults.CHECK
+    return await body_response(request, (await api.caller.call(method, call)).body, {})
 
 
 async def running(api: Api, request: Request) -> Reply:
-    """GET /v1/agent/faults: those of all nodes. It needs no leader."""
-    asked = Read(options=query_options(api, request))
-    return await body_response(request, (await api.caller.call(faults.LIST, asked)).body, {})
+    """GET /v1/agent/faults: the active faults on all agents. Works without a leader."""
+    call = Read(options=query_options(api, request))
+    return await body_response(request, (await api.caller.call(faults.LIST, call)).body, {})
 
 
 async def stop(api: Api, request: Request) -> Reply:
     """DELETE /v1/agent/faults/{id}: answers when the node has undone the fault."""
-    asked = FaultStop(id=request.match_info["id"], token=token_of(request))
-    return await body_response(request, (await api.caller.call(faults.STOP, asked)).body, {})
+    call = FaultStop(id=request.match_info["id"], token=token_of(request))
+    return await body_response(request, (await api.caller.call(faults.STOP, call)).body, {})
 
 
-async def _asked(api: Api, request: Request) -> FaultStart:
+async def _parse_fault(api: Api, request: Request) -> FaultStart:
     options = query_options(api, request)
     node_id, server_id = target_of(api, request)
     body = await body_of(api, request, bodies.FaultStartRequest)

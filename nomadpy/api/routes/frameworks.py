@@ -78,9 +78,9 @@ def _with_body(method: Method[Any, Answer], *, optional: bool = False) -> Handle
 
 def _stream(method: StreamMethod[calls.Read]) -> StreamHandler:
     async def handle(api: Api, request: web.Request) -> web.StreamResponse:
-        asked = calls.Read(id=_id(request), options=query_options(api, request))
-        async with api.caller.open(method, asked) as opened:
-            # A refusal has its own status.
+        call = calls.Read(id=_id(request), options=query_options(api, request))
+        async with api.caller.open(method, call) as opened:
+            # A rejected request fails here, with its own status.
             chunk = await opened.receive()
             response = web.StreamResponse(
                 headers={"Content-Type": SERVER_SENT, "Cache-Control": "no-cache"}
@@ -91,7 +91,7 @@ def _stream(method: StreamMethod[calls.Read]) -> StreamHandler:
                     await response.write(chunk)
                     chunk = await opened.receive()
             except (NomadError, ConnectionError) as error:
-                # The client subscribes again, and then gets the status of an error that lasts.
+                # The client resubscribes, and gets the error's status if it persists.
                 log.debug("framework stream failed", error=str(error))
         # aiohttp ends the body, and expects a client that has left after an ERROR event.
         return response

@@ -19,18 +19,18 @@ async def host(api: Api, request: Request) -> Reply:
     node_id, server_id = target_of(
         api, request, both="Can only forward to either client node or server"
     )
-    asked = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
+    call = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
     method = inspection.NODE_HOST if node_id else inspection.HOST
-    return await body_response(request, (await api.caller.call(method, asked)).body, {})
+    return await body_response(request, (await api.caller.call(method, call)).body, {})
 
 
 async def doctor(api: Api, request: Request) -> Reply:
     """GET /v1/agent/doctor?server_id= or ?node_id=: run the checks of `nomadpy doctor` on an agent."""
     node_id, server_id = target_of(api, request)
-    asked = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
+    call = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
     method = inspection.NODE_DOCTOR if node_id else inspection.DOCTOR
     try:
-        answer = await api.caller.call(method, asked)
+        answer = await api.caller.call(method, call)
     except UnsupportedError as cause:
         raise UnsupportedError(
             "cannot run the checks remotely: the agent, or a server that forwards to it, runs an "
@@ -43,14 +43,14 @@ async def profile(api: Api, request: Request) -> Reply:
     """GET /v1/agent/pprof/:name?server_id= or ?node_id=; as text, whatever `debug` says."""
     node_id, server_id = target_of(api, request)
     name = request.match_info["name"]
-    asked = Inspect(node_id=node_id, server_id=server_id, profile=name, token=token_of(request))
+    call = Inspect(node_id=node_id, server_id=server_id, profile=name, token=token_of(request))
     method = inspection.NODE_PROFILE if node_id else inspection.PROFILE
-    body = (await api.caller.call(method, asked)).body
+    body = (await api.caller.call(method, call)).body
     return await body_response(request, body, _NO_GUESS, content_type=TEXT, is_json=False)
 
 
 async def own_profile(api: Api, request: Request) -> Reply:
-    """GET /debug/pprof/:name: the same of this node for everybody, where enable_debug is set."""
+    """GET /debug/pprof/:name: a local profile, without authentication. Requires enable_debug."""
     if not api.local.debug:
         return text_response(404, "")
     body = api.local.profile(request.match_info["name"])

@@ -21,7 +21,7 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import InvalidRequestError
 
 _FILE = "input.hcl"
-"""What errors call the job file, and the variables."""
+"""The file name in errors about the job file or its variables."""
 
 
 async def parse(api: Api, request: Request) -> Reply:
@@ -46,5 +46,5 @@ def parsed(body: bodies.JobsParseRequest) -> dict[str, Any]:
 
 @cache
 def _functions() -> dict[str, Function]:
-    chance = SystemEntropy()
-    return library(chance.uuid, chance.token_bytes)
+    entropy = SystemEntropy()
+    return library(entropy.uuid, entropy.token_bytes)

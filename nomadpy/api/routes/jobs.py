@@ -68,17 +68,17 @@ async def list_jobs(api: Api, request: Request) -> Reply:
 async def list_statuses(api: Api, request: Request) -> Reply:
     """GET or POST /v1/jobs/statuses; flags: include_children, and jobs (a JSON list of {Namespace, ID}) of a body."""
     options = query_options(api, request)
-    mine = flags(request, switches=("include_children",))
+    read_flags = flags(request, switches=("include_children",))
     if request.body_exists:
         body = await body_of(api, request, bodies.JobStatusesRequest)
         if not body.jobs:
             raise InvalidRequestError("no jobs in request")
-        mine["jobs"] = msgspec.json.encode(body.jobs).decode()
+        read_flags["jobs"] = msgspec.json.encode(body.jobs).decode()
         if body.include_children:
-            mine["include_children"] = "true"
+            read_flags["include_children"] = "true"
         # Each job has its own namespace, and all come in one page.
         options = msgspec.structs.replace(options, namespace=ALL_NAMESPACES, per_page=0)
-    call = calls.Read(options=options, flags=mine)
+    call = calls.Read(options=options, flags=read_flags)
     return await read_response(request, await api.caller.call(jobs.STATUSES, call))
 
 
@@ -144,20 +144,20 @@ async def job(api: Api, request: Request) -> Reply:
 async def _read(api: Api, request: Request, job_id: str, what: str) -> Reply:
     method, switches, words = _READS[what] if what else (jobs.GET, (), ())
     options = query_options(api, request)
-    mine = flags(request, switches=switches, words=words)
-    if what == "submission" and go_uint(mine.get("version", "")) is None:
+    read_flags = flags(request, switches=switches, words=words)
+    if what == "submission" and go_uint(read_flags.get("version", "")) is None:
         raise InvalidRequestError("Unable to parse job submission version parameter")
-    if "diff_version" in mine and go_uint(mine["diff_version"]) is None:
+    if "diff_version" in read_flags and go_uint(read_flags["diff_version"]) is None:
         raise InvalidRequestError(
-            f'error parsing diff_version: strconv.ParseUint: parsing "{mine["diff_version"]}": invalid syntax'
+            f'error parsing diff_version: strconv.ParseUint: parsing "{read_flags["diff_version"]}": invalid syntax'
         )
-    call = calls.Read(id=job_id, options=options, flags=mine)
+    call = calls.Read(id=job_id, options=options, flags=read_flags)
     return await read_response(request, await api.caller.call(method, call))
 
 
 async def _stop(api: Api, request: Request, job_id: str) -> Reply:
     query = request.query
-    # Nomad's command line always sends it, and 0 for "the job's".
+    # Nomad's CLI always sends this, with 0 meaning the job's own value.
     priority = go_int(query.get("eval_priority") or "0", "eval_priority")
     if priority and not 1 <= priority <= 100:
         raise InvalidRequestError("Eval priority must be between 1 and 100 inclusively")
@@ -260,7 +260,7 @@ async def _revert(api: Api, request: Request, job_id: str) -> Reply:
         enforce_prior_version=body.enforce_prior_version,
     )
     response = await write_response(request, await api.caller.call(jobs.REVERT, call))
-    # Of all writes, this one has the headers of a read, with nothing known of the leader.
+    # Unlike other writes, this returns query headers, without leader information.
     response.headers.update({"X-Nomad-Knownleader": "false", "X-Nomad-Lastcontact": "0"})
     return response
 
@@ -291,7 +291,7 @@ async def _stability(api: Api, request: Request, job_id: str) -> Reply:
 
 
 async def _tag(api: Api, request: Request, rest: str) -> Reply:
-    """rest: `<job>/versions/<tag>` as it was sent, the job's id with slashes of its own perhaps."""
+    """rest: the raw `<job>/versions/<tag>`. The job ID can contain slashes."""
     before, _, tag = rest.rpartition("/")
     job_id = before.removesuffix("/versions")
     if job_id == before or not tag:
@@ -313,21 +313,21 @@ async def _tag(api: Api, request: Request, rest: str) -> Reply:
     return await write_response(request, await api.caller.call(jobs.TAG, call), index_header=False)
 
 
-def _both(handler: _JobHandler) -> dict[str, _JobHandler]:
+def _put_or_post(handler: _JobHandler) -> dict[str, _JobHandler]:
     return {"PUT": handler, "POST": handler}
 
 
 _WRITES: dict[str, dict[str, _JobHandler]] = {
-    "/evaluate": _both(_evaluate),
-    "/explain": {"GET": _explain, **_both(_explain)},
-    "/plan": _both(_plan),
-    "/scale": _both(_scale),
-    "/revert": _both(_revert),
-    "/rollback": _both(_rollback),
-    "/stable": _both(_stability),
-    "/periodic/force": _both(force),
-    "/dispatch": _both(dispatch),
-    "/dispatch/payload": _both(dispatch_payload),
+    "/evaluate": _put_or_post(_evaluate),
+    "/explain": {"GET": _explain, **_put_or_post(_explain)},
+    "/plan": _put_or_post(_plan),
+    "/scale": _put_or_post(_scale),
+    "/revert": _put_or_post(_revert),
+    "/rollback": _put_or_post(_rollback),
+    "/stable": _put_or_post(_stability),
+    "/periodic/force": _put_or_post(force),
+    "/dispatch": _put_or_post(dispatch),
+    "/dispatch/payload": _put_or_post(dispatch_payload),
 }
 
 
@@ -344,31 +344,31 @@ async def _job_body(
 def _named_job(
     raw: dict[str, Any], path_id: str, *, missing: str, other: str = "Job ID does not match name"
 ) -> dict[str, Any]:
-    named: dict[str, Any] = raw["Job"]
-    job_id = named.get("ID")
+    raw_job: dict[str, Any] = raw["Job"]
+    job_id = raw_job.get("ID")
     if not job_id:
         raise InvalidRequestError(missing)
     if path_id and job_id != path_id:
         raise InvalidRequestError(other)
-    return named
+    return raw_job
 
 
 def _job_options(
-    api: Api, request: Request, named: dict[str, Any], namespace: str, region: str
+    api: Api, request: Request, raw_job: dict[str, Any], namespace: str, region: str
 ) -> WriteOptions:
-    """Query over body over the job's own field over the default; the job is told what was found.
+    """Resolve the namespace and region, and set them on the job. Precedence: query, body, job, default.
 
-    `global` as the job's region means the region of this agent.
+    A job region of `global` means this agent's region.
     """
-    job_region = str(named.get("Region") or "")
+    job_region = str(raw_job.get("Region") or "")
     options = write_options(
         api,
         request,
-        body_namespace=namespace or str(named.get("Namespace") or ""),
+        body_namespace=namespace or str(raw_job.get("Namespace") or ""),
         body_region=region or ("" if job_region == "global" else job_region),
     )
-    named["Namespace"] = options.namespace
-    named["Region"] = options.region or api.local.region
+    raw_job["Namespace"] = options.namespace
+    raw_job["Region"] = options.region or api.local.region
     return options
 
 

@@ -31,9 +31,9 @@ async def export(api: Api, request: web.Request) -> web.StreamResponse:
             "an exported log cannot be followed; use /v1/agent/monitor instead"
         )
     plain = go_bool(query.get("plain", ""), "plain")
-    asked = LogExport(node_id=node_id, server_id=server_id, plain=plain, token=token_of(request))
+    call = LogExport(node_id=node_id, server_id=server_id, plain=plain, token=token_of(request))
     method = inspection.NODE_LOG if node_id else inspection.LOG
-    async with api.caller.open(method, asked) as stream:
+    async with api.caller.open(method, call) as stream:
         return await stream_response(request, stream, content_type="text/plain" if plain else JSON)
 
 

@@ -21,11 +21,11 @@ from nomadpy.rpc.methods import logins
 from nomadpy.runtime.errors import InvalidRequestError
 
 ANSWER_S = 60.0
-"""The leader asks identity providers, and may have to be found first."""
+"""Allows for finding the leader, and for its requests to identity providers."""
 
 
 async def list_methods(api: Api, request: Request) -> Reply:
-    """GET /v1/acl/auth-methods, for everybody: an expired token must not keep its owner from a new one."""
+    """GET /v1/acl/auth-methods, without authentication, so that an expired token does not prevent a login."""
     options = msgspec.structs.replace(query_options(api, request), token="")
     call = calls.Read(options=options, flags=flags(request))
     return await read_response(request, await api.caller.call(logins.LIST_METHODS, call))
@@ -71,13 +71,13 @@ async def complete_oidc(api: Api, request: Request) -> Reply:
 
 
 def _count(api: Api, request: Request) -> None:
-    """Raise TooManyRequestsError for an address that logs in too often: everybody may ask, and a server has work with it."""
+    """Raise TooManyRequestsError above the login rate limit. Logins are unauthenticated and expensive."""
     address = request.remote if isinstance(request, web.BaseRequest) else None
     api.logins.take(address, asyncio.get_running_loop().time())
 
 
 def _anonymous(api: Api, request: Request) -> WriteOptions:
-    """Without the token of the environment: it may be the expired one that is to be replaced."""
+    """Omit the caller's token, which may be the expired one that is being replaced."""
     return msgspec.structs.replace(write_options(api, request), token="")
 
 

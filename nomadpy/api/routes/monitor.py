@@ -24,16 +24,16 @@ async def monitor(api: Api, request: web.Request) -> web.StreamResponse:
     """
     if not api.other_region:
         await require(api, request, "agent:read")
-    asked = _asked(request)
-    content_type = "text/plain" if asked.plain else JSON
-    if not api.other_region and not asked.server_id and asked.node_id in ("", api.local.node_id):
-        return await _own_log(api, request, asked, content_type)
-    method = client.MONITOR if asked.node_id else operator.MONITOR
-    async with api.caller.open(method, asked) as stream:
+    call = _parse_request(request)
+    content_type = "text/plain" if call.plain else JSON
+    if not api.other_region and not call.server_id and call.node_id in ("", api.local.node_id):
+        return await _own_log(api, request, call, content_type)
+    method = client.MONITOR if call.node_id else operator.MONITOR
+    async with api.caller.open(method, call) as stream:
         return await stream_response(request, stream, content_type=content_type)
 
 
-def _asked(request: web.Request) -> MonitorRead:
+def _parse_request(request: web.Request) -> MonitorRead:
     query = request.query
 
     def switch(name: str, called: str) -> bool:
@@ -43,7 +43,7 @@ def _asked(request: web.Request) -> MonitorRead:
             reason = error.message.partition(": ")[2]
             raise InvalidRequestError(f"Unknown option for {called}: {reason}") from error
 
-    asked = MonitorRead(
+    call = MonitorRead(
         node_id=query.get("node_id", ""),
         server_id=query.get("server_id", ""),
         level=query.get("log_level") or "INFO",
@@ -52,14 +52,14 @@ def _asked(request: web.Request) -> MonitorRead:
         plain=switch("plain", "plain"),
         token=token_of(request),
     )
-    log_reader.level_of(asked.level)
-    if asked.node_id and asked.server_id:
+    log_reader.level_of(call.level)
+    if call.node_id and call.server_id:
         raise InvalidRequestError("Cannot target node and server simultaneously")
-    return asked
+    return call
 
 
 async def _own_log(
-    api: Api, request: web.Request, asked: MonitorRead, content_type: str
+    api: Api, request: web.Request, call: MonitorRead, content_type: str
 ) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Vary": "Accept-Encoding", "Content-Type": content_type})
     await response.prepare(request)
@@ -75,9 +75,9 @@ async def _own_log(
             await response.write(data)
 
     try:
-        await log_reader.follow(asked, send)
+        await log_reader.follow(call, send)
     except NomadError:
-        # The token was revoked, or nobody can say that it was not.
+        # The token was revoked or cannot be verified.
         return response
     return response
 

@@ -30,15 +30,15 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 async def raft_remove_peer(api: Api, request: Request) -> Reply:
     """DELETE /v1/operator/raft/peer?id= or ?address=."""
-    named = _one_server(request)
-    call = calls.Write(id=named.pop("id", ""), options=write_options(api, request), flags=named)
+    target = _one_server(request)
+    call = calls.Write(id=target.pop("id", ""), options=write_options(api, request), flags=target)
     return await write_response(request, await api.caller.call(operator.REMOVE_PEER, call))
 
 
 async def raft_transfer_leadership(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/operator/raft/transfer-leadership?id= or ?address=."""
-    named = _one_server(request)
-    call = calls.Write(id=named.pop("id", ""), options=write_options(api, request), flags=named)
+    target = _one_server(request)
+    call = calls.Write(id=target.pop("id", ""), options=write_options(api, request), flags=target)
     return await write_response(request, await api.caller.call(operator.TRANSFER_LEADERSHIP, call))
 
 
@@ -117,12 +117,12 @@ async def autopilot_health(api: Api, request: Request) -> Reply:
 
 
 async def loops(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/loops: what the duties of the leader did last."""
+    """GET /v1/operator/loops: the latest activity of the leader's loops."""
     return await read(api, request, operator.LOOPS)
 
 
 async def capacity(api: Api, request: Request) -> Reply:
-    """GET /v1/operator/capacity: what the cluster has, and what is taken of it."""
+    """GET /v1/operator/capacity: total and allocated resources."""
     return await read(api, request, operator.CAPACITY)
 
 
@@ -144,11 +144,11 @@ async def set_scheduler_configuration(api: Api, request: Request) -> Reply:
 
 async def keyring_rotate(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/operator/keyring/rotate; flags: full, algo, publish_time."""
-    mine = flags(request, switches=("full",), words=("algo", "publish_time"))
+    rotate_flags = flags(request, switches=("full",), words=("algo", "publish_time"))
     if request.query.get("full") == "":
         # Nomad needs no value for it.
-        mine["full"] = "true"
-    call = calls.Write(options=write_options(api, request), flags=mine)
+        rotate_flags["full"] = "true"
+    call = calls.Write(options=write_options(api, request), flags=rotate_flags)
     return await write_response(request, await api.caller.call(keyring.ROTATE, call))
 
 
@@ -173,7 +173,7 @@ async def license_get(_api: Api, _request: Request) -> Reply:
 
 
 async def enterprise_only(_api: Api, _request: Request) -> Reply:
-    """A route of the paid edition."""
+    """Reject a Nomad Enterprise route."""
     return text_response(501, "Nomad Enterprise only endpoint")
 
 

@@ -33,7 +33,7 @@ async def simulate(api: Api, request: Request) -> Reply:
 
 
 async def rebalance(api: Api, request: Request) -> Reply:
-    """PUT or POST /v1/rebalance: moves that better the cluster, within a budget; DryRun only says them."""
+    """PUT or POST /v1/rebalance: move allocations to improve placement, within a budget. DryRun only lists the moves."""
     arguments = await body_of(api, request, RebalanceRequest, optional=True)
     call = calls.Rebalance(request=arguments, options=write_options(api, request))
     return await write_response(request, await api.caller.call(scheduler.REBALANCE, call))

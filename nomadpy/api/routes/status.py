@@ -14,12 +14,12 @@ from nomadpy.rpc.methods import keyring, operator, status
 
 
 async def leader(api: Api, request: Request) -> Reply:
-    """GET /v1/status/leader: host:port of its rpc, as a JSON string."""
+    """GET /v1/status/leader: the leader's RPC address, as a JSON string."""
     return await read(api, request, status.LEADER)
 
 
 async def metrics(api: Api, request: Request) -> Reply:
-    """GET /v1/metrics: this node's figures, JSON or (where enabled) Prometheus text."""
+    """GET /v1/metrics: this agent's metrics as JSON or, if enabled, Prometheus text."""
     if api.config.metrics_require_token:
         await require(api, request, "agent:read")
     prometheus = request.query.get("format") == "prometheus"

@@ -17,7 +17,7 @@ LOCK_OPERATIONS = ("lock-acquire", "lock-release", "lock-renew")
 
 
 async def list_variables(api: Api, request: Request) -> Reply:
-    """GET /v1/vars: metadata only; prefix is one of paths, namespace=* is all."""
+    """GET /v1/vars: metadata only. `prefix` filters by path, and namespace=* selects all namespaces."""
     return await read(api, request, variables.LIST)
 
 
@@ -79,7 +79,7 @@ async def _answer(api: Api, request: Request, call: calls.VariableApply) -> Repl
 
 
 async def _conflict(request: Request, body: bytes, headers: dict[str, str]) -> Reply:
-    """JSON under a text's name, or compressed under none, as the wire has it: 409 is sent before the type is known."""
+    """Match Nomad, which sends 409 before it sets the type: the JSON is labeled as text, or unlabeled if compressed."""
     response = await body_response(request, body, headers, status=409, content_type=TEXT)
     if "Content-Encoding" in response.headers:
         del response.headers["Content-Type"]
