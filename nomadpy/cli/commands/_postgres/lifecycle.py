@@ -205,11 +205,17 @@ def _remove_job(call: Call, database: Database) -> None:
 
 
 def _delete_volumes(call: Call, database: Database) -> list[ApiError]:
-    errors, query = [], {"force": call.options.on("force") or None}
-    for volume in volumes.named(call.client, database.id):
-        try:
-            path = f"/v1/volume/host/{volume['ID']}/delete"
-            call.client.delete(path, query, doing="deleting volume")
-        except ApiError as error:
-            errors.append(error)
+    errors: list[ApiError] = []
+    query = {"force": call.options.on("force") or None}
+    for _ in control.poll(60):
+        errors.clear()
+        for volume in volumes.named(call.client, database.id):
+            try:
+                path = f"/v1/volume/host/{volume['ID']}/delete"
+                call.client.delete(path, query, doing="deleting volume")
+            except ApiError as error:
+                errors.append(error)
+        # A node reports that an allocation has stopped before it releases the volume.
+        if not any("in use" in str(error) for error in errors):
+            break
     return errors
