@@ -15,7 +15,7 @@ from nomadpy.api.context import AnyRoute
 from nomadpy.api.messages import Request
 
 ANY_PATH = r"/{rest:[\s\S]*}"
-"""aiohttp's own pattern for all that comes here."""
+"""The catch-all pattern that is registered with aiohttp."""
 
 _SUBJECT = len("/v1/node".split("/"))
 _NAME = re.compile(r"\{(\w+)(?::\.([*+]))?\}")
@@ -49,13 +49,18 @@ class Router:
                 by_path.setdefault(route.path, {})[method] = route
         self._exact = {path: handlers for path, handlers in by_path.items() if "{" not in path}
         patterns = [_pattern(path, handlers) for path, handlers in by_path.items() if "{" in path]
-        # The pattern that names more words decides: /v1/node/pool/{name} before /v1/node/{id}/drain.
-        patterns.sort(key=lambda one: -_words(one.parts))
+        # The longer literal prefix wins: /v1/node/pool/{name} before /v1/node/{id}/drain.
+        patterns.sort(key=lambda pattern: -_literal_count(pattern.parts))
         # A request tries only the patterns of its subject, such as /v1/node, and those that have none.
-        self._general = [one for one in patterns if _words(one.parts) < _SUBJECT]
+        self._general = [
+            pattern for pattern in patterns if _literal_count(pattern.parts) < _SUBJECT
+        ]
         self._by_subject = {
-            subject: [one for one in patterns if one.parts[:_SUBJECT] == subject] + self._general
-            for subject in {one.parts[:_SUBJECT] for one in patterns if one not in self._general}
+            subject: [pattern for pattern in patterns if pattern.parts[:_SUBJECT] == subject]
+            + self._general
+            for subject in {
+                pattern.parts[:_SUBJECT] for pattern in patterns if pattern not in self._general
+            }
         }
 
     def find(self, raw_path: str) -> Found | None:
@@ -77,20 +82,20 @@ class Router:
 
 
 def raw_tail(request: Request, parts: int) -> str:
-    """The path as it was sent, without its first parts: of /v1/job/a%2Fb/plan and 2, `a%2Fb/plan`."""
+    """Return the raw path without its first `parts` segments: /v1/job/a%2Fb/plan and 2 give `a%2Fb/plan`."""
     return request.rel_url.raw_path.split("/", parts + 1)[-1]
 
 
 def _pattern(path: str, by_method: dict[str, AnyRoute]) -> _Pattern:
     *parts, last = path.split("/")
-    found = _NAME.fullmatch(last)
-    if found is not None and found[2]:
-        return _Pattern(tuple(parts), found[1], 1 if found[2] == "+" else 0, by_method)
+    match = _NAME.fullmatch(last)
+    if match is not None and match[2]:
+        return _Pattern(tuple(parts), match[1], 1 if match[2] == "+" else 0, by_method)
     return _Pattern((*parts, last), "", 0, by_method)
 
 
-def _words(parts: tuple[str, ...]) -> int:
-    """How many words stand before the first name."""
+def _literal_count(parts: tuple[str, ...]) -> int:
+    """Return the number of literal segments before the first parameter."""
     return next((at for at, part in enumerate(parts) if part.startswith("{")), len(parts))
 
 

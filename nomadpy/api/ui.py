@@ -66,19 +66,19 @@ class Files:
     """The built files. index.html is checked on every request, because a checkout can be rebuilt while its agent runs."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self._directory = folder
         self._kept: dict[str, tuple[int, bytes, bytes]] = {}
 
     async def read(self, name: str) -> tuple[bytes, bytes] | None:
-        """A file as it is and compressed, or None when there is none."""
+        """Return a file's plain and compressed contents, or None if it does not exist."""
         try:
-            changed_ns = (self._folder / name).stat().st_mtime_ns
+            changed_ns = (self._directory / name).stat().st_mtime_ns
         except (OSError, ValueError):
             return None
         kept = self._kept.get(name)
         if kept is None or kept[0] != changed_ns:
             try:
-                kept = (changed_ns, *await asyncio.to_thread(_load, self._folder / name))
+                kept = (changed_ns, *await asyncio.to_thread(_load, self._directory / name))
             except OSError:
                 return None
             self._kept[name] = kept
@@ -94,39 +94,41 @@ _files = Files(BUILT)
 
 
 async def to_start(_api: Api, request: Request) -> Reply:
-    """GET / and /ui: to the interface, with the query."""
+    """GET / and /ui: redirect to the web UI, preserving the query string."""
     query = request.rel_url.raw_query_string
     return Reply(307, {"Location": "/ui/" + (f"?{query}" if query else "")})
 
 
 async def page(api: Api, request: Request) -> Reply:
-    """GET /ui/...: a file, or the page whose program shows what the address says."""
+    """GET /ui/...: a static file, or index.html for client-side routing."""
     return await answer(_files, api.config, request)
 
 
 async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
-    """The file that a path below /ui/ names."""
+    """Serve the file for a path under /ui/."""
     if not config.web_interface:
         return _reply(request, 404, SWITCHED_OFF, kind="text/plain; charset=utf-8")
     name = request.match_info["rest"]
     is_asset = name.startswith("assets/")
     if is_asset and not _ASSET.fullmatch(name):
         return _reply(request, 404, b"File not found", kind="text/plain; charset=utf-8")
-    found = await files.read(name if is_asset else "index.html")
-    if found is not None and not is_asset and config.web_label[0]:
-        found = (_labelled(found[0], config.web_label), b"")
-    if found is not None:
+    contents = await files.read(name if is_asset else "index.html")
+    if contents is not None and not is_asset and config.web_label[0]:
+        contents = (_with_label(contents[0], config.web_label), b"")
+    if contents is not None:
         kind = _TYPES.get(Path(name).suffix, "application/octet-stream")
         if not is_asset:
             kind = _TYPES[".html"]
-        return _reply(request, 200, *found, kind=kind, caching=_FOREVER if is_asset else "no-cache")
+        return _reply(
+            request, 200, *contents, kind=kind, caching=_FOREVER if is_asset else "no-cache"
+        )
     if is_asset:
         return _reply(request, 404, b"File not found", kind="text/plain; charset=utf-8")
     return _reply(request, 200, MISSING.encode(), kind=_TYPES[".html"])
 
 
-def _labelled(index: bytes, label: tuple[str, str, str]) -> bytes:
-    """The page with the label of the configuration, for its program to show."""
+def _with_label(index: bytes, label: tuple[str, str, str]) -> bytes:
+    """Embed the configured label in the page."""
     text, ground, color = (html.escape(part) for part in label)
     meta = f'<meta name="label" content="{text}" data-ground="{ground}" data-color="{color}">'
     return index.replace(b"</head>", meta.encode() + b"</head>", 1)

@@ -67,7 +67,7 @@ class Client:
     def __init__(self, settings: Settings, *, answer_s: float = ANSWER_S) -> None:
         """`answer_s` is the read timeout."""
         self.settings = settings
-        self._answer_s = answer_s
+        self._read_timeout_s = answer_s
         if "://" not in settings.address:
             self.settings = settings._replace(address=f"http://{settings.address}")
         try:
@@ -110,13 +110,13 @@ class Client:
     ) -> tuple[Any, int]:
         """Return a response's JSON body and index. Raises ApiError, or CliError if there is no response."""
         data = None if body is None else json.dumps(body, default=_base64).encode()
-        answer = self.raw(method, path, data=data, query=query)
-        if not 200 <= answer.status < 300:
-            raise self.failed(answer, doing)
-        if not answer.body.strip():
-            return None, answer.nomad_index
+        response = self.raw(method, path, data=data, query=query)
+        if not 200 <= response.status < 300:
+            raise self.failed(response, doing)
+        if not response.body.strip():
+            return None, response.nomad_index
         try:
-            return json.loads(answer.body), answer.nomad_index
+            return json.loads(response.body), response.nomad_index
         except ValueError as cause:
             raise CliError(
                 f"Error {doing}: the server at {self.settings.address} is not a Nomad agent (the response "
@@ -216,9 +216,9 @@ class Client:
         headers: dict[str, str] | None,
     ) -> http.client.HTTPResponse:
         if self._connection is None:
-            self._connection = self._connect(timeout_s=self._answer_s)
-        more = {**self._headers(), **(headers or {})}
-        self._connection.request(method, self._target(path, query), body=data, headers=more)
+            self._connection = self._connect(timeout_s=self._read_timeout_s)
+        all_headers = {**self._headers(), **(headers or {})}
+        self._connection.request(method, self._target(path, query), body=data, headers=all_headers)
         return self._connection.getresponse()
 
     def _target(self, path: str, query: Query | None) -> str:
@@ -265,23 +265,32 @@ class Client:
 
         from nomadpy.pki.pem import client_context, load_certificate, verifying_context
 
-        mine = self.settings
+        settings = self.settings
         try:
-            if mine.ca_pem and not (mine.ca_cert or mine.ca_path):
-                context = verifying_context(cadata=mine.ca_pem.encode("ascii", "ignore").decode())
+            if settings.ca_pem and not (settings.ca_cert or settings.ca_path):
+                context = verifying_context(
+                    cadata=settings.ca_pem.encode("ascii", "ignore").decode()
+                )
             else:
-                context = client_context(mine.ca_cert, mine.ca_path)
-            if mine.client_cert:
-                load_certificate(context, mine.client_cert, mine.client_key)
+                context = client_context(settings.ca_cert, settings.ca_path)
+            if settings.client_cert:
+                load_certificate(context, settings.client_cert, settings.client_key)
         except OSError as cause:
             files = ", ".join(
-                f for f in (mine.ca_cert, mine.ca_path, mine.client_cert, mine.client_key) if f
+                f
+                for f in (
+                    settings.ca_cert,
+                    settings.ca_path,
+                    settings.client_cert,
+                    settings.client_key,
+                )
+                if f
             )
             raise CliError(
-                f"Cannot load the TLS files ({files or 'context ' + mine.context}): {cause}.\n"
+                f"Cannot load the TLS files ({files or 'context ' + settings.context}): {cause}.\n"
                 "Check that NOMAD_CACERT, NOMAD_CLIENT_CERT, and NOMAD_CLIENT_KEY point to PEM files."
             ) from cause
-        if mine.skip_verify:
+        if settings.skip_verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         return context
@@ -359,7 +368,7 @@ class _PlainConnection(http.client.HTTPConnection):
 
     def __init__(self, host: str, port: int, timeout_s: float | None) -> None:
         super().__init__(host, port, timeout=CONNECT_S)
-        self._answer_s = timeout_s
+        self._read_timeout_s = timeout_s
         self.open_tunnel: Callable[[], socket.socket] | None = None
 
     def connect(self) -> None:
@@ -367,7 +376,7 @@ class _PlainConnection(http.client.HTTPConnection):
             self.sock = self.open_tunnel()
         else:
             super().connect()
-        self.sock.settimeout(self._answer_s)
+        self.sock.settimeout(self._read_timeout_s)
 
 
 class _TLSConnection(_PlainConnection):
@@ -386,7 +395,7 @@ class _TLSConnection(_PlainConnection):
         super().connect()
         self.sock.settimeout(_SSH_LOGIN_S if self.open_tunnel else CONNECT_S)
         self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name)
-        self.sock.settimeout(self._answer_s)
+        self.sock.settimeout(self._read_timeout_s)
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -395,13 +404,13 @@ class _UnixConnection(http.client.HTTPConnection):
     def __init__(self, path: str, timeout_s: float | None) -> None:
         super().__init__("localhost", timeout=CONNECT_S)
         self._path = path
-        self._answer_s = timeout_s
+        self._read_timeout_s = timeout_s
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(CONNECT_S)
         self.sock.connect(self._path)
-        self.sock.settimeout(self._answer_s)
+        self.sock.settimeout(self._read_timeout_s)
 
 
 def escaped(name: str) -> str:

@@ -18,10 +18,10 @@ def transact(
 ) -> list[dict[str, Any]]:
     """Run a transaction, and return the entries in its results. Raises RolledBackError or ApiError."""
     body = json.dumps([{"KV": operation} for operation in operations]).encode()
-    answer = client.raw("PUT", "/v1/kv/txn", data=body)
-    if answer.status not in (200, 409):
-        raise client.failed(answer, doing)
-    reply = json.loads(answer.body)
+    response = client.raw("PUT", "/v1/kv/txn", data=body)
+    if response.status not in (200, 409):
+        raise client.failed(response, doing)
+    reply = json.loads(response.body)
     if reply["Errors"]:
         raise RolledBackError(f"Error {doing}: {reply['Errors'][0]['What']}")
     return [result["KV"] for result in reply["Results"]]

@@ -32,7 +32,7 @@ class _Settings(Protocol):
     def token(self) -> str: ...
 
 
-class _Answered(Protocol):
+class _Response(Protocol):
     @property
     def status(self) -> int: ...
 
@@ -46,7 +46,7 @@ class Client(Protocol):
     @property
     def settings(self) -> _Settings: ...
 
-    def raw(self, method: str, path: str) -> _Answered:
+    def raw(self, method: str, path: str) -> _Response:
         """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
 
 
@@ -65,7 +65,7 @@ def explained(client: Client, reason: str) -> str:
             "Set NOMAD_TOKEN or -token to a token with the required permissions. "
             "To create a cluster's first token, run `nomadpy acl bootstrap`."
         )
-    reason = reason or _asked(client)
+    reason = reason or _diagnose_token(client)
     if reason in _NOT_GOOD:
         return _NOT_GOOD[reason]
     if not lacks:
@@ -94,12 +94,12 @@ def explained(client: Client, reason: str) -> str:
     return advice
 
 
-def _asked(client: Client) -> str:
+def _diagnose_token(client: Client) -> str:
     """Check whether the token is valid, for agents that do not report a reason."""
     try:
-        answer = client.raw("GET", "/v1/acl/token/self")
+        response = client.raw("GET", "/v1/acl/token/self")
     except CliError:
         return ""
-    if answer.status != 403:
+    if response.status != 403:
         return ""
-    return unquote(answer.headers.get(HEADER.lower(), "")) or UNKNOWN
+    return unquote(response.headers.get(HEADER.lower(), "")) or UNKNOWN

@@ -30,7 +30,7 @@ def wait_until_offered(client: Client, volume: dict[str, Any]) -> bool:
             if error.code == HTTPStatus.FORBIDDEN:
                 return True
             raise
-        there = (node.get("HostVolumes") or {}).get(volume["Name"]) or {}
-        if there.get("ID") == volume["ID"]:
+        reported = (node.get("HostVolumes") or {}).get(volume["Name"]) or {}
+        if reported.get("ID") == volume["ID"]:
             return True
     return False

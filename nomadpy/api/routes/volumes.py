@@ -18,7 +18,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 
 _WORDS = ("backup", "node_id")
 NODE_WAIT_S = 90.0
-"""A plugin has a minute, and the way there takes its time too."""
+"""The plugin's one-minute timeout, plus RPC forwarding."""
 
 
 async def list_volumes(api: Api, request: Request) -> Reply:

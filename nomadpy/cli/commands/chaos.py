@@ -154,14 +154,14 @@ def chaos(call: Call) -> int:
     settings = chaos_cluster.with_cluster(call, settings, call.options.number("seed") or 0)
 
     async def run() -> Outcome:
-        if found := await not_answering(settings.targets):
+        if unreachable := await not_answering(settings.targets):
             raise CliError(
-                f"{found} before any fault was injected. Start the service, or list its expected status "
+                f"{unreachable} before any fault was injected. Start the service, or list its expected status "
                 "codes with -expect"
             )
-        if settings.ledger and (found := await settings.ledger.obstacle()):
+        if settings.ledger and (unreachable := await settings.ledger.obstacle()):
             raise CliError(
-                f"{found} before any fault was injected. -write must store $CHAOS_ID, and -verify "
+                f"{unreachable} before any fault was injected. -write must store $CHAOS_ID, and -verify "
                 "must print only the stored IDs, one per line"
             )
         return await ChaosRun(settings, SystemClock(), warn).run()
@@ -170,11 +170,11 @@ def chaos(call: Call) -> int:
     repair_timeouts()
     outcome = asyncio.run(run())
     probes = [target.name for target in settings.targets] + ([WRITE] if settings.ledger else [])
-    found = rows(outcome.calls, outcome.strikes, probes)
-    status, verdict = judged(outcome, found)
-    _write_report(call, outcome, found, verdict)
-    if not call.formatted(_as_json(outcome, found, status, verdict)):
-        _show(outcome, found, verdict)
+    results = rows(outcome.calls, outcome.strikes, probes)
+    status, verdict = judged(outcome, results)
+    _write_report(call, outcome, results, verdict)
+    if not call.formatted(_as_json(outcome, results, status, verdict)):
+        _show(outcome, results, verdict)
     return status
 
 
@@ -227,7 +227,7 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     return 0, f"The service recovered from every fault. {summary}" if outcome.strikes else summary
 
 
-def _as_json(outcome: Outcome, found: list[Row], status: int, verdict: str) -> Any:
+def _as_json(outcome: Outcome, results: list[Row], status: int, verdict: str) -> Any:
     import msgspec
 
     return {
@@ -235,7 +235,7 @@ def _as_json(outcome: Outcome, found: list[Row], status: int, verdict: str) -> A
         "Verdict": verdict,
         "GivenUp": outcome.given_up,
         "Interrupted": outcome.interrupted,
-        "Rows": msgspec.to_builtins(found),
+        "Rows": msgspec.to_builtins(results),
         "Checks": [
             {"Checker": c.checker, "Valid": c.valid, "Summary": c.summary, "Offending": c.offending}
             for c in outcome.checks
@@ -248,9 +248,9 @@ def _show(outcome: Outcome, found: list[Row], verdict: str) -> None:
     from nomadpy.faults.checkers.result import VERDICTS
 
     several = len({row.probe for row in found}) > 1
-    shown = [place for place, name in enumerate(COLUMNS) if several or name != "probe"]
-    header = "|".join(COLUMNS[place].capitalize() for place in shown)
-    say(table(header, [[cells(row)[place] or "-" for place in shown] for row in found]))
+    visible = [position for position, name in enumerate(COLUMNS) if several or name != "probe"]
+    header = "|".join(COLUMNS[place].capitalize() for place in visible)
+    say(table(header, [[cells(row)[place] or "-" for place in visible] for row in found]))
     failed = [
         f"{row.fault or 'no fault'}{f', {row.probe}' if several else ''}: {reasons(row)}"
         for row in found
@@ -281,13 +281,13 @@ def _check_report(call: Call) -> None:
             ) from error
 
 
-def _write_report(call: Call, outcome: Outcome, found: list[Row], verdict: str) -> None:
+def _write_report(call: Call, outcome: Outcome, results: list[Row], verdict: str) -> None:
     path = call.options.text("report")
     if path:
         from nomadpy.faults.chaos.report import html
 
         with open(path, "w", encoding="utf-8") as file:
-            file.write(html(outcome, found, verdict))
+            file.write(html(outcome, results, verdict))
 
 
 # -- options --------------------------------------------------------------------------------------------------------
@@ -310,7 +310,7 @@ def _settings(call: Call) -> Settings:
     timeout_s = _seconds(call, "timeout", 5.0)
     statuses = _statuses(options.text("expect"))
     faults = _faults(options.many("fault-start"), options.many("fault-stop"))
-    faults |= _of_nodes(call, faults)
+    faults |= _node_faults(call, faults)
     limit_s = _seconds(call, "time-limit", 0.0)
     steps = _steps(call, faults, limit_s)
     last_s = max((step.end_s for step in steps), default=0.0)
@@ -376,12 +376,12 @@ def _faults(starts: list[str], stops: list[str]) -> dict[str, Fault]:
     from nomadpy.faults.chaos.guardian import Fault
 
     begin, end = _by_name("fault-start", starts), _by_name("fault-stop", stops)
-    if alone := sorted(set(end) - set(begin)):
-        raise UsageError(f"-fault-stop {alone[0]} has no matching -fault-start")
+    if unmatched := sorted(set(end) - set(begin)):
+        raise UsageError(f"-fault-stop {unmatched[0]} has no matching -fault-start")
     return {name: Fault(name, line, end.get(name, "")) for name, line in begin.items()}
 
 
-def _of_nodes(call: Call, own: dict[str, Fault]) -> dict[str, Fault]:
+def _node_faults(call: Call, custom: dict[str, Fault]) -> dict[str, Fault]:
     """Return the built-in node faults. Their commands are filled in once the servers are known."""
     from nomadpy.faults.chaos.guardian import Fault
     from nomadpy.models.faults import KINDS
@@ -393,26 +393,26 @@ def _of_nodes(call: Call, own: dict[str, Fault]) -> dict[str, Fault]:
         )
     names = listed or [entry.rpartition("@")[0].strip() for entry in written.split(",")]
     for name in names:
-        is_meant = listed or "=" in name or (name in KINDS and name not in own)
+        is_meant = listed or "=" in name or (name in KINDS and name not in custom)
         if is_meant and not parse_fault(name):
             raise UsageError(f'Unknown node fault "{name[:80]}". Use {FORMS}')
     return {name: Fault(name, "", own_timer=True) for name in names if parse_fault(name)}
 
 
 def _by_name(flag: str, values: list[str]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    by_name: dict[str, str] = {}
     for value in values:
-        named = _NAMED.fullmatch(value.strip())
-        if named is None:
+        match = _NAMED.fullmatch(value.strip())
+        if match is None:
             raise UsageError(
                 f"-{flag} \"{value[:80]}\" has no name. Write it as -{flag} 'db: docker pause db'"
             )
-        if named[1] in found:
-            raise UsageError(f"-{flag} {named[1]} is specified more than once")
-        if len(named[2]) > MAX_COMMAND:
-            raise UsageError(f"-{flag} {named[1]} is longer than {MAX_COMMAND} characters")
-        found[named[1]] = named[2]
-    return found
+        if match[1] in by_name:
+            raise UsageError(f"-{flag} {match[1]} is specified more than once")
+        if len(match[2]) > MAX_COMMAND:
+            raise UsageError(f"-{flag} {match[1]} is longer than {MAX_COMMAND} characters")
+        by_name[match[1]] = match[2]
+    return by_name
 
 
 def _steps(call: Call, faults: dict[str, Fault], limit_s: float) -> list[Step]:
@@ -462,7 +462,7 @@ def _seconds(call: Call, name: str, default: float) -> float:
 def _statuses(words: str) -> frozenset[int]:
     if not words:
         return frozenset()
-    found = [word.strip() for word in words.split(",")]
-    if not all(re.fullmatch(r"[1-5]\d\d", word, re.ASCII) for word in found):
+    codes = [word.strip() for word in words.split(",")]
+    if not all(re.fullmatch(r"[1-5]\d\d", word, re.ASCII) for word in codes):
         raise UsageError(f'-expect must be a list of status codes such as 200,204, not "{words}"')
-    return frozenset(map(int, found))
+    return frozenset(map(int, codes))

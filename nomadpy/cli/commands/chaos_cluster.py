@@ -80,7 +80,7 @@ class Servers:
 
 def refusals(call: Call, settings: Settings) -> list[str]:
     """Dry-run every node fault in the schedule and return the reasons for any rejections."""
-    found = []
+    reasons = []
     for name in settings.faults:
         wanted = parse_fault(name)
         lengths = [step.end_s - step.start_s for step in settings.steps if step.nemesis == name]
@@ -92,10 +92,10 @@ def refusals(call: Call, settings: Settings) -> list[str]:
         except ApiError as error:
             # Older nodes do not support dry runs, so their rejection surfaces when the fault is due.
             if error.code in (400, 403):
-                found.append(f"{name}: {error}")
+                reasons.append(f"{name}: {error}")
         except CliError as error:
-            found.append(f"{name}: {error}")
-    return found
+            reasons.append(f"{name}: {error}")
+    return reasons
 
 
 def with_cluster(call: Call, settings: Settings, seed: int) -> Settings:
@@ -103,7 +103,7 @@ def with_cluster(call: Call, settings: Settings, seed: int) -> Settings:
     of_nodes = [name for name, fault in settings.faults.items() if fault.own_timer]
     if not of_nodes and not call.options.text("workload"):
         return settings
-    _hand_on(call)
+    _export_settings(call)
     servers = _reachable_servers(call)
     start = [*_PROGRAM, "operator", "fault", "-wait", *(f"-fallback={a}" for a in servers.values())]
     faults = {
@@ -124,11 +124,11 @@ def clean(call: Call) -> None:
         remove_written(Servers(call, {}), _workload(call, run))
     except TimeoutError as error:
         raise CliError(
-            f"{error}. Check the token and the cluster, and run `nomadpy {shlex.join(_cleaning(call, run))}`"
+            f"{error}. Check the token and the cluster, and run `nomadpy {shlex.join(_cleanup_command(call, run))}`"
         ) from error
 
 
-def _cleaning(call: Call, run: str) -> list[str]:
+def _cleanup_command(call: Call, run: str) -> list[str]:
     return ["chaos", "-workload", call.options.text("workload"), "-clean", run]
 
 
@@ -136,16 +136,16 @@ def _with_workload(call: Call, settings: Settings, servers: Servers, seed: int) 
     run = SystemEntropy().uuid()[:8]
     workload = _workload(call, run)
     consistency = Consistency(workload, servers, seed, SystemClock())
-    if why := consistency.obstacle():
+    if reason := consistency.obstacle():
         raise CliError(
-            f"Cannot run the {workload.name} workload: {why}\n"
+            f"Cannot run the {workload.name} workload: {reason}\n"
             "The token needs read, write, list, and destroy on the variables chaos/*. "
             "The jobs-set and blocking workloads also need access to jobs."
         )
     warn(
         f"The {workload.name} workload writes under {workload.prefix} through {', '.join(servers.names)}"
     )
-    cleaning = shlex.join([*_PROGRAM, *_cleaning(call, run)])
+    cleaning = shlex.join([*_PROGRAM, *_cleanup_command(call, run)])
     return msgspec.structs.replace(settings, consistency=consistency, cleaning=cleaning)
 
 
@@ -166,20 +166,20 @@ def _reachable_servers(call: Call) -> dict[str, str]:
     except ApiError:
         return {}
     scheme = "https" if settings.address.startswith("https:") else "http"
-    found = {}
+    reachable = {}
     for name, place in advertised.items():
         address = f"{scheme}://{place}"
         # Through a tunnel, the address may belong to another cluster, which must not receive the token.
-        stranger = Client(settings._replace(address=address, token=""), answer_s=5.0)
+        anonymous = Client(settings._replace(address=address, token=""), answer_s=5.0)
         try:
-            if sorted(stranger.get("/v1/status/peers")) == peers:
-                found[name] = address
+            if sorted(anonymous.get("/v1/status/peers")) == peers:
+                reachable[name] = address
         except CliError:
             warn(f"Skipping {name}: no response from {address}")
-    return found
+    return reachable
 
 
-def _hand_on(call: Call) -> None:
+def _export_settings(call: Call) -> None:
     """Point fault commands at the same agent. Use the environment, where other users cannot read the token."""
     if call.options.text("context"):
         for variable in (*_VARIABLES.values(), "NOMAD_SKIP_VERIFY"):

@@ -108,14 +108,14 @@ def uninstall() -> int:
     """Undo `install`."""
     done = []
     for shell, (settings, script) in _places().items():
-        there = script.exists()
-        if there:
+        existed = script.exists()
+        if existed:
             _tried(script.unlink, script)
         text = "" if shell == "fish" else _read(settings)
         if _MARK in text:
             kept = [line for line in text.splitlines(keepends=True) if _MARK not in line]
             _write(settings, "".join(kept))
-        if there or _MARK in text:
+        if existed or _MARK in text:
             done.append(shell)
     say(f"Removed completion from {', '.join(done)}." if done else "Completion was not installed.")
     return 0
@@ -155,8 +155,8 @@ def _write(path: pathlib.Path, text: str) -> None:
     _tried(write, path)
 
 
-def _tried(act: Callable[[], object], path: pathlib.Path) -> None:
+def _tried(operation: Callable[[], object], path: pathlib.Path) -> None:
     try:
-        act()
+        operation()
     except OSError as cause:
         raise CliError(f"Cannot write {path}: {cause.strerror}") from cause

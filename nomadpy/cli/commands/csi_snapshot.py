@@ -38,10 +38,10 @@ def snapshot_create(call: Call) -> int:
         "Parameters": key_values(call, "parameter"),
         "Secrets": key_values(call, "secret"),
     }
-    answer = call.client.put(
+    response = call.client.put(
         _SNAPSHOTS, {"Snapshots": [wanted]}, in_namespace(volume), doing="snapshotting volume"
     )
-    say(_snapshots_table(answer["Snapshots"]))
+    say(_snapshots_table(response["Snapshots"]))
     return 0
 
 
@@ -64,12 +64,12 @@ def snapshot_list(call: Call) -> int:
         "per_page": call.options.number("per-page"),
         "next_token": call.options.text("page-token") or None,
     }
-    answer = request_with_secrets(call, "GET", _SNAPSHOTS, query, "querying snapshots")
-    if call.formatted(answer["Snapshots"]):
+    response = request_with_secrets(call, "GET", _SNAPSHOTS, query, "querying snapshots")
+    if call.formatted(response["Snapshots"]):
         return 0
-    say(_snapshots_table(answer["Snapshots"]) if answer["Snapshots"] else "No snapshots")
-    if answer["NextToken"]:
-        say(f"\nFor more results, add: -page-token={answer['NextToken']}")
+    say(_snapshots_table(response["Snapshots"]) if response["Snapshots"] else "No snapshots")
+    if response["NextToken"]:
+        say(f"\nFor more results, add: -page-token={response['NextToken']}")
     return 0
 
 
@@ -92,13 +92,13 @@ def _snapshots_table(snapshots: list[Row]) -> str:
         "Snapshot ID|Volume ID|Size|Create Time|Ready?",
         [
             [
-                one["ID"],
-                one["SourceVolumeID"] or one["ExternalSourceVolumeID"],
-                size(one["SizeBytes"]),
-                stamp(one["CreateTime"] * 10**9),
-                true_or_false(one["IsReady"]),
+                snapshot["ID"],
+                snapshot["SourceVolumeID"] or snapshot["ExternalSourceVolumeID"],
+                size(snapshot["SizeBytes"]),
+                stamp(snapshot["CreateTime"] * 10**9),
+                true_or_false(snapshot["IsReady"]),
             ]
-            for one in snapshots
+            for snapshot in snapshots
         ],
     )
 

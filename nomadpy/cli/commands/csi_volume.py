@@ -60,9 +60,9 @@ def detach(call: Call) -> int:
     volume, node = _whole(call.client, find_volume(call.client, call.operand())), call.operand(1)
     # The node may have been garbage collected, so look among the attachments first.
     held = [
-        one["NodeID"]
-        for one in volume.get("Attachments") or []
-        if node and (one["NodeID"].startswith(node) or one["NodeName"] == node)
+        attachment["NodeID"]
+        for attachment in volume.get("Attachments") or []
+        if node and (attachment["NodeID"].startswith(node) or attachment["NodeName"] == node)
     ]
     query = {
         **in_namespace(volume),
@@ -84,16 +84,16 @@ def write(call: Call, volume: dict[str, Any], *, create: bool) -> int:
         raise CliError('The specification needs an id, such as: id = "database"')
     query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
     path = _path(volume["ID"]) + ("/create" if create else "")
-    doing = "creating volume" if create else "registering volume"
-    made = call.client.put(path, {"Volumes": [volume]}, query, doing=doing)["Volumes"][0]
-    if made["CreateIndex"] != made["ModifyIndex"]:
-        say(f'Volume "{made["ID"]}" updated (capacity {size(made["Capacity"])})')
+    action = "creating volume" if create else "registering volume"
+    created = call.client.put(path, {"Volumes": [volume]}, query, doing=action)["Volumes"][0]
+    if created["CreateIndex"] != created["ModifyIndex"]:
+        say(f'Volume "{created["ID"]}" updated (capacity {size(created["Capacity"])})')
     elif create:
-        say(f"Created external volume {made['ExternalID']} with ID {made['ID']}")
-        if volume.get("ExternalID") not in (None, "", made["ExternalID"]):
+        say(f"Created external volume {created['ExternalID']} with ID {created['ID']}")
+        if volume.get("ExternalID") not in (None, "", created["ExternalID"]):
             warn("external_id was ignored. To use existing storage, run `nomadpy volume register`.")
     else:
-        say(f'Volume "{made["ID"]}" registered')
+        say(f'Volume "{created["ID"]}" registered')
     return 0
 
 
@@ -116,7 +116,7 @@ def list_volumes(client: Client, query: Query | None = None) -> list[Row]:
 
 
 def visible_volumes(client: Client, query: Query | None = None) -> list[Row]:
-    """The same, but empty for a token that cannot list that type."""
+    """Like `list_volumes`, but empty if the token cannot list that type."""
     try:
         return list_volumes(client, query)
     except ApiError as error:
@@ -128,11 +128,11 @@ def visible_volumes(client: Client, query: Query | None = None) -> list[Row]:
 def find_volume(client: Client, wanted: str) -> Row:
     """Return the volume with this ID or unique ID prefix. Raises CliError."""
     rows = list_volumes(client, {"prefix": wanted})
-    found = [row for row in rows if row["ID"] == wanted] or rows
-    if len(found) == 1:
-        return found[0]
-    if found:
-        raise CliError(f"{wanted!r} matches multiple volumes.\n\n{volumes_table(found)}")
+    matches = [row for row in rows if row["ID"] == wanted] or rows
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        raise CliError(f"{wanted!r} matches multiple volumes.\n\n{volumes_table(matches)}")
     raise CliError(
         f'No CSI volume matches the ID or prefix "{wanted}". To list volumes, run: '
         f"{proposed(client.settings, 'volume status')}"
@@ -194,7 +194,7 @@ def show(call: Call, row: Row) -> int:
     if call.options.on("short"):
         return 0
     if volume["Topologies"]:
-        section("Topologies", "\n".join(segments_of(one) for one in volume["Topologies"]))
+        section("Topologies", "\n".join(segments_of(topology) for topology in volume["Topologies"]))
     _show_attachments(volume.get("Attachments") or [], call.id_length)
     users = volume["Allocations"]
     section(
@@ -214,43 +214,43 @@ def _show_attachments(attachments: list[Row], length: int) -> None:
         return
     rows = [
         [
-            short(one["NodeID"], length),
-            one["NodeName"],
-            one["State"],
-            ", ".join(short(alloc_id, length) for alloc_id in one["AllocIDs"]),
+            short(attachment["NodeID"], length),
+            attachment["NodeName"],
+            attachment["State"],
+            ", ".join(short(alloc_id, length) for alloc_id in attachment["AllocIDs"]),
         ]
-        for one in attachments
+        for attachment in attachments
     ]
     section("Attachments", table("Node ID|Node Name|State|Allocations", rows))
     lines = []
-    for one in attachments:
-        if one["WaitingFor"]:
-            lines.append(f"{one['NodeName']}: waiting for {one['WaitingFor']}")
-            lines += [f"  {one['Resolution']}"] if one["Resolution"] else []
+    for attachment in attachments:
+        if attachment["WaitingFor"]:
+            lines.append(f"{attachment['NodeName']}: waiting for {attachment['WaitingFor']}")
+            lines += [f"  {attachment['Resolution']}"] if attachment["Resolution"] else []
     if lines:
         section("Waiting", "\n".join(lines))
 
 
 def key_values(call: Call, flag: str) -> dict[str, str]:
     """Parse a repeated `-flag key=value`. Raises UsageError."""
-    given = [one.partition("=") for one in call.options.many(flag)]
-    if not all(key and equals for key, equals, _ in given):
+    parsed = [argument.partition("=") for argument in call.options.many(flag)]
+    if not all(key and equals for key, equals, _ in parsed):
         raise UsageError(f"-{flag} must be in the form key=value.")
-    return {key: value for key, _, value in given}
+    return {key: value for key, _, value in parsed}
 
 
 def request_with_secrets(call: Call, method: str, path: str, query: Query, doing: str) -> Any:
     """Send a request with the `-secret` flags in a header, and return the decoded response."""
     secrets = [f"{key}={value}" for key, value in key_values(call, "secret").items()]
-    if any("," in one or not (one.isascii() and one.isprintable()) for one in secrets):
+    if any("," in secret or not (secret.isascii() and secret.isprintable()) for secret in secrets):
         raise UsageError(
             "-secret is sent in a header, so it must be printable ASCII without commas."
         )
     headers = {"X-Nomad-CSI-Secrets": ",".join(secrets)} if secrets else None
-    answer = call.client.raw(method, path, query=query, headers=headers)
-    if not 200 <= answer.status < 300:
-        raise call.client.failed(answer, doing)
-    return json.loads(answer.body) if answer.body.strip() else None
+    response = call.client.raw(method, path, query=query, headers=headers)
+    if not 200 <= response.status < 300:
+        raise call.client.failed(response, doing)
+    return json.loads(response.body) if response.body.strip() else None
 
 
 def _whole(client: Client, row: Row) -> Row:

@@ -36,7 +36,7 @@ def list_(call: Call) -> int:
     query = {"filter": call.options.text("filter") or None}
     rows = call.client.get("/v1/deployments", query, doing="querying deployments")
     if not call.formatted(rows):
-        _say_all(call, rows)
+        _print_list(call, rows)
     return 0
 
 
@@ -58,39 +58,42 @@ def status(call: Call) -> int:
     if not call.operands:
         rows = call.client.get("/v1/deployments", doing="querying deployments")
         if not call.formatted(rows):
-            _say_all(call, rows)
+            _print_list(call, rows)
         return 0
     stub = find_deployment(call.client, call.operand())
     # The list response does not include what a deployment is waiting for.
-    found = call.client.get(f"/v1/deployment/{stub['ID']}", doing="querying deployment")
-    page = job_page({"ID": found["JobID"], "Namespace": found["Namespace"]})
+    deployment = call.client.get(f"/v1/deployment/{stub['ID']}", doing="querying deployment")
+    page = job_page({"ID": deployment["JobID"], "Namespace": deployment["Namespace"]})
     open_page(call, f"{page}/deployments")
-    if call.formatted(found):
+    if call.formatted(deployment):
         return 0
     if call.options.on("monitor"):
-        return Follower.of(call).deployment(found["ID"])
+        return Follower.of(call).deployment(deployment["ID"])
     say(
         pairs(
             [
-                ("ID", short(found["ID"], call.id_length)),
-                ("Job ID", found["JobID"]),
-                ("Job Version", found["JobVersion"]),
-                ("Status", found["Status"]),
-                ("Description", found["StatusDescription"]),
+                ("ID", short(deployment["ID"], call.id_length)),
+                ("Job ID", deployment["JobID"]),
+                ("Job Version", deployment["JobVersion"]),
+                ("Status", deployment["Status"]),
+                ("Description", deployment["StatusDescription"]),
             ]
         )
     )
-    if found.get("IsMultiregion"):
+    if deployment.get("IsMultiregion"):
         with contextlib.suppress(ApiError):  # the job may have been purged
-            path, query = f"/v1/job/{escaped(found['JobID'])}", {"namespace": found["Namespace"]}
+            path, query = (
+                f"/v1/job/{escaped(deployment['JobID'])}",
+                {"namespace": deployment["Namespace"]},
+            )
             show_regions(
                 call.client, call.client.get(path, query, doing="querying job"), call.id_length
             )
-    section("Deployed", deployed_table(found))
-    if waiting := waiting_lines(found):
+    section("Deployed", deployed_table(deployment))
+    if waiting := waiting_lines(deployment):
         section("Waiting For", each_line(waiting))
     allocs = call.client.get(
-        f"/v1/deployment/allocations/{found['ID']}", doing="querying allocations"
+        f"/v1/deployment/allocations/{deployment['ID']}", doing="querying allocations"
     )
     if allocs:
         section("Allocations", allocs_table(allocs, call.id_length))
@@ -111,13 +114,13 @@ def status(call: Call) -> int:
 def of_job(call: Call) -> int:
     """List a job's deployments."""
     stub = find_job(call.client, call.operand())
-    path, place = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
+    path, scope = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
     if call.options.on("latest"):
-        found = call.client.get(f"{path}/deployment", place, doing="querying deployment")
-        if not call.formatted(found):
-            say(_table([found], call.id_length) if found else "No deployment found")
+        deployment = call.client.get(f"{path}/deployment", scope, doing="querying deployment")
+        if not call.formatted(deployment):
+            say(_table([deployment], call.id_length) if deployment else "No deployment found")
         return 0
-    query = {**place, "all": call.options.on("all")}
+    query = {**scope, "all": call.options.on("all")}
     rows = call.client.get(f"{path}/deployments", query, doing="querying deployments")
     if not call.formatted(rows):
         say(_table(rows, call.id_length) if rows else "No deployments found")
@@ -133,15 +136,17 @@ def of_job(call: Call) -> int:
 )
 def fail(call: Call) -> int:
     """Mark a deployment as failed."""
-    found = find_deployment(call.client, call.operand())
-    body = {"DeploymentID": found["ID"]}
-    answer = call.client.put(f"/v1/deployment/fail/{found['ID']}", body, doing="failing deployment")
-    say(f'Deployment "{short(found["ID"], call.id_length)}" failed')
-    if (version := answer.get("RevertedJobVersion")) is not None:
+    deployment = find_deployment(call.client, call.operand())
+    body = {"DeploymentID": deployment["ID"]}
+    response = call.client.put(
+        f"/v1/deployment/fail/{deployment['ID']}", body, doing="failing deployment"
+    )
+    say(f'Deployment "{short(deployment["ID"], call.id_length)}" failed')
+    if (version := response.get("RevertedJobVersion")) is not None:
         say(f"Auto-reverted to job version {version}")
-    if not answer.get("EvalID") or call.options.on("detach"):
+    if not response.get("EvalID") or call.options.on("detach"):
         return 0
-    Follower.of(call).evaluation(answer["EvalID"])
+    Follower.of(call).evaluation(response["EvalID"])
     return 0
 
 
@@ -153,7 +158,7 @@ def fail(call: Call) -> int:
 )
 def pause(call: Call) -> int:
     """Pause a deployment."""
-    return _hold(call, hold=True)
+    return _set_paused(call, hold=True)
 
 
 @command(
@@ -179,22 +184,22 @@ def promote_job(call: Call) -> int:
     """Promote a job's canaries."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/deployment"
-    found = call.client.get(path, in_namespace(stub), doing="querying deployment")
-    if not found:
+    deployment = call.client.get(path, in_namespace(stub), doing="querying deployment")
+    if not deployment:
         raise CliError(f'Job "{stub["ID"]}" has no deployment to promote')
-    return _promote(call, found)
+    return _promote(call, deployment)
 
 
-def _promote(call: Call, found: Row) -> int:
+def _promote(call: Call, deployment: Row) -> int:
     groups = call.options.many("group")
-    body = {"DeploymentID": found["ID"], "All": not groups, "Groups": groups or None}
-    answer = call.client.put(
-        f"/v1/deployment/promote/{found['ID']}", body, doing="promoting deployment"
+    body = {"DeploymentID": deployment["ID"], "All": not groups, "Groups": groups or None}
+    response = call.client.put(
+        f"/v1/deployment/promote/{deployment['ID']}", body, doing="promoting deployment"
     )
-    if not answer.get("EvalID") or call.options.on("detach"):
-        say(f'Deployment "{short(found["ID"], call.id_length)}" promoted')
+    if not response.get("EvalID") or call.options.on("detach"):
+        say(f'Deployment "{short(deployment["ID"], call.id_length)}" promoted')
         return 0
-    return Follower.of(call).evaluation(answer["EvalID"])
+    return Follower.of(call).evaluation(response["EvalID"])
 
 
 @command(
@@ -205,7 +210,7 @@ def _promote(call: Call, found: Row) -> int:
 )
 def resume(call: Call) -> int:
     """Resume a paused deployment."""
-    return _hold(call, hold=False)
+    return _set_paused(call, hold=False)
 
 
 @command(
@@ -216,27 +221,27 @@ def resume(call: Call) -> int:
 )
 def unblock(call: Call) -> int:
     """Unblock a multiregion deployment."""
-    found = find_deployment(call.client, call.operand())
-    body = {"DeploymentID": found["ID"]}
-    answer = call.client.put(
-        f"/v1/deployment/unblock/{found['ID']}", body, doing="unblocking deployment"
+    deployment = find_deployment(call.client, call.operand())
+    body = {"DeploymentID": deployment["ID"]}
+    response = call.client.put(
+        f"/v1/deployment/unblock/{deployment['ID']}", body, doing="unblocking deployment"
     )
-    say(f'Deployment "{short(found["ID"], call.id_length)}" unblocked')
-    if not answer.get("EvalID") or call.options.on("detach"):
+    say(f'Deployment "{short(deployment["ID"], call.id_length)}" unblocked')
+    if not response.get("EvalID") or call.options.on("detach"):
         return 0
-    return Follower.of(call).evaluation(answer["EvalID"])
+    return Follower.of(call).evaluation(response["EvalID"])
 
 
-def _hold(call: Call, *, hold: bool) -> int:
-    found = find_deployment(call.client, call.operand())
-    body = {"DeploymentID": found["ID"], "Pause": hold}
-    doing = "pausing deployment" if hold else "resuming deployment"
-    call.client.put(f"/v1/deployment/pause/{found['ID']}", body, doing=doing)
-    say(f'Deployment "{short(found["ID"], call.id_length)}" {"paused" if hold else "resumed"}')
+def _set_paused(call: Call, *, hold: bool) -> int:
+    deployment = find_deployment(call.client, call.operand())
+    body = {"DeploymentID": deployment["ID"], "Pause": hold}
+    action = "pausing deployment" if hold else "resuming deployment"
+    call.client.put(f"/v1/deployment/pause/{deployment['ID']}", body, doing=action)
+    say(f'Deployment "{short(deployment["ID"], call.id_length)}" {"paused" if hold else "resumed"}')
     return 0
 
 
-def _say_all(call: Call, rows: list[Row]) -> None:
+def _print_list(call: Call, rows: list[Row]) -> None:
     if rows:
         say(_table(rows, call.id_length))
     else:

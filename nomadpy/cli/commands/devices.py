@@ -34,13 +34,13 @@ def instances(groups: Iterable[Row] | None) -> list[list[object]]:
     return [
         [
             name_of(group),
-            one["ID"],
-            one["Healthy"],
-            one.get("HealthDescription") or "",
-            (one.get("Locality") or {}).get("PciBusID", ""),
+            instance["ID"],
+            instance["Healthy"],
+            instance.get("HealthDescription") or "",
+            (instance.get("Locality") or {}).get("PciBusID", ""),
         ]
         for group in groups or ()
-        for one in group.get("Instances") or ()
+        for instance in group.get("Instances") or ()
     ]
 
 
@@ -92,19 +92,19 @@ def figure(value: Row | None) -> str:
         amount = value.get(f"{kind}NumeratorVal")
         if amount is None:
             continue
-        most = value.get(f"{kind}DenominatorVal")
+        denominator = value.get(f"{kind}DenominatorVal")
         text = f"{amount:g}" if kind == "Float" else str(amount)
-        if most is not None:
-            text += f" / {most:g}" if kind == "Float" else f" / {most}"
+        if denominator is not None:
+            text += f" / {denominator:g}" if kind == "Float" else f" / {denominator}"
         return f"{text} {value['Unit']}" if value.get("Unit") else text
     return "<none>"
 
 
 def _flat(stats: Row, prefix: str) -> list[tuple[str, str]]:
-    found = [
+    rows = [
         (f"{prefix}{name}", figure(value))
         for name, value in sorted((stats.get("Attributes") or {}).items())
     ]
     for name, inner in sorted((stats.get("Nested") or {}).items()):
-        found += _flat(inner, f"{prefix}{name}.")
-    return found
+        rows += _flat(inner, f"{prefix}{name}.")
+    return rows

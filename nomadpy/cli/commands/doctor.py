@@ -54,7 +54,9 @@ REQUEST_TIMEOUT_S = 15.0
 def doctor(call: Call) -> int:
     """Check this host and its cluster for problems."""
     findings = list(dict.fromkeys(_findings(call)))
-    report = [{key.title(): value for key, value in one._asdict().items()} for one in findings]
+    report = [
+        {key.title(): value for key, value in finding._asdict().items()} for finding in findings
+    ]
     counts = Counter(finding.status for finding in findings)
     if not call.formatted(report):
         say(describe(findings))
@@ -85,7 +87,10 @@ def _findings(call: Call) -> Iterator[Finding]:
     from nomadpy.doctor.settings import check_settings
 
     installed = (Path("/etc/nomadpy"), Path.home() / ".nomadpy" / "config")
-    paths = call.options.many("config") or [str(one) for one in installed if one.is_dir()][:1]
+    paths = (
+        call.options.many("config")
+        or [str(directory) for directory in installed if directory.is_dir()][:1]
+    )
     settings = settings_from(call.options)
     remote = bool(settings.context or call.options.text("address") or os.environ.get("NOMAD_ADDR"))
     if not paths:
@@ -136,8 +141,8 @@ def _local_agent(settings: Settings, host: HostNetwork, paths: Sequence[str]) ->
     token = settings.token
     for path in paths:
         with contextlib.suppress(OSError):
-            found = re.search(r"NOMAD_TOKEN=(\S+)", Path(path, ADMIN).read_text())
-            token = token or (found[1] if found else "")
+            match = re.search(r"NOMAD_TOKEN=(\S+)", Path(path, ADMIN).read_text())
+            token = token or (match[1] if match else "")
     tls = host.config.tls
     return settings._replace(
         address=f"{'https' if tls.http else 'http'}://{host.advertise('http')}",

@@ -23,25 +23,25 @@ from nomadpy.cli.progress.placement import failures
 )
 def status(call: Call) -> int:
     """Show an evaluation's status."""
-    found = find_eval(call.client, call.operand())
+    evaluation = find_eval(call.client, call.operand())
     length = call.id_length
-    open_page(call, f"evaluations?currentEval={found['ID']}")
+    open_page(call, f"evaluations?currentEval={evaluation['ID']}")
     if call.options.on("monitor"):
-        return Follower.of(call).evaluation(found["ID"])
-    if call.formatted(found):
+        return Follower.of(call).evaluation(evaluation["ID"])
+    if call.formatted(evaluation):
         return 0
     rows: list[tuple[str, object]] = [
-        ("ID", short(found["ID"], length)),
-        ("Create Time", stamp(found["CreateTime"])),
-        ("Modify Time", stamp(found["ModifyTime"])),
-        ("Status", found["Status"]),
-        ("Status Description", found.get("StatusDescription") or found["Status"]),
-        ("Type", found["Type"]),
-        ("TriggeredBy", found["TriggeredBy"]),
-        ("Job ID", found["JobID"]),
-        ("Namespace", found["Namespace"]),
-        ("Priority", found["Priority"]),
-        ("Placement Failures", bool(found.get("FailedTGAllocs"))),
+        ("ID", short(evaluation["ID"], length)),
+        ("Create Time", stamp(evaluation["CreateTime"])),
+        ("Modify Time", stamp(evaluation["ModifyTime"])),
+        ("Status", evaluation["Status"]),
+        ("Status Description", evaluation.get("StatusDescription") or evaluation["Status"]),
+        ("Type", evaluation["Type"]),
+        ("TriggeredBy", evaluation["TriggeredBy"]),
+        ("Job ID", evaluation["JobID"]),
+        ("Namespace", evaluation["Namespace"]),
+        ("Priority", evaluation["Priority"]),
+        ("Placement Failures", bool(evaluation.get("FailedTGAllocs"))),
     ]
     for label, key in (
         ("Node ID", "NodeID"),
@@ -50,17 +50,17 @@ def status(call: Call) -> int:
         ("Blocked Eval", "BlockedEval"),
         ("Deployment ID", "DeploymentID"),
     ):
-        if found.get(key):
-            rows.append((label, short(found[key], length)))
+        if evaluation.get(key):
+            rows.append((label, short(evaluation[key], length)))
     say(pairs(rows))
-    if found.get("FailedTGAllocs"):
-        section("Failed Placements", each_line(failures(call.client, found["FailedTGAllocs"])))
-        if blocked := found.get("BlockedEval"):
+    if evaluation.get("FailedTGAllocs"):
+        section("Failed Placements", each_line(failures(call.client, evaluation["FailedTGAllocs"])))
+        if blocked := evaluation.get("BlockedEval"):
             say(
                 f'\nEvaluation "{short(blocked, length)}" waiting for additional capacity to place remainder'
             )
     allocs = call.client.get(
-        f"/v1/evaluation/{found['ID']}/allocations", doing="querying allocations"
+        f"/v1/evaluation/{evaluation['ID']}/allocations", doing="querying allocations"
     )
     if allocs:
         section("Allocations", allocs_table(allocs, length))
@@ -120,8 +120,8 @@ def delete(call: Call) -> int:
     expression, client = call.options.text("filter"), call.client
     if bool(expression) == bool(call.operands):
         raise UsageError("Specify either an evaluation ID or -filter")
-    answer = client.get("/v1/operator/scheduler/configuration", doing="querying the scheduler")
-    if not answer["SchedulerConfig"]["PauseEvalBroker"]:
+    response = client.get("/v1/operator/scheduler/configuration", doing="querying the scheduler")
+    if not response["SchedulerConfig"]["PauseEvalBroker"]:
         raise CliError(
             "The eval broker must be paused before you can delete evaluations.\n"
             "To pause it, run: nomadpy operator scheduler set-config -pause-eval-broker=true"

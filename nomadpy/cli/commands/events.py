@@ -79,34 +79,34 @@ def _with_full_id(client: Client, topic: str) -> str:
 def _frames(call: Call, topics: list[str], index: int) -> Iterator[Row]:
     """Yield one connection's lines. Raises CliError on a server error and ConnectionError on a disconnect."""
     path = "/v1/event/stream?" + urlencode([("topic", topic) for topic in topics])
-    begun, pending = False, b""
+    started, pending = False, b""
     try:
         with call.client.stream(path, {"index": index}, doing="reading events") as chunks:
             for chunk in chunks:
-                begun = True
+                started = True
                 *lines, pending = (pending + chunk).split(b"\n")
                 for line in lines:
                     yield _decoded(line)
     except ApiError:
         raise
-    except _EndedError as error:
+    except _StreamClosedError as error:
         raise CliError(f"Event stream closed: {error}") from error
     except CliError as error:
-        if not begun and index == 0:
+        if not started and index == 0:
             raise
         raise ConnectionError(str(error).splitlines()[0]) from error
 
 
-class _EndedError(CliError):
+class _StreamClosedError(CliError):
     """The server closed the stream with an error message."""
 
 
 def _decoded(line: bytes) -> Row:
     try:
-        found: Row = json.loads(line)
+        frame: Row = json.loads(line)
     except ValueError as cause:
-        raise _EndedError(line.decode("utf-8", "replace")) from cause
-    return found
+        raise _StreamClosedError(line.decode("utf-8", "replace")) from cause
+    return frame
 
 
 def _show(call: Call, frame: Row) -> None:
@@ -114,31 +114,31 @@ def _show(call: Call, frame: Row) -> None:
         warn(f"Events up to index {until} are no longer available.")
     events = frame.get("Events") or []
     # All changes from one log entry share a timestamp.
-    when = max(map(_happened, events), default="")
+    timestamp = max(map(_event_time, events), default="")
     for event in events:
         as_json = call.options.on("json")
-        say(json.dumps(event, ensure_ascii=False) if as_json else line_of(event, when))
+        say(json.dumps(event, ensure_ascii=False) if as_json else line_of(event, timestamp))
 
 
-def _happened(event: Row) -> str:
+def _event_time(event: Row) -> str:
     """Return the event's time from the changed object, or "" if it has none."""
-    (shown,) = (event.get("Payload") or {"": {}}).values()
+    (payload,) = (event.get("Payload") or {"": {}}).values()
     index = event["Index"]
-    if shown.get("ModifyIndex") != index:
+    if payload.get("ModifyIndex") != index:
         return ""  # a deleted object carries the time of an earlier change
     if event["Topic"] == "Job":
-        when = shown.get("SubmitTime") if shown.get("JobModifyIndex") == index else None
+        timestamp = payload.get("SubmitTime") if payload.get("JobModifyIndex") == index else None
     elif event["Topic"] == "Node":
-        is_first = shown.get("CreateIndex") == index or event["Type"] in (
+        is_first = payload.get("CreateIndex") == index or event["Type"] in (
             "NodeStreamEvent",
             "NodeDrain",
         )
-        when = shown["StatusUpdatedAt"] * 1_000_000_000 if is_first else None
+        timestamp = payload["StatusUpdatedAt"] * 1_000_000_000 if is_first else None
     else:
-        when = shown.get("ModifyTime")
-    if isinstance(when, str):
-        return stamp_text(when)
-    return stamp(when) if when else ""
+        timestamp = payload.get("ModifyTime")
+    if isinstance(timestamp, str):
+        return stamp_text(timestamp)
+    return stamp(timestamp) if timestamp else ""
 
 
 def line_of(event: Row, when: str) -> str:
@@ -147,17 +147,17 @@ def line_of(event: Row, when: str) -> str:
     key = event["Key"]
     if event["Topic"] in ("Allocation", "Evaluation", "Deployment", "Node"):
         key = short(key, 8)
-    (shown,) = (event.get("Payload") or {"": {}}).values()
+    (payload,) = (event.get("Payload") or {"": {}}).values()
     if event["Topic"] == "JobHealth":
-        shown = shown["Health"]
-    about = _ABOUT.get(event["Topic"], ())
-    words = [f"{name}={shown[field]}" for name, field in about if shown.get(field)]
+        payload = payload["Health"]
+    summary_fields = _SUMMARY_FIELDS.get(event["Topic"], ())
+    words = [f"{name}={payload[field]}" for name, field in summary_fields if payload.get(field)]
     return one_line(
         f"{when or '-':20}  {event['Index']}  {event['Type']}  {event['Topic']} {place}{key}  {' '.join(words)}".rstrip()
     )
 
 
-_ABOUT = {
+_SUMMARY_FIELDS = {
     "Job": (("type", "Type"), ("status", "Status"), ("version", "Version")),
     "JobHealth": (("health", "State"), ("reason", "Reason")),
     "Evaluation": (("job", "JobID"), ("by", "TriggeredBy"), ("status", "Status")),

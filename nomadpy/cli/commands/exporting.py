@@ -29,7 +29,7 @@ from nomadpy.runtime.errors import NomadError
 def export_(call: Call) -> int:
     """Convert jobs to Compose or Kubernetes files."""
     try:
-        text, report = export(call.operand(), [_job(call, one) for one in call.operands[1:]])
+        text, report = export(call.operand(), [_job(call, name) for name in call.operands[1:]])
     except NomadError as error:
         raise CliError(f"Error exporting: {error.message}") from error
     show_report(call, report)

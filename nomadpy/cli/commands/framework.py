@@ -24,12 +24,19 @@ _WEIGHT = re.compile(r"[0-9]{0,9}\.?[0-9]{1,9}")
 )
 def list_(call: Call) -> int:
     """List frameworks."""
-    found = call.client.get("/v1/frameworks", doing="retrieving frameworks")
-    if call.formatted(found):
+    frameworks = call.client.get("/v1/frameworks", doing="retrieving frameworks")
+    if call.formatted(frameworks):
         return 0
     rows = [
-        [one["ID"], one["Namespace"], one["Role"], _state(one), one["Tasks"], _share(one)]
-        for one in found
+        [
+            framework["ID"],
+            framework["Namespace"],
+            framework["Role"],
+            _state(framework),
+            framework["Tasks"],
+            _share(framework),
+        ]
+        for framework in frameworks
     ]
     if rows:
         say(table("ID|Namespace|Role|Status|Tasks|Share", rows))
@@ -47,26 +54,32 @@ def list_(call: Call) -> int:
 def status(call: Call) -> int:
     """Show a framework and its tasks."""
     path = f"/v1/framework/{escaped(call.operand())}"
-    found = call.client.get(path, doing="retrieving framework")
+    framework = call.client.get(path, doing="retrieving framework")
     tasks = call.client.put(f"{path}/reconcile", {}, doing="retrieving tasks")
-    if call.formatted({**found, "TaskStatuses": tasks}):
+    if call.formatted({**framework, "TaskStatuses": tasks}):
         return 0
     basics = [
-        ("ID", found["ID"]),
-        ("Namespace", found["Namespace"]),
-        ("Role", found["Role"]),
-        ("Node Pool", found["NodePool"]),
-        ("Status", _state(found)),
-        ("Failover Timeout", duration(found["FailoverTimeout"])),
-        ("Task Size", _size(found["TaskSize"])),
-        ("Used", _size(found["Used"])),
-        ("Offered", _size(found["Offered"])),
-        ("Share", _share(found)),
+        ("ID", framework["ID"]),
+        ("Namespace", framework["Namespace"]),
+        ("Role", framework["Role"]),
+        ("Node Pool", framework["NodePool"]),
+        ("Status", _state(framework)),
+        ("Failover Timeout", duration(framework["FailoverTimeout"])),
+        ("Task Size", _size(framework["TaskSize"])),
+        ("Used", _size(framework["Used"])),
+        ("Offered", _size(framework["Offered"])),
+        ("Share", _share(framework)),
     ]
     say(pairs(basics))
     rows = [
-        [one["TaskID"], one["State"], short(one["AllocID"]), short(one["NodeID"]), one["Message"]]
-        for one in tasks
+        [
+            task["TaskID"],
+            task["State"],
+            short(task["AllocID"]),
+            short(task["NodeID"]),
+            task["Message"],
+        ]
+        for task in tasks
     ]
     section("Tasks", table("ID|State|Alloc ID|Node ID|Message", rows) if rows else "No tasks")
     return 0
@@ -96,19 +109,19 @@ def role_list(call: Call) -> int:
         return 0
     rows = [
         [
-            one["Name"],
-            f"{one['Weight']:g}",
-            _share(one),
-            _size(one["Used"]),
-            ",".join(one["Namespaces"]),
+            role["Name"],
+            f"{role['Weight']:g}",
+            _share(role),
+            _size(role["Used"]),
+            ",".join(role["Namespaces"]),
         ]
-        for one in roles
+        for role in roles
     ]
     say(table("Name|Weight|Share|Used|Open To", rows) if rows else "No roles")
     reserved = [
-        [role["Name"], short(one["NodeID"]), _size(one["Resources"])]
+        [role["Name"], short(reservation["NodeID"]), _size(reservation["Resources"])]
         for role in roles
-        for one in role["Reservations"]
+        for reservation in role["Reservations"]
     ]
     if reserved:
         section("Reservations", table("Role|Node ID|Reserved", reserved))
@@ -140,7 +153,7 @@ def role_apply(call: Call) -> int:
     """Set a role's weight and reservations."""
     name, options = call.operand(), call.options
     roles = call.client.get("/v1/framework-roles", doing="retrieving roles")
-    role: Row = next((one for one in roles if one["Name"] == name), {})
+    role: Row = next((row for row in roles if row["Name"] == name), {})
     if "weight" in options.given:
         if not _WEIGHT.fullmatch(options.text("weight")):
             raise CliError(
@@ -148,10 +161,10 @@ def role_apply(call: Call) -> int:
             )
         role["Weight"] = float(options.text("weight"))
     if "allow" in options.given:
-        role["Namespaces"] = [one for one in options.many("allow") if one]
+        role["Namespaces"] = [namespace for namespace in options.many("allow") if namespace]
     if "reserve" in options.given:
         role["Reservations"] = [
-            _reservation(call.client, one) for one in options.many("reserve") if one
+            _reservation(call.client, argument) for argument in options.many("reserve") if argument
         ]
     call.client.put(f"/v1/framework-role/{escaped(name)}", role, doing="applying role")
     say(f'Successfully applied role "{name}"!')
@@ -172,12 +185,12 @@ def role_delete(call: Call) -> int:
 
 def _reservation(client: Client, given: str) -> Row:
     node, _, amounts = given.rpartition(":")
-    found = [_AMOUNT.fullmatch(part.strip().lower()) for part in amounts.split(",")]
-    if not node or not all(found):
+    matches = [_AMOUNT.fullmatch(part.strip().lower()) for part in amounts.split(",")]
+    if not node or not all(matches):
         raise CliError(
             f'-reserve must be a node and resource amounts, such as node-1:cpu=500,memory=256, not "{given}"'
         )
-    resources = {_RESOURCES[one[1]]: int(one[2]) for one in found if one}
+    resources = {_RESOURCES[match[1]]: int(match[2]) for match in matches if match}
     return {"NodeID": find_node(client, node)["ID"], "Resources": resources}
 
 

@@ -48,22 +48,24 @@ def push(call: Call) -> int:
 )
 def list_(call: Call) -> int:
     """List images."""
-    found = call.client.get("/v1/images", doing="listing images")
-    if call.formatted(found):
+    images = call.client.get("/v1/images", doing="listing images")
+    if call.formatted(images):
         return 0
     rows = [
         [
-            one["Name"],
-            one["Digest"] if call.options.on("verbose") else one["Digest"][:_ID_LENGTH],
-            one["Namespace"],
-            size(one["Size"]),
-            one["Status"],
-            len(one["Nodes"]),
-            ", ".join(one["Jobs"]),
-            age(one["PushTime"]),
-            age(one["BackupTime"]) if one.get("BackupTime") else "never",
+            image["Name"],
+            image["Digest"] if call.options.on("verbose") else image["Digest"][:_ID_LENGTH],
+            image["Namespace"],
+            size(image["Size"]),
+            image["Status"],
+            len(image["Nodes"]),
+            ", ".join(image["Jobs"]),
+            age(image["PushTime"]),
+            age(image["BackupTime"]) if image.get("BackupTime") else "never",
         ]
-        for one in sorted(found, key=lambda one: (one["Namespace"], one["Name"], -one["PushTime"]))
+        for image in sorted(
+            images, key=lambda image: (image["Namespace"], image["Name"], -image["PushTime"])
+        )
     ]
     header = "Name|Digest|Namespace|Size|Status|Copies|Jobs|Pushed|Backed Up"
     say(table(header, rows) if rows else "No images found")
@@ -81,13 +83,15 @@ def delete(call: Call) -> int:
     name, _, digest = call.operand().removeprefix(PREFIX).partition("@")
     start = f"sha256:{digest.removeprefix('sha256:')}"
     listed = call.client.get("/v1/images", {"prefix": name}, doing="listing images")
-    found = [one for one in listed if one["Name"] == name and one["Digest"].startswith(start)]
-    if not found:
+    matches = [
+        image for image in listed if image["Name"] == name and image["Digest"].startswith(start)
+    ]
+    if not matches:
         raise CliError(f"No image matches {call.operand()!r}. See `nomadpy image list`.")
-    choices = [one["Reference"].removeprefix(PREFIX) for one in found]
-    if len(found) > 1:
+    choices = [image["Reference"].removeprefix(PREFIX) for image in matches]
+    if len(matches) > 1:
         raise CliError("\n".join([f"Several images match {call.operand()!r}:", *choices]))
-    query = {"namespace": found[0]["Namespace"]}
+    query = {"namespace": matches[0]["Namespace"]}
     call.client.delete(f"/v1/image/{choices[0]}", query, doing="deleting image")
     say(f"Deleted image {choices[0]}")
     return 0

@@ -89,16 +89,16 @@ def import_(call: Call) -> int:
             len(stack.jobs) > 1
             or stack.volumes
             or stack.csi_volumes
-            or any(one.imported for one in stack.variables)
+            or any(variable.imported for variable in stack.variables)
         ):
             warn(
                 "A job file holds a single job and no secrets or volumes. "
                 "Use -out DIR to write all the files, or -apply to run them."
             )
-    for one in stack.variables:
-        if one.supplied:
+    for variable in stack.variables:
+        if variable.supplied:
             warn(
-                f"The files reference secrets without defining them. To store them, run: {supply_command(one)}"
+                f"The files reference secrets without defining them. To store them, run: {supply_command(variable)}"
             )
     return 0
 
@@ -174,7 +174,7 @@ def show_report(call: Call, report: list[Finding]) -> None:
     """Print the report. With -strict, raise CliError if any field was not converted."""
     if report:
         warn(each_line(map(str, condensed(report))))
-    if call.options.on("strict") and any(one.kind == NOT_TAKEN for one in report):
+    if call.options.on("strict") and any(entry.kind == NOT_TAKEN for entry in report):
         raise CliError(
             "No changes were made because some fields cannot be converted. Remove them or omit -strict."
         )
@@ -187,10 +187,10 @@ def _load(path: str) -> bytes:
         return file.read(MAX_FILE_BYTES + 1)
 
 
-def _list_files(folder: str) -> list[str] | None:
+def _list_files(directory: str) -> list[str] | None:
     """See Inputs.list_files. Links, special files and large trees are not copied."""
-    found: list[str] = []
-    pending = [folder] if os.path.lexists(folder) else []
+    paths: list[str] = []
+    pending = [directory] if os.path.lexists(directory) else []
     budget = MAX_COPIED_ENTRIES
     try:
         while pending:
@@ -199,10 +199,10 @@ def _list_files(folder: str) -> list[str] | None:
                     budget -= 1
                     if budget < 0 or entry.is_symlink() or not (entry.is_dir() or entry.is_file()):
                         return None
-                    (pending if entry.is_dir() else found).append(entry.path)
+                    (pending if entry.is_dir() else paths).append(entry.path)
     except OSError:
         return None
-    return sorted(os.path.relpath(path, folder) for path in found)
+    return sorted(os.path.relpath(path, directory) for path in paths)
 
 
 def _files(stack: Stack) -> dict[str, tuple[str, str]]:
@@ -211,47 +211,51 @@ def _files(stack: Stack) -> dict[str, tuple[str, str]]:
     def name(namespace: str, own: str) -> str:
         return own if namespace == "default" else f"{slug(namespace)}.{own}"
 
-    found = {}
-    for one in stack.variables:
-        if one.imported:
-            spec = {"Namespace": one.namespace, "Path": one.imported_path, "Items": one.imported}
-            found[name(one.namespace, f"{one.job}.nv.json")] = (
+    files = {}
+    for variable in stack.variables:
+        if variable.imported:
+            spec = {
+                "Namespace": variable.namespace,
+                "Path": variable.imported_path,
+                "Items": variable.imported,
+            }
+            files[name(variable.namespace, f"{variable.job}.nv.json")] = (
                 "var put -out=none @",
                 json.dumps(spec, indent=2) + "\n",
             )
-    for together in stack.volumes:
-        for volume in sorted(together.names):
-            own = volume.replace("[", ".").replace("]", "")
-            found[name(together.namespace, f"{own}.volume.hcl")] = (
+    for volume_group in stack.volumes:
+        for volume in sorted(volume_group.names):
+            stem = volume.replace("[", ".").replace("]", "")
+            files[name(volume_group.namespace, f"{stem}.volume.hcl")] = (
                 "volume create ",
-                together.specification(volume),
+                volume_group.specification(volume),
             )
     for needed in stack.csi_volumes:
-        own = needed.id.replace("[", ".").replace("]", "")
+        stem = needed.id.replace("[", ".").replace("]", "")
         command = f"volume {needed.verb} "
-        found[name(needed.namespace, f"{own}.volume.hcl")] = command, needed.specification()
+        files[name(needed.namespace, f"{stem}.volume.hcl")] = command, needed.specification()
     for job in stack.jobs:
-        found[name(job.namespace, f"{job.id}.nomad.hcl")] = "job run ", job.text
-    return found
+        files[name(job.namespace, f"{job.id}.nomad.hcl")] = "job run ", job.text
+    return files
 
 
-def _write(stack: Stack, folder: str) -> None:
-    files = {os.path.join(folder, name): one for name, one in _files(stack).items()}
+def _write(stack: Stack, directory: str) -> None:
+    files = {os.path.join(directory, name): entry for name, entry in _files(stack).items()}
     for path in filter(os.path.lexists, files):
         raise CliError(
             f"{path} already exists, so no files were written. Choose a different directory."
         )
     try:
-        os.makedirs(folder, exist_ok=True)
+        os.makedirs(directory, exist_ok=True)
         for path, (_, content) in files.items():
             mode = 0o600 if path.endswith(".nv.json") else 0o666
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
                 file.write(content.encode())
     except OSError as cause:
-        raise CliError(f"Cannot write {cause.filename or folder}: {cause.strerror}") from cause
+        raise CliError(f"Cannot write {cause.filename or directory}: {cause.strerror}") from cause
     say("Wrote the files. To apply them, run:")
     namespaces = sorted({job.namespace for job in stack.jobs} - {"default"})
-    lines = [f"namespace apply {shlex.quote(one)}" for one in namespaces]
+    lines = [f"namespace apply {shlex.quote(namespace)}" for namespace in namespaces]
     lines += [words + shlex.quote(path) for path, (words, _) in files.items()]
     say(each_line(f"  nomadpy {line}" for line in lines))
 

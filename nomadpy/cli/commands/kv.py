@@ -46,8 +46,8 @@ def get(call: Call) -> int:
         entry = call.client.get("/v1/kv/entry", {"key": key}, doing="reading key")
     except ApiError as error:
         if error.code == 404 and error.body == "key not found":
-            see = proposed(call.client.settings, "kv list")
-            raise CliError(f'Key "{key}" not found. To list keys, run: {see}') from error
+            hint = proposed(call.client.settings, "kv list")
+            raise CliError(f'Key "{key}" not found. To list keys, run: {hint}') from error
         raise
     if call.formatted(entry):
         return 0
@@ -201,10 +201,10 @@ def _write(call: Call, operation: Entry, verbs: tuple[str, str], *, doing: str) 
     except RolledBackError as error:
         if not str(error).endswith("index is stale"):
             raise
-        see = proposed(call.client.settings, "kv get", ["-json", operation["Key"]])
+        hint = proposed(call.client.settings, "kv get", ["-json", operation["Key"]])
         problem = f"does not have modify index {index}" if index else "already exists"
         raise CliError(
-            f'Key "{operation["Key"]}" {problem}. To see its current index, run: {see}'
+            f'Key "{operation["Key"]}" {problem}. To see its current index, run: {hint}'
         ) from error
 
 

@@ -25,8 +25,8 @@ _PLACES: Schema = {
 
 def _ports(value: Any) -> list[str]:
     """Read a list of ports and port ranges. A single port can be a number."""
-    if isinstance(value, list) and all(type(one) in (str, int) for one in value):
-        return [str(one) for one in value]
+    if isinstance(value, list) and all(type(port) in (str, int) for port in value):
+        return [str(port) for port in value]
     raise ValueError('a list of ports and ranges, such as [443, "8000-8999"]')
 
 
@@ -143,9 +143,9 @@ def list_(call: Call) -> int:
 )
 def inspect(call: Call) -> int:
     """Print a namespace as JSON."""
-    found = _find(call.client, call.operand())
-    if not call.formatted(found):
-        say_json(found)
+    namespace = _find(call.client, call.operand())
+    if not call.formatted(namespace):
+        say_json(namespace)
     return 0
 
 
@@ -157,31 +157,31 @@ def inspect(call: Call) -> int:
 )
 def status(call: Call) -> int:
     """Show a namespace."""
-    found = _find(call.client, call.operand())
-    if call.formatted(found):
+    namespace = _find(call.client, call.operand())
+    if call.formatted(namespace):
         return 0
     basics = [
-        ("Name", found["Name"]),
-        ("Description", found["Description"]),
-        ("Quota", found["Quota"]),
+        ("Name", namespace["Name"]),
+        ("Description", namespace["Description"]),
+        ("Quota", namespace["Quota"]),
     ]
-    if found.get("SharedWith"):
-        basics.append(("Shared With", ", ".join(found["SharedWith"])))
+    if namespace.get("SharedWith"):
+        basics.append(("Shared With", ", ".join(namespace["SharedWith"])))
     say(pairs(basics))
-    if found["Meta"]:
-        section("Metadata", pairs(sorted(found["Meta"].items())))
+    if namespace["Meta"]:
+        section("Metadata", pairs(sorted(namespace["Meta"].items())))
     rules = [
-        *_rules(found["Capabilities"], _CAPABILITIES),
-        *_rules(found["NodePoolConfiguration"], _POOLS),
-        *_claim_rules(found.get("PortConfiguration"), "Ports"),
-        *_claim_rules(found.get("HostNameConfiguration"), "Host Names"),
+        *_rules(namespace["Capabilities"], _CAPABILITIES),
+        *_rules(namespace["NodePoolConfiguration"], _POOLS),
+        *_claim_rules(namespace.get("PortConfiguration"), "Ports"),
+        *_claim_rules(namespace.get("HostNameConfiguration"), "Host Names"),
     ]
     if rules:
         section("Rules", pairs(rules))
-    if found["Quota"]:
+    if namespace["Quota"]:
         from nomadpy.cli.commands.quota import show_limits
 
-        path = f"/v1/quota/{escaped(found['Quota'])}"
+        path = f"/v1/quota/{escaped(namespace['Quota'])}"
         try:
             show_limits(call.client, call.client.get(path, doing="retrieving quota"))
         except ApiError as error:
@@ -204,19 +204,19 @@ _POOLS = {
 }
 
 
-def _rules(found: Row | None, names: dict[str, str]) -> list[tuple[str, str]]:
+def _rules(config: Row | None, names: dict[str, str]) -> list[tuple[str, str]]:
     rules: list[tuple[str, str]] = []
     for key, name in names.items():
-        value = (found or {}).get(key)
+        value = (config or {}).get(key)
         if value:
             rules.append((name, value if isinstance(value, str) else ", ".join(value)))
     return rules
 
 
-def _claim_rules(found: Row | None, what: str) -> list[tuple[str, str]]:
-    rules = _rules(found, {"Allowed": f"{what} Allowed", "Denied": f"{what} Forbidden"})
-    allows_none = found is not None and found.get("Allowed") == []
-    return [(f"{what} Allowed", "<none>"), *rules] if allows_none else rules
+def _claim_rules(config: Row | None, kind: str) -> list[tuple[str, str]]:
+    rules = _rules(config, {"Allowed": f"{kind} Allowed", "Denied": f"{kind} Forbidden"})
+    allows_none = config is not None and config.get("Allowed") == []
+    return [(f"{kind} Allowed", "<none>"), *rules] if allows_none else rules
 
 
 def _table(rows: list[Row]) -> str:
@@ -225,12 +225,12 @@ def _table(rows: list[Row]) -> str:
 
 def _known(client: Client, name: str) -> Row | None:
     try:
-        found: Row = client.get(f"/v1/namespace/{escaped(name)}", doing="looking up namespace")
+        namespace: Row = client.get(f"/v1/namespace/{escaped(name)}", doing="looking up namespace")
     except ApiError as error:
         if error.code == 404:
             return None
         raise
-    return found
+    return namespace
 
 
 def _find(client: Client, wanted: str) -> Row:
@@ -238,11 +238,11 @@ def _find(client: Client, wanted: str) -> Row:
     rows: list[Row] = client.get(
         "/v1/namespaces", {"prefix": wanted}, doing="retrieving namespaces"
     )
-    found = [row for row in rows if row["Name"] == wanted] or rows
-    if not found:
+    matches = [row for row in rows if row["Name"] == wanted] or rows
+    if not matches:
         raise CliError(
             f'Namespace "{wanted}" not found. To list namespaces, run: nomadpy namespace list'
         )
-    if len(found) > 1:
-        raise CliError(f"Prefix matched multiple namespaces\n\n{_table(found)}")
-    return found[0]
+    if len(matches) > 1:
+        raise CliError(f"Prefix matched multiple namespaces\n\n{_table(matches)}")
+    return matches[0]

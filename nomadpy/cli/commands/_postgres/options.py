@@ -47,10 +47,10 @@ _LOCATION = re.compile(r"s3://[a-z0-9][a-z0-9.-]{2,62}(/\w[\w.-]*)*|volume:\w[\w
 
 def apply(options: Options, database: Database) -> None:
     """Copy the flags that were given, except for -image. Raises CliError."""
-    for flag, field, least, most in _NUMBERS:
+    for flag, field, minimum, maximum in _NUMBERS:
         if (value := options.number(flag)) is not None:
-            if not least <= value <= most:
-                raise UsageError(f"-{flag} must be from {least} to {most}, not {value}")
+            if not minimum <= value <= maximum:
+                raise UsageError(f"-{flag} must be from {minimum} to {maximum}, not {value}")
             setattr(database, field, value)
     database.replication = options.text("replication", database.replication)
     if database.replication not in ("sync", "async"):

@@ -55,9 +55,9 @@ def create(call: Call) -> int:
     missing = [f"-{name}" for name in needed if not call.options.text(name)]
     if missing:
         raise UsageError(f"Missing required flags: {', '.join(missing)}")
-    method = {"Name": call.options.text("name"), **_given(call)}
-    made = call.client.put("/v1/acl/auth-method", method, doing="creating ACL auth method")
-    return _shown(call, made)
+    method = {"Name": call.options.text("name"), **_fields_from_flags(call)}
+    created = call.client.put("/v1/acl/auth-method", method, doing="creating ACL auth method")
+    return _shown(call, created)
 
 
 @command(
@@ -69,12 +69,12 @@ def create(call: Call) -> int:
 )
 def update(call: Call) -> int:
     """Update an auth method."""
-    changes = _given(call)
+    changes = _fields_from_flags(call)
     if not changes:
         raise UsageError("Please provide at least one flag to update the ACL auth method")
     before = call.client.get(_path(call), doing="reading ACL auth method")
-    made = call.client.put(_path(call), {**before, **changes}, doing="updating ACL auth method")
-    return _shown(call, made)
+    updated = call.client.put(_path(call), {**before, **changes}, doing="updating ACL auth method")
+    return _shown(call, updated)
 
 
 @command(
@@ -117,7 +117,7 @@ def _path(call: Call) -> str:
     return f"/v1/acl/auth-method/{escaped(call.operand())}"
 
 
-def _given(call: Call) -> dict[str, Any]:
+def _fields_from_flags(call: Call) -> dict[str, Any]:
     """Return the fields set on the command line."""
     options = call.options
     fields: dict[str, Any] = {}
@@ -174,5 +174,5 @@ def _line(value: Any) -> str:
     if isinstance(value, list):
         return ", ".join(map(str, value))
     if isinstance(value, dict):
-        return "; ".join(f"{name}: {_line(one)}" for name, one in value.items() if one)
+        return "; ".join(f"{name}: {_line(item)}" for name, item in value.items() if item)
     return "true" if value is True else str(value)

@@ -38,8 +38,10 @@ def create(call: Call) -> int:
     missing = [f"-{name}" for name in ("auth-method", "bind-type") if not call.options.text(name)]
     if missing:
         raise UsageError(f"Missing required flags: {' and '.join(missing)}")
-    made = call.client.put("/v1/acl/binding-rule", _given(call), doing="creating ACL binding rule")
-    return _shown(call, made)
+    created = call.client.put(
+        "/v1/acl/binding-rule", _fields_from_flags(call), doing="creating ACL binding rule"
+    )
+    return _shown(call, created)
 
 
 @command(
@@ -57,7 +59,7 @@ def update(call: Call) -> int:
     before: dict[str, Any] = call.client.get(_path(call), doing="reading ACL binding rule")
     if call.options.on("no-merge"):
         before = {"ID": before["ID"], "AuthMethod": before["AuthMethod"]}
-    rule = {**before, **_given(call)}
+    rule = {**before, **_fields_from_flags(call)}
     if rule.get("BindType") == "management" and "bind-name" not in call.options.given:
         rule["BindName"] = ""
     return _shown(call, call.client.put(_path(call), rule, doing="updating ACL binding rule"))
@@ -104,7 +106,7 @@ def _path(call: Call) -> str:
     return f"/v1/acl/binding-rule/{escaped(call.operand())}"
 
 
-def _given(call: Call) -> dict[str, str]:
+def _fields_from_flags(call: Call) -> dict[str, str]:
     """Return the fields set on the command line."""
     options = call.options
     return {wire: options.text(flag) for flag, wire in _FIELDS.items() if flag in options.given}

@@ -40,16 +40,16 @@ CALLBACK = "localhost:4649"
 def login(call: Call) -> int:
     """Log in with an identity provider."""
     method = _method(call)
-    given = call.options.text("login-token")
+    login_token = call.options.text("login-token")
     if method["Type"] == "JWT":
-        if not given:
+        if not login_token:
             raise UsageError(
                 f"Auth method {method['Name']} is a JWT method and requires -login-token"
             )
-        jwt = read_file(given) if given == "-" else given
+        jwt = read_file(login_token) if login_token == "-" else login_token
         body = {"AuthMethodName": method["Name"], "LoginToken": jwt.strip()}
         token = call.client.put("/v1/acl/login", body, doing="logging in")
-    elif given:
+    elif login_token:
         raise UsageError(
             f"Auth method {method['Name']} is an OIDC method. Use -login-token only with JWT methods."
         )
@@ -69,29 +69,31 @@ def _method(call: Call) -> dict[str, Any]:
     rows: list[dict[str, Any]] = call.client.get(
         "/v1/acl/auth-methods", doing="listing ACL auth methods"
     )
-    found = [row for row in rows if (row["Name"] == name if name else row["Default"])]
-    if not found:
+    matches = [row for row in rows if (row["Name"] == name if name else row["Default"])]
+    if not matches:
         names = ", ".join(row["Name"] for row in rows)
-        there = f"Available methods: {names}" if names else "The cluster has no auth methods"
-        what = f"Auth method {name} not found" if name else "No default auth method is set"
+        available = f"Available methods: {names}" if names else "The cluster has no auth methods"
+        problem = f"Auth method {name} not found" if name else "No default auth method is set"
         raise CliError(
-            f"{what}. {there}." + ("" if name or not names else " Choose one with -method.")
+            f"{problem}. {available}." + ("" if name or not names else " Choose one with -method.")
         )
-    if kind and kind != found[0]["Type"]:
-        raise CliError(f"Auth method {found[0]['Name']} has type {found[0]['Type']}, not {kind}")
-    return found[0]
+    if kind and kind != matches[0]["Type"]:
+        raise CliError(
+            f"Auth method {matches[0]['Name']} has type {matches[0]['Type']}, not {kind}"
+        )
+    return matches[0]
 
 
 def _by_browser(call: Call, method: str) -> dict[str, Any]:
     from nomadpy.cli.commands.acl.login_callback import Callback, open_browser
 
     with Callback(call.options.text("oidc-callback-addr") or CALLBACK) as callback:
-        begun = {
+        auth_request = {
             "AuthMethodName": method,
             "RedirectURI": callback.redirect_uri,
             "ClientNonce": callback.nonce,
         }
-        url = call.client.put("/v1/acl/oidc/auth-url", begun, doing="logging in")["AuthURL"]
+        url = call.client.put("/v1/acl/oidc/auth-url", auth_request, doing="logging in")["AuthURL"]
         opened = open_browser(url)
         # Print to stderr so that stdout contains only the token.
         warn(
@@ -99,8 +101,8 @@ def _by_browser(call: Call, method: str) -> dict[str, Any]:
             "in:\n\n"
             f"{url}\n"
         )
-        answer = callback.wait(url)
+        response = callback.wait(url)
         token: dict[str, Any] = call.client.put(
-            "/v1/acl/oidc/complete-auth", {**begun, **answer}, doing="logging in"
+            "/v1/acl/oidc/complete-auth", {**auth_request, **response}, doing="logging in"
         )
         return token

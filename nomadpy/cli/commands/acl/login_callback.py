@@ -46,7 +46,7 @@ class Callback:
             raise UsageError(f"-oidc-callback-addr must be host:port, not {address!r}")
         self.nonce = SystemEntropy().token_bytes(20).hex()
         self._state = ""
-        self._answers: queue.Queue[dict[str, str]] = queue.Queue()
+        self._responses: queue.Queue[dict[str, str]] = queue.Queue()
         try:
             self._server = _listen(host.strip("[]"), int(port), self._receive)
         except OSError as cause:
@@ -74,26 +74,28 @@ class Callback:
         """Return the provider's State, Code, and Iss. Raises CliError if the login is denied or times out."""
         self._state = parse_qs(urlsplit(auth_url).query).get("state", [""])[0]
         try:
-            answer = self._answers.get(timeout=WAIT_S)
+            response = self._responses.get(timeout=WAIT_S)
         except queue.Empty as cause:
             raise CliError(
                 f"Login timed out after {WAIT_S:g} seconds. To try again, run: nomadpy login"
             ) from cause
-        if "error" in answer:
-            description = " ".join(filter(None, (answer["error"], answer.get("error_description"))))
+        if "error" in response:
+            description = " ".join(
+                filter(None, (response["error"], response.get("error_description")))
+            )
             raise CliError(f"The identity provider denied the login: {description}")
-        return {name: answer.get(name.lower(), "") for name in ("State", "Code", "Iss")}
+        return {name: response.get(name.lower(), "") for name in ("State", "Code", "Iss")}
 
     def _receive(self, target: str) -> tuple[int, tuple[str, str]]:
         """Handle one browser request, ignoring any that do not belong to this login."""
         parts = urlsplit(target)
-        answer = {name: values[0] for name, values in parse_qs(parts.query).items()}
-        if parts.path != PATH or not self._state or answer.get("state") != self._state:
+        response = {name: values[0] for name, values in parse_qs(parts.query).items()}
+        if parts.path != PATH or not self._state or response.get("state") != self._state:
             return 404, _UNKNOWN
-        if "error" not in answer and not answer.get("code"):
+        if "error" not in response and not response.get("code"):
             return 400, _UNKNOWN
-        self._answers.put(answer)
-        return 200, _FAILED if "error" in answer else _DONE
+        self._responses.put(response)
+        return 200, _FAILED if "error" in response else _DONE
 
 
 def _listen(host: str, port: int, receive: Any) -> http.server.ThreadingHTTPServer:

@@ -36,12 +36,12 @@ def apply(call: Call) -> int:
         "Rules": rules,
         "JobACL": _workload(call),
     }
-    doing = "writing ACL policy"
+    action = "writing ACL policy"
     try:
-        call.client.put(_path(call), policy, doing=doing)
+        call.client.put(_path(call), policy, doing=action)
     except ApiError as error:
         if error.code == 400:
-            _show_mistakes(rules, "standard input" if path == "-" else path, doing)
+            _raise_rule_errors(rules, "standard input" if path == "-" else path, action)
         raise
     say(f'Successfully wrote "{name}" ACL policy!')
     return 0
@@ -143,7 +143,7 @@ def _is_management(client: Client) -> bool:
     return bool(token["Type"] == "management")
 
 
-def _show_mistakes(rules: str, name: str, doing: str) -> None:
+def _raise_rule_errors(rules: str, name: str, doing: str) -> None:
     """Raise CliError with the errors in rejected rules, adding the file name, which the server does not know."""
     from nomadpy.acl.policy import check_rules
     from nomadpy.hcl.diagnostics import HclError

@@ -23,10 +23,10 @@ _POLICY = many("policy", "A policy to attach to the role. Can be repeated.", "na
 )
 def create(call: Call) -> int:
     """Create a role."""
-    role = _described(call)
-    made = call.client.put("/v1/acl/role", role, doing="creating ACL role")
-    if not call.formatted(made):
-        _show(made)
+    role = _role_from_flags(call)
+    created = call.client.put("/v1/acl/role", role, doing="creating ACL role")
+    if not call.formatted(created):
+        _show(created)
     return 0
 
 
@@ -47,7 +47,7 @@ def update(call: Call) -> int:
     options = call.options
     role = call.client.get(_path(call), doing="reading ACL role")
     if options.on("no-merge"):
-        role = {"ID": role["ID"], **_described(call)}
+        role = {"ID": role["ID"], **_role_from_flags(call)}
     else:
         if not any(name in options.given for name in ("name", "description", "policy")):
             raise UsageError("Nothing to update. Specify -name, -description, or -policy.")
@@ -112,7 +112,7 @@ def _links(call: Call) -> list[dict[str, str]]:
     return [{"Name": name} for name in call.options.many("policy")]
 
 
-def _described(call: Call) -> dict[str, Any]:
+def _role_from_flags(call: Call) -> dict[str, Any]:
     """Build a complete role from the flags. Raises UsageError if a required flag is missing."""
     name, policies = call.options.text("name"), _links(call)
     if not name or not policies:
@@ -126,9 +126,9 @@ def _names(role: dict[str, Any]) -> list[str]:
 
 def _missing(client: Client, roles: list[dict[str, Any]]) -> frozenset[str]:
     """Return the roles' policies that no longer exist. Anyone who can read a role can list its policies."""
-    named = frozenset(name for role in roles for name in _names(role))
+    referenced = frozenset(name for role in roles for name in _names(role))
     try:
-        return named - {policy["Name"] for policy in client.get("/v1/acl/policies")}
+        return referenced - {policy["Name"] for policy in client.get("/v1/acl/policies")}
     except ApiError:
         return frozenset()
 

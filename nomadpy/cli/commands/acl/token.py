@@ -79,10 +79,10 @@ def create(call: Call) -> int:
     }
     if accessor:
         token |= {"AccessorID": accessor, "SecretID": read_file(path).strip()}
-    made = call.client.put("/v1/acl/token", token, doing="creating token")
+    created = call.client.put("/v1/acl/token", token, doing="creating token")
     _warn_of_missing(call.client, options.many("policy"))
-    if not call.formatted(made):
-        show(made, secret=True)
+    if not call.formatted(created):
+        show(created, secret=True)
     return 0
 
 
@@ -166,7 +166,7 @@ def show(token: dict[str, Any], *, secret: bool) -> None:
     if secret:
         rows.append(("Secret ID", token["SecretID"]))
     roles = [f"{role['Name']} ({role['ID']})" for role in token["Roles"] or []]
-    everything = token["Type"] == "management"
+    is_management = token["Type"] == "management"
     rows += [
         ("Name", token["Name"]),
         ("Type", token["Type"]),
@@ -175,8 +175,8 @@ def show(token: dict[str, Any], *, secret: bool) -> None:
         ("Expiry Time", _expiry(token.get("ExpirationTime"))),
         ("Create Index", token["CreateIndex"]),
         ("Modify Index", token["ModifyIndex"]),
-        ("Policies", "n/a" if everything else ", ".join(token["Policies"] or [])),
-        ("Roles", "n/a" if everything else ", ".join(roles)),
+        ("Policies", "n/a" if is_management else ", ".join(token["Policies"] or [])),
+        ("Roles", "n/a" if is_management else ", ".join(roles)),
     ]
     say(pairs(rows))
 
@@ -184,8 +184,8 @@ def show(token: dict[str, Any], *, secret: bool) -> None:
 def _expiry(text_: str | None) -> str:
     if not text_:
         return "never"
-    shown = stamp_text(text_)
-    return f"{shown} (expired)" if shown <= stamp() else shown
+    formatted = stamp_text(text_)
+    return f"{formatted} (expired)" if formatted <= stamp() else formatted
 
 
 def _path(accessor: str) -> str:

@@ -53,7 +53,7 @@ def status(call: Call) -> int:
     if call.formatted(alloc):
         return 0
     length = call.id_length
-    say(_about(alloc, length))
+    say(_overview(alloc, length))
     _show_failures(call, alloc)
     ports = ((alloc.get("AllocatedResources") or {}).get("Shared") or {}).get("Ports") or []
     if ports:
@@ -84,13 +84,13 @@ def stop(call: Call) -> int:
     """Stop and reschedule an allocation."""
     alloc = find_alloc(call.client, call.operand())
     query = {"no_shutdown_delay": call.options.on("no-shutdown-delay") or None}
-    answer = call.client.put(
+    response = call.client.put(
         f"/v1/allocation/{alloc['ID']}/stop", None, query, doing="stopping allocation"
     )
     if call.options.on("detach"):
-        say(answer["EvalID"])
+        say(response["EvalID"])
         return 0
-    return Follower.of(call).evaluation(answer["EvalID"])
+    return Follower.of(call).evaluation(response["EvalID"])
 
 
 @command(
@@ -154,8 +154,8 @@ def pause(call: Call) -> int:
     path = f"/v1/client/allocation/{alloc['ID']}/pause"
     task = call.options.text("task") or call.operand(1)
     if call.options.on("status"):
-        found = call.client.get(path, {"task": task}, doing="querying the schedule")
-        say(found["ScheduleState"])
+        schedule = call.client.get(path, {"task": task}, doing="querying the schedule")
+        say(schedule["ScheduleState"])
         return 0
     body = {"Task": task, "ScheduleState": call.options.text("state") or "pause"}
     call.client.put(path, body, doing="changing the schedule")
@@ -171,11 +171,13 @@ def pause(call: Call) -> int:
 def stats(call: Call) -> int:
     """Show an allocation's resource usage."""
     alloc = find_alloc(call.client, call.operand())
-    found = call.client.get(f"/v1/client/allocation/{alloc['ID']}/stats", doing="querying stats")
-    if call.formatted(found):
+    alloc_stats = call.client.get(
+        f"/v1/client/allocation/{alloc['ID']}/stats", doing="querying stats"
+    )
+    if call.formatted(alloc_stats):
         return 0
     rows = []
-    for name, task in sorted((found.get("Tasks") or {}).items()):
+    for name, task in sorted((alloc_stats.get("Tasks") or {}).items()):
         cpu, memory = _figures(task)
         rows.append([name, cpu, memory])
     say(table("Task|CPU|Memory", rows))
@@ -205,7 +207,7 @@ def one_task(alloc: Row, wanted: str) -> str:
     return str(tasks[0])
 
 
-def _about(alloc: Row, length: int) -> str:
+def _overview(alloc: Row, length: int) -> str:
     rows: list[tuple[str, object]] = [
         ("ID", alloc["ID"] if length > 8 else short(alloc["ID"])),
         ("Eval ID", short(alloc["EvalID"], length)),
@@ -295,11 +297,13 @@ def _show_task(alloc: Row, name: str, state: Row, usage: Row | None, *, events: 
 
 def _usage(client: Client, alloc: Row) -> Row:
     try:
-        found = client.get(f"/v1/client/allocation/{alloc['ID']}/stats", doing="querying stats")
+        alloc_stats = client.get(
+            f"/v1/client/allocation/{alloc['ID']}/stats", doing="querying stats"
+        )
     except CliError:
         # The node may be unreachable, but the servers' data is still worth showing.
         return {}
-    return dict(found.get("Tasks") or {})
+    return dict(alloc_stats.get("Tasks") or {})
 
 
 def _figures(usage: Row) -> tuple[str, str]:

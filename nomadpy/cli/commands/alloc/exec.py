@@ -95,18 +95,20 @@ def action(call: Call) -> int:
         alloc, _ = chosen_alloc(call)
     else:
         raise UsageError("Specify a job with -job or an allocation with -alloc")
-    place = {"namespace": alloc["Namespace"]}
+    scope = {"namespace": alloc["Namespace"]}
     path = f"/v1/job/{escaped(alloc['JobID'])}"
-    found = call.client.get(f"{path}/actions", place, doing="listing actions")
-    here = [row for row in found if row["TaskGroupName"] == alloc["TaskGroup"]]
-    tasks = [row["TaskName"] for row in here if row["Name"] == name]
+    actions = call.client.get(f"{path}/actions", scope, doing="listing actions")
+    group_actions = [row for row in actions if row["TaskGroupName"] == alloc["TaskGroup"]]
+    tasks = [row["TaskName"] for row in group_actions if row["Name"] == name]
     task = options.text("task") or (tasks[0] if len(tasks) == 1 else "")
     if task not in tasks:
-        offered = ", ".join(f"{row['Name']} in task {row['TaskName']}" for row in here) or "none"
+        offered = (
+            ", ".join(f"{row['Name']} in task {row['TaskName']}" for row in group_actions) or "none"
+        )
         raise CliError(
             f'Action "{name}" was not found or is defined by more than one task. Available actions: {offered}'
         )
-    query = {**place, "task": task, "action": name, "allocID": alloc["ID"]}
+    query = {**scope, "task": task, "action": name, "allocID": alloc["ID"]}
     return _connect(call, f"{path}/action", query)
 
 
@@ -129,13 +131,13 @@ def _connect(call: Call, path: str, query: dict[str, Any]) -> int:
     try:
         with _raw_terminal() if tty and sys.stdin.isatty() else contextlib.nullcontext():
             return session.run(sized=tty and terminal)
-    except _RefusedError as refused:
+    except _RejectedError as refused:
         raise ApiError(403, DENIED, "executing", explained(call.client, refused.reason)) from None
     finally:
         socket.close()
 
 
-class _RefusedError(Exception):
+class _RejectedError(Exception):
     """The agent rejected the session. `reason` comes from acl/missing_permission.py and is empty if the agent gave none."""
 
     def __init__(self, reason: str) -> None:
@@ -174,7 +176,7 @@ class _Session:
             if not isinstance(message, str):
                 denied, _, reason = message.reason.partition(": ")
                 if denied == DENIED:
-                    raise _RefusedError(reason)
+                    raise _RejectedError(reason)
                 if message.code != 1000:
                     raise CliError(
                         f"Error executing: {message.reason or 'the session closed without an exit code'}"

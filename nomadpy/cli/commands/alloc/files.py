@@ -62,10 +62,10 @@ def logs(call: Call) -> int:
             over=lambda: _has_ended(call.client, alloc["ID"], task),
         )
     except ApiError as error:
-        why = reason((alloc.get("TaskStates") or {}).get(task) or {})
-        if not why:
+        cause = reason((alloc.get("TaskStates") or {}).get(task) or {})
+        if not cause:
             raise
-        raise CliError(f'Task "{task}" has no logs because it did not start: {why}') from error
+        raise CliError(f'Task "{task}" has no logs because it did not start: {cause}') from error
     return 0
 
 
@@ -90,12 +90,12 @@ def fs(call: Call) -> int:
         raise UsageError("This command takes an allocation and an optional path")
     path = rest[0] if rest else "/"
     identity = alloc["ID"]
-    found = call.client.get(
+    file_info = call.client.get(
         f"/v1/client/fs/stat/{identity}", {"path": path}, doing="reading the file"
     )
     if call.options.on("stat"):
-        say(_files([found]))
-    elif found["IsDir"]:
+        say(_files([file_info]))
+    elif file_info["IsDir"]:
         rows = call.client.get(
             f"/v1/client/fs/ls/{identity}", {"path": path}, doing="listing files"
         )
@@ -168,7 +168,7 @@ def _show(
     *,
     over: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Print a stream, or only its last lines if requested. `over` reports whether the source has finished."""
+    """Print a stream, or only its last lines if requested."""
     options = call.options
     lines, count = options.number("n"), options.number("c")
     tail = options.on("tail") or lines is not None or count is not None

@@ -42,26 +42,26 @@ def adopt(requested: Machine, *, own_data_dir: bool, own_region: bool, founding:
     if generated.is_file() and generated.read_bytes().startswith(GENERATED.encode()):
         return requested
     machine = requested._replace(adopted=True)
-    theirs = _settings(machine)
-    if not theirs.origins:
+    existing = _settings(machine)
+    if not existing.origins:
         raise CliError(f"Cannot adopt {directory}: it has no settings in .hcl or .json files.")
-    region = _value(theirs, "region") or "global"
-    if own_region and region != machine.region and "region" in theirs.origins:
+    region = _value(existing, "region") or "global"
+    if own_region and region != machine.region and "region" in existing.origins:
         raise CliError(
-            f'{theirs.origins["region"]}: region is "{region}", but the cluster\'s region is "{machine.region}".'
+            f'{existing.origins["region"]}: region is "{region}", but the cluster\'s region is "{machine.region}".'
         )
     machine = machine._replace(
-        server=machine.server or bool(_value(theirs, "server.enabled")),
-        client=machine.client or bool(_value(theirs, "client.enabled")),
+        server=machine.server or bool(_value(existing, "server.enabled")),
+        client=machine.client or bool(_value(existing, "client.enabled")),
         region=machine.region if own_region else region,
     )
     if machine.config_file.exists():
         return machine
-    _check_conflicts(machine, theirs, founding=founding)
-    data_dir = Path(_value(theirs, "data_dir") or "")
-    if not own_data_dir and data_dir.is_absolute() and not _holds(data_dir, _NOMAD_STATE):
+    _check_conflicts(machine, existing, founding=founding)
+    data_dir = Path(_value(existing, "data_dir") or "")
+    if not own_data_dir and data_dir.is_absolute() and not _contains(data_dir, _NOMAD_STATE):
         return machine._replace(data_dir=data_dir)
-    if _holds(machine.data_dir, _NOMAD_STATE):
+    if _contains(machine.data_dir, _NOMAD_STATE):
         raise CliError(
             f"{machine.data_dir} holds Nomad's state, which nomadpy cannot read. Choose another directory with -data-dir."
         )
@@ -77,26 +77,28 @@ def describe_adoption(plan: Plan) -> None:
         f"Adopting {machine.config_dir}. Your files stay as they are. {machine.config_file.name} turns on TLS and ACLs,\n"
         f"and {machine.defaults_file.name} holds the cluster's security defaults."
     )
-    theirs = _settings(machine)
-    ours = read_paths([str(machine.config_file)], {machine.config_file: configuration(machine)})
-    for path, value in _leaves(ours.settings):
-        if (before := _value(theirs, path)) not in (None, value):
-            where = theirs.origins.get(path, machine.config_dir)
+    existing = _settings(machine)
+    generated = read_paths(
+        [str(machine.config_file)], {machine.config_file: configuration(machine)}
+    )
+    for path, value in _leaves(generated.settings):
+        if (before := _value(existing, path)) not in (None, value):
+            where = existing.origins.get(path, machine.config_dir)
             say(f"  {where}: {path} = {quoted(before)} becomes {quoted(value)}")
     for setting in unused_settings(plan.config):
         say(f"  No effect: {setting}")
 
 
-def _check_conflicts(machine: Machine, theirs: ParsedSettings, *, founding: bool) -> None:
+def _check_conflicts(machine: Machine, existing: ParsedSettings, *, founding: bool) -> None:
     for path, patterns in _SEPARATE_STATE.items():
-        if (directory := _value(theirs, path)) and _holds(Path(directory), patterns):
+        if (directory := _value(existing, path)) and _contains(Path(directory), patterns):
             raise CliError(
-                f"{theirs.origins[path]}: {path} is {directory}, which holds Nomad's state. "
+                f"{existing.origins[path]}: {path} is {directory}, which holds Nomad's state. "
                 "Stop Nomad and rename that directory, or change the setting."
             )
-    if machine.server and not founding and _value(theirs, "server.bootstrap_expect") == 1:
+    if machine.server and not founding and _value(existing, "server.bootstrap_expect") == 1:
         raise CliError(
-            f"{theirs.origins['server.bootstrap_expect']}: with bootstrap_expect = 1 this server could start a cluster of its own. "
+            f"{existing.origins['server.bootstrap_expect']}: with bootstrap_expect = 1 this server could start a cluster of its own. "
             f"Comment it out to join, or run `nomadpy cluster init -adopt {machine.config_dir}`."
         )
     if founding and machine.admin_file.exists() and not machine.first_start.exists():
@@ -127,5 +129,5 @@ def _leaves(settings: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, A
             yield f"{prefix}{name}", value
 
 
-def _holds(directory: Path, patterns: tuple[str, ...]) -> bool:
+def _contains(directory: Path, patterns: tuple[str, ...]) -> bool:
     return any(any(directory.glob(pattern)) for pattern in patterns)

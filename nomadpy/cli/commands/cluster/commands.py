@@ -205,7 +205,7 @@ def join(call: Call) -> int:
             )
         _install_packages(call, machine)
         if call.options.on("dry-run"):
-            return _show(machine, [f"RPC ADDRESS OF {one}" for one in token.servers])
+            return _show(machine, [f"RPC ADDRESS OF {server}" for server in token.servers])
         enter(machine, token, now=now_ns() / 1e9, as_service=_as_service(call))
     return 0
 
@@ -313,6 +313,6 @@ def _show(machine: Machine, servers: Sequence[str] = ()) -> int:
     say(f"# {machine.config_file}\n{configuration(machine, servers)}")
     say(f"# Certificates and keys: {machine.ca}, {machine.tls_dir}/")
     if has_systemd():
-        shown = unit(machine, start=program(), user=service_user(machine))
-        say(f"\n# /etc/systemd/system/nomadpy.service\n{shown}")
+        unit_text = unit(machine, start=program(), user=service_user(machine))
+        say(f"\n# /etc/systemd/system/nomadpy.service\n{unit_text}")
     return 0

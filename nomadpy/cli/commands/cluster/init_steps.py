@@ -54,8 +54,8 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
             f"{machine.config_dir} configures a client, and the first host of a cluster must be a server.\n"
             "To reconnect this client to its cluster, run `nomadpy cluster join` with a new token."
         )
-    authority = None if backup is None else backup.authority(plan.config)
-    _check_has_no_other_state(plan, authority)
+    ca = None if backup is None else backup.authority(plan.config)
+    _check_has_no_other_state(plan, ca)
     make_folders(machine)
     describe_adoption(plan)
     preflight(plan.addresses.network, machine.config_dir)
@@ -66,15 +66,15 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
         write(machine.first_start, FIRST_START_TEXT)
         ca_file = Path(plan.config.tls.ca_file)
         write(machine.admin_file, admin_text(plan.addresses.http, ca_file, secret), 0o600)
-        _certify(plan, authority)
+        _certify(plan, ca)
         plan.write_defaults(new_cluster_settings())
         plan.write()
     node = Member(machine, plan.addresses.http, plan.config)
     wait_for_leader(node, as_service=as_service, process=start(machine, as_service=as_service))
     if backup is not None:
-        _check_is_alone(node)
+        _check_single_server(node)
     _bootstrap(node, secret)
-    _hand_over_authority(node, secret)
+    _store_ca(node, secret)
     if backup is not None:
         backup.upload(node.client(secret))
         if backup.hosts_lost:
@@ -82,9 +82,9 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
     machine.first_start.unlink()
     if backup is None:
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
-        _say_created(node, secret, as_service=as_service)
+        _print_created(node, secret, as_service=as_service)
     else:
-        _say_restored(node, backup, as_service=as_service)
+        _print_restored(node, backup, as_service=as_service)
         warn(backup.revocation_warning)
 
 
@@ -97,27 +97,26 @@ def _enable_acme(machine: Machine, email: str) -> None:
     enable_acme(node.client(_admin_secret(machine)), email)
 
 
-def _check_has_no_other_state(plan: Plan, authority: RootKey | None) -> None:
+def _check_has_no_other_state(plan: Plan, ca: RootKey | None) -> None:
     """Raise CliError if the host has a Raft log that is not from an interrupted run of the same command."""
     machine, raft = plan.machine, raft_dir(plan.config)
     if not (raft.exists() or running(machine)):
         return
     ca_file = Path(plan.config.tls.ca_file)
     if machine.first_start.exists() and (
-        authority is None
-        or (ca_file.exists() and ca_file.read_bytes() == authority.ca_certificate_pem)
+        ca is None or (ca_file.exists() and ca_file.read_bytes() == ca.ca_certificate_pem)
     ):
         return
-    if authority is None and plan.is_new and not running(machine):
+    if ca is None and plan.is_new and not running(machine):
         return  # A server that was set up by hand keeps its state.
     restore = " To roll a running cluster back, use `nomadpy operator snapshot restore`."
     raise CliError(
-        f"This host already has a server in {machine.data_dir}. Nothing was changed.{restore if authority else ''}\n"
+        f"This host already has a server in {machine.data_dir}. Nothing was changed.{restore if ca else ''}\n"
         f"To start over, stop the agent, rename {raft} to keep it, and rerun this command."
     )
 
 
-def _check_is_alone(node: Member) -> None:
+def _check_single_server(node: Member) -> None:
     if len(peers := node.client().get("/v1/status/peers")) > 1:
         node.machine.first_start.unlink()
         raise CliError(
@@ -175,16 +174,16 @@ def _bootstrap(node: Member, secret: str) -> None:
         node.client(secret).get("/v1/acl/token/self", doing="bootstrapping ACLs")
 
 
-def _hand_over_authority(node: Member, secret: str) -> None:
+def _store_ca(node: Member, secret: str) -> None:
     """Store the CA key in the cluster, which encrypts it, and remove the plaintext copy."""
     key = node.machine.ca_key
     if key.exists():
-        authority = {"Certificate": node.ca_file.read_text(), "Key": key.read_text()}
-        node.client(secret).put("/v1/cluster/authority", authority, doing="storing the CA")
+        ca = {"Certificate": node.ca_file.read_text(), "Key": key.read_text()}
+        node.client(secret).put("/v1/cluster/authority", ca, doing="storing the CA")
         key.unlink()
 
 
-def _say_created(node: Member, secret: str, *, as_service: bool) -> None:
+def _print_created(node: Member, secret: str, *, as_service: bool) -> None:
     created = node.client(secret).put(
         "/v1/cluster/join-token", {"Role": "client"}, doing="creating a join token"
     )
@@ -199,7 +198,7 @@ def _say_created(node: Member, secret: str, *, as_service: bool) -> None:
     )
 
 
-def _say_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
+def _print_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
     machine = node.machine
     say(
         f"Restored the CA, keyring, tokens and state from {backup.path} (saved {backup.created}).\n"
@@ -214,7 +213,7 @@ def _say_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
     else:
         say(f'Log in with the restored token "{backup.admin_token.name}":  . {machine.admin_file}')
         if backup.hosts_lost:
-            _say_how_to_rebuild(node, backup, backup.admin_token.secret_id)
+            _print_rebuild_steps(node, backup, backup.admin_token.secret_id)
             return
     say("Clients reconnect within a minute and keep their tasks:  nomadpy node status")
     say("For each node whose host is gone:  nomadpy node lost NODE")
@@ -226,7 +225,7 @@ def _say_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
     say("To add a server:  nomadpy cluster token create -server")
 
 
-def _say_how_to_rebuild(node: Member, backup: Backup, secret: str) -> None:
+def _print_rebuild_steps(node: Member, backup: Backup, secret: str) -> None:
     bodies: list[dict[str, object]] = [{"Role": "client"}]
     if len(backup.server_hosts) > 1:
         bodies.insert(0, {"Role": "server", "Uses": len(backup.server_hosts) - 1})

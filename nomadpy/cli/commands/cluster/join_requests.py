@@ -44,15 +44,15 @@ class Authority(NamedTuple):
 
 def find_authority(join_token: JoinText, *, now: float) -> Authority:
     """Fetch the CA from the first server that responds. Raises CliError if it does not match the token, or on clock skew."""
-    found = _first(join_token, lambda address: _ask_authority(address, join_token))
-    if found.server_time and abs(found.server_time - now) > CLOCK_S:
-        minutes = round(abs(found.server_time - now) / 60)
+    ca = _try_servers(join_token, lambda address: _fetch_ca(address, join_token))
+    if ca.server_time and abs(ca.server_time - now) > CLOCK_S:
+        minutes = round(abs(ca.server_time - now) / 60)
         raise CliError(
-            f"This host's clock is {minutes} minutes {'behind' if found.server_time > now else 'ahead of'} the cluster's, "
+            f"This host's clock is {minutes} minutes {'behind' if ca.server_time > now else 'ahead of'} the cluster's, "
             "so certificates would not be valid. Nothing was changed.\n"
             "Set the clock (timedatectl set-ntp true), then rerun this command."
         )
-    return found
+    return ca
 
 
 def ask_admission(
@@ -78,18 +78,18 @@ def ask_admission(
 
     def ask(address: str) -> dict[str, Any]:
         server = f"server.{join_token.region}.nomad"
-        answer, _ = _exchange(address, "PUT", "/v1/cluster/join", context, server, body)
-        return answer
+        response, _ = _exchange(address, "PUT", "/v1/cluster/join", context, server, body)
+        return response
 
-    return _first(join_token, ask)
+    return _try_servers(join_token, ask)
 
 
-def _first(join_token: JoinText, ask: Callable[[str], T]) -> T:
+def _try_servers(join_token: JoinText, send: Callable[[str], T]) -> T:
     """Try the token's servers in order, skipping those that are unreachable."""
     reasons = []
     for address in join_token.servers:
         try:
-            return ask(address)
+            return send(address)
         except RefusedError as error:
             raise CliError(
                 f"Error joining the cluster: {address} rejected the request: {error}"
@@ -109,23 +109,23 @@ def _first(join_token: JoinText, ask: Callable[[str], T]) -> T:
     )
 
 
-def _ask_authority(address: str, join_token: JoinText) -> Authority:
+def _fetch_ca(address: str, join_token: JoinText) -> Authority:
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    answer, date = _exchange(address, "GET", "/v1/cluster/authority", context, "", None)
-    certificate = str(answer.get("Certificate", "")).encode("utf-8", "replace")
+    response, date = _exchange(address, "GET", "/v1/cluster/authority", context, "", None)
+    certificate = str(response.get("Certificate", "")).encode("utf-8", "replace")
     try:
-        same = fingerprint(certificate) == join_token.authority
+        matches = fingerprint(certificate) == join_token.authority
     except ConfigError:
-        same = False
-    if not same:
+        matches = False
+    if not matches:
         raise CliError(
             f"The server at {address} has a different CA than the token. "
             "Nothing was sent to it.\n"
             "Either the connection is being intercepted, or the CA has changed. Create a new token: nomadpy cluster token create"
         )
-    return Authority(certificate, date, str(answer.get("Chain", "")).encode("utf-8", "replace"))
+    return Authority(certificate, date, str(response.get("Chain", "")).encode("utf-8", "replace"))
 
 
 def _exchange(
@@ -144,12 +144,12 @@ def _exchange(
     if response.status != 200:
         raise RefusedError(text.strip() or f"HTTP {response.status}")
     try:
-        answer = json.loads(text)
+        decoded = json.loads(text)
     except ValueError:
-        answer = None
-    if not isinstance(answer, dict):
+        decoded = None
+    if not isinstance(decoded, dict):
         raise RefusedError("the response is not a JSON object")
-    return answer, _seconds(response.headers["Date"] or "")
+    return decoded, _seconds(response.headers["Date"] or "")
 
 
 def _seconds(date: str) -> float:

@@ -43,12 +43,12 @@ RECONNECT_S = 10.0
 
 
 def enter(machine: Machine, join_token: JoinText, *, now: float, as_service: bool) -> None:
-    """Join the cluster of the token `said`. now: Unix time in seconds."""
+    """Join the token's cluster. now: Unix time in seconds."""
     known = member(machine)
     trusted = known is not None and _trusts(known.ca_file, join_token)
     if known is not None and trusted and _resume(known, requested=machine, as_service=as_service):
         return
-    authority, _, chain = find_authority(join_token, now=now)
+    ca_pem, _, chain = find_authority(join_token, now=now)
     plan = Plan(machine)
     machine, config = plan.machine, plan.config
     if config.region != join_token.region:
@@ -57,7 +57,7 @@ def enter(machine: Machine, join_token: JoinText, *, now: float, as_service: boo
         )
     ca_file = Path(config.tls.ca_file)
     changes_ca = not plan.is_new and ca_file.exists() and not _trusts(ca_file, join_token)
-    was_rotated = changes_ca and succeeds(authority, chain, ca_file.read_bytes())
+    was_rotated = changes_ca and succeeds(ca_pem, chain, ca_file.read_bytes())
     home = _home_cluster(plan) if changes_ca and not was_rotated else ""
     make_folders(machine)
     describe_adoption(plan)
@@ -67,7 +67,7 @@ def enter(machine: Machine, join_token: JoinText, *, now: float, as_service: boo
     node_facts = {"NodeName": config.name, "NodePool": config.client.node_pool}
     admission = ask_admission(
         join_token,
-        authority,
+        ca_pem,
         role=machine.role,
         signing_request=request,
         node=node_facts if machine.client else None,
@@ -76,7 +76,7 @@ def enter(machine: Machine, join_token: JoinText, *, now: float, as_service: boo
         raise _in_another_cluster(plan)
     service.stop(machine, as_service=as_service)
     if not _trusts(ca_file, join_token):
-        write(ca_file, authority)
+        write(ca_file, ca_pem)
     _install(plan, admission)
     node = Member(machine, plan.addresses.http, config)
     wait_for_leader(node, as_service=as_service, process=start(machine, as_service=as_service))
@@ -135,7 +135,9 @@ def _trusts(ca_file: Path, token: JoinText) -> bool:
         certificates = x509.load_pem_x509_certificates(ca_file.read_bytes())
     except (FileNotFoundError, ValueError, x509.InvalidVersion):
         return False
-    return any(one.fingerprint(hashes.SHA256()) == token.authority for one in certificates)
+    return any(
+        certificate.fingerprint(hashes.SHA256()) == token.authority for certificate in certificates
+    )
 
 
 def _home_cluster(plan: Plan) -> str:

@@ -115,13 +115,15 @@ def wait_for_leader(
         if process is not None:
             _check_alive(process)
         client = node.client()
-        answer = client.raw("GET", "/v1/agent/health", query={"registered": "true"})
-        if answer.status == 200:
+        response = client.raw("GET", "/v1/agent/health", query={"registered": "true"})
+        if response.status == 200:
             return True
         try:
-            problems = [one["message"] for one in json.loads(answer.body).values() if not one["ok"]]
+            problems = [
+                role["message"] for role in json.loads(response.body).values() if not role["ok"]
+            ]
         except ValueError:
-            raise client.failed(answer, "checking the agent's health") from None
+            raise client.failed(response, "checking the agent's health") from None
         for problem in problems:
             if problem.startswith(REJECTED):
                 raise FatalError(

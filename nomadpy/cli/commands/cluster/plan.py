@@ -78,8 +78,8 @@ class Plan:
             return
         if self.machine.adopted:
             # An adopted file may sort before the defaults, and must still win.
-            own = inherited_settings(self.config)
-            settings = {name: value for name, value in settings.items() if name not in own}
+            existing = inherited_settings(self.config)
+            settings = {name: value for name, value in settings.items() if name not in existing}
         write(self.machine.defaults_file, defaults_text(settings))
 
 
@@ -106,7 +106,9 @@ def warn_of_ignored_flags(requested: Machine, config: Config) -> None:
             config.plugins.get("raw_exec", {}).get("enabled"),
         ),
     }
-    if ignored := [flag for flag, (asked, actual) in values.items() if asked and asked != actual]:
+    if ignored := [
+        flag for flag, (flag_value, actual) in values.items() if flag_value and flag_value != actual
+    ]:
         warn(
             f"Warning: this host keeps its configuration, so {', '.join(ignored)} had no effect. "
             f"To change it, edit {requested.config_file} and restart the agent."
@@ -135,5 +137,5 @@ def _generated_from(machine: Machine, text: str) -> tuple[Machine, list[str]] | 
     )
     servers = config.server.server_join.retry_join or config.client.servers
     # The header's wording differs between releases.
-    same = configuration(stored, servers).splitlines()[1:] == text.splitlines()[1:]
-    return (stored, servers) if same else None
+    is_unedited = configuration(stored, servers).splitlines()[1:] == text.splitlines()[1:]
+    return (stored, servers) if is_unedited else None

@@ -20,7 +20,7 @@ def preflight(network: HostNetwork, config_dir: Path) -> None:
     say(
         f"Advertising {split_host_port(address)[0]}{where}. Use -advertise to choose another address."
     )
-    if problems := [one for one in check_host(network) if one.is_problem]:
+    if problems := [finding for finding in check_host(network) if finding.is_problem]:
         warn(
             f"\n{describe(problems)}\n\nRun `nomadpy doctor -config {config_dir}` to repeat these checks.\n"
         )

@@ -33,13 +33,13 @@ class Backup:
             raise CliError(
                 f"Cannot restore {path}: it was redacted, so it has no keys. Use the original snapshot."
             )
-        authority = state.node_authority()
-        if authority is None:
+        ca = state.node_authority()
+        if ca is None:
             raise CliError(
                 f"Cannot restore {path} with this command: its cluster used manually issued certificates, so it has no CA.\n"
                 "Start new servers with those certificates, then run `nomadpy operator snapshot restore`."
             )
-        self._authority = authority
+        self._authority = ca
         self._root_keys = list(state.root_keys())
         self.hosts_lost = hosts_lost
         self.has_volumes = any(True for _ in state.host_volumes())
@@ -48,7 +48,7 @@ class Backup:
         self.revocation_warning = new_cluster_warning(state, self.created)
         self._saved_by = contents.meta.by
         self.region = self._saved_by.rpartition(".")[2] or "global"
-        self.server_hosts = [split_host_port(one.address)[0] for one in contents.meta.servers]
+        self.server_hosts = [split_host_port(server.address)[0] for server in contents.meta.servers]
         tokens = [t for t in state.acl_tokens() if t.type == "management" and not t.expires_ns]
         self.admin_token = min(tokens, key=lambda token: token.create_index, default=None)
 
@@ -75,9 +75,9 @@ class Backup:
         """Replace the state of the new server with the snapshot. Raises CliError."""
         uploader = Client(client.settings, answer_s=UPLOAD_S)
         headers = {"Content-Type": "application/octet-stream"}
-        answer = uploader.raw("PUT", "/v1/operator/snapshot", data=self._data, headers=headers)
-        if answer.status != 200:
-            raise uploader.failed(answer, "restoring the snapshot")
+        response = uploader.raw("PUT", "/v1/operator/snapshot", data=self._data, headers=headers)
+        if response.status != 200:
+            raise uploader.failed(response, "restoring the snapshot")
 
     def declare_nodes_lost(self, client: Client) -> None:
         """Mark the snapshot's nodes as down. The servers reject this for a node that is connected."""

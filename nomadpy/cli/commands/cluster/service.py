@@ -65,7 +65,7 @@ def service_user(machine: Machine) -> str:
 
     Other users cannot run an installation in root's home directory. Such a server runs as root without capabilities.
     """
-    return "root" if machine.client or not _open_to_all(Path(sys.executable)) else USER
+    return "root" if machine.client or not _is_world_executable(Path(sys.executable)) else USER
 
 
 def running(machine: Machine) -> bool:
@@ -77,8 +77,8 @@ def install(machine: Machine) -> None:
     """Write the unit, give a server's user its files, and enable and start the service."""
     user = service_user(machine)
     if user == USER:
-        _make_user()
-        _hand_over(machine)
+        _create_user()
+        _chown_server_files(machine)
         if not machine.adopted:
             owner = pwd.getpwnam(USER)
             share_private_files(machine.config_dir, owner.pw_uid, owner.pw_gid)
@@ -166,7 +166,7 @@ def _journal() -> str:
         return ""
 
 
-def _make_user() -> None:
+def _create_user() -> None:
     try:
         pwd.getpwnam(USER)
     except KeyError:
@@ -174,7 +174,7 @@ def _make_user() -> None:
         _run("useradd", "--system", "--home-dir", home, "--shell", "/usr/sbin/nologin", USER)
 
 
-def _hand_over(machine: Machine) -> None:
+def _chown_server_files(machine: Machine) -> None:
     """Make the server's user the owner of its data directory and certificates."""
     owner = pwd.getpwnam(USER)
     for path in (machine.data_dir, machine.tls_dir, *machine.tls_dir.iterdir()):
@@ -185,10 +185,10 @@ def _hand_over(machine: Machine) -> None:
             os.lchown(machine.data_dir / name, owner.pw_uid, owner.pw_gid)
 
 
-def _open_to_all(path: Path) -> bool:
+def _is_world_executable(path: Path) -> bool:
     """Return whether every user can execute the program and the target of its symlink."""
-    places = {path.absolute(), path.resolve()}
-    return all(part.stat().st_mode & 0o001 for place in places for part in (place, *place.parents))
+    paths = {path.absolute(), path.resolve()}
+    return all(part.stat().st_mode & 0o001 for place in paths for part in (place, *place.parents))
 
 
 def _run(*words: str) -> None:

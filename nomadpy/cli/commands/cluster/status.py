@@ -29,17 +29,17 @@ MAX_CLIENTS = 20
 )
 def status(call: Call) -> int:
     """Print the status."""
-    found = _fetch(call)
-    if call.formatted(found):
+    cluster = _fetch(call)
+    if call.formatted(cluster):
         return 0
-    agents = [*found["Servers"], *(found["Clients"] or [])]
+    agents = [*cluster["Servers"], *(cluster["Clients"] or [])]
     say(
         pairs(
             [
-                ("Cluster ID", found["ClusterID"]),
-                ("Leader", found["Leader"]),
-                ("Log Format", found["Upgrade"]["LogFormat"]),
-                *_upgrade(found["Upgrade"]),
+                ("Cluster ID", cluster["ClusterID"]),
+                ("Leader", cluster["Leader"]),
+                ("Log Format", cluster["Upgrade"]["LogFormat"]),
+                *_upgrade(cluster["Upgrade"]),
                 *_first_expiry("CA Expiry", agents, "CA"),
                 *_first_expiry("Next Certificate Expiry", agents, "Certificate"),
             ]
@@ -47,15 +47,15 @@ def status(call: Call) -> int:
     )
     rows = [
         [s["Name"], s["Address"], s["Status"], _role(s), s["Version"], _certificate_expiry(s)]
-        for s in found["Servers"]
+        for s in cluster["Servers"]
     ]
     section("Servers", table("Name|Address|Status|Role|Version|Certificate Expiry", rows))
-    section("Clients", _clients(call, found["Clients"]))
-    backups = "\n\n".join(map(_backup, found["Backups"]))
+    section("Clients", _clients(call, cluster["Clients"]))
+    backups = "\n\n".join(map(_backup, cluster["Backups"]))
     section("Backups", backups or "No server reports scheduled backups. Configure snapshot_agent.")
     section(
         "Alerts",
-        _alerts(call) if found["Leader"] else "Unknown, because the cluster has no leader.",
+        _alerts(call) if cluster["Leader"] else "Unknown, because the cluster has no leader.",
     )
     return 0
 
@@ -91,7 +91,7 @@ def finalize(call: Call) -> int:
 
 def _fetch(call: Call) -> Json:
     try:
-        found: Json = call.client.get("/v1/cluster/status", doing="querying the cluster status")
+        cluster: Json = call.client.get("/v1/cluster/status", doing="querying the cluster status")
     except ApiError as error:
         if error.code in (404, 501):
             raise CliError(
@@ -99,7 +99,7 @@ def _fetch(call: Call) -> Json:
                 "Use -address to query an upgraded server."
             ) from error
         raise
-    return found
+    return cluster
 
 
 def _alerts(call: Call) -> str:
@@ -109,9 +109,9 @@ def _alerts(call: Call) -> str:
         alerts = call.client.get("/v1/alerts", query, doing="listing alerts")
     except CliError as error:
         return str(error)
-    more = len(alerts) - _MAX_ALERTS
+    omitted = len(alerts) - _MAX_ALERTS
     return describe(alerts[:_MAX_ALERTS]) + (
-        f"\n\nRun `nomadpy alerts` for {more} more." if more > 0 else ""
+        f"\n\nRun `nomadpy alerts` for {omitted} more." if omitted > 0 else ""
     )
 
 
@@ -123,7 +123,7 @@ def _upgrade(upgrade: Json) -> list[tuple[str, str]]:
     deadline = upgrade["AutoFinalizeAt"]
     return [
         ("Upgrade", "pending finalization (run `nomadpy cluster finalize`)"),
-        ("Auto-Finalize", _moment(deadline) if to_ns(deadline) else "not scheduled"),
+        ("Auto-Finalize", _format_time(deadline) if to_ns(deadline) else "not scheduled"),
     ]
 
 
@@ -132,10 +132,10 @@ def _first_expiry(label: str, agents: list[Json], field: str) -> list[tuple[str,
     if not known:
         return []
     first = min(known, key=lambda agent: to_ns(agent["Expiry"][field]))
-    moment = first["Expiry"][field]
-    is_shared = all(agent["Expiry"][field] == moment for agent in known)
-    expired = "EXPIRED " if to_ns(moment) < now_ns() else ""
-    return [(label, expired + _moment(moment) + ("" if is_shared else f" on {first['Name']}"))]
+    expiry = first["Expiry"][field]
+    is_shared = all(agent["Expiry"][field] == expiry for agent in known)
+    expired = "EXPIRED " if to_ns(expiry) < now_ns() else ""
+    return [(label, expired + _format_time(expiry) + ("" if is_shared else f" on {first['Name']}"))]
 
 
 def _role(server: Json) -> str:
@@ -178,18 +178,24 @@ def _backup(backup: Json) -> str:
     if has_saved:
         server = backup["LastSuccessServer"]
         rows += [
-            ("Last Backup", _moment(backup["LastSuccess"]) + (f" on {server}" if server else "")),
+            (
+                "Last Backup",
+                _format_time(backup["LastSuccess"]) + (f" on {server}" if server else ""),
+            ),
             ("Last Snapshot", backup["LastSnapshot"]),
         ]
     if to_ns(backup["LastFailure"]):
         rows += [
-            ("Last Failure", f"{_moment(backup['LastFailure'])} on {backup['LastFailureServer']}"),
+            (
+                "Last Failure",
+                f"{_format_time(backup['LastFailure'])} on {backup['LastFailureServer']}",
+            ),
             ("Last Error", backup["LastError"]),
         ]
     return pairs(rows)
 
 
-def _moment(text: str) -> str:
+def _format_time(text: str) -> str:
     ns = to_ns(text)
     if (days := (ns - now_ns()) // _DAY_NS) >= 7:
         return f"{stamp(ns)} ({days} days from now)"

@@ -35,12 +35,12 @@ def create(call: Call) -> int:
         "TTL": ttl,
         "Uses": call.options.number("uses") or 0,
     }
-    made = call.client.put("/v1/cluster/join-token", body, doing="creating a join token")
-    if not call.formatted(made):
-        what = "a server" if made["Role"] == "server" else "a client"
+    created = call.client.put("/v1/cluster/join-token", body, doing="creating a join token")
+    if not call.formatted(created):
+        role_label = "a server" if created["Role"] == "server" else "a client"
         say(
-            f"To add {what}, run this on it before {stamp_text(made['ExpirationTime'])}:\n\n"
-            f"    nomadpy cluster join {made['Token']}"
+            f"To add {role_label}, run this on it before {stamp_text(created['ExpirationTime'])}:\n\n"
+            f"    nomadpy cluster join {created['Token']}"
         )
     return 0
 
@@ -53,10 +53,10 @@ def create(call: Call) -> int:
 )
 def list_(call: Call) -> int:
     """List join tokens."""
-    found = call.client.get("/v1/cluster/join-tokens", doing="listing join tokens")
-    if call.formatted(found):
+    tokens = call.client.get("/v1/cluster/join-tokens", doing="listing join tokens")
+    if call.formatted(tokens):
         return 0
-    if not found:
+    if not tokens:
         say("No join tokens")
         return 0
     say(
@@ -64,13 +64,13 @@ def list_(call: Call) -> int:
             "ID|Role|Expires|Max Uses|Joined",
             [
                 [
-                    one["ID"],
-                    one["Role"],
-                    stamp_text(one["ExpirationTime"]),
-                    one["Uses"] or "unlimited",
-                    one["Joined"],
+                    token["ID"],
+                    token["Role"],
+                    stamp_text(token["ExpirationTime"]),
+                    token["Uses"] or "unlimited",
+                    token["Joined"],
                 ]
-                for one in found
+                for token in tokens
             ],
         )
     )

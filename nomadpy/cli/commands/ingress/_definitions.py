@@ -57,7 +57,7 @@ def _from_hcl(path: str, text: str) -> Definitions:
     reader, entropy = BlockReader(), SystemEntropy()
     functions = library(entropy.uuid, entropy.token_bytes, file_functions(os.path.dirname(path)))
     evaluator, problems = Evaluator(text, functions, {}), reader.problems
-    found: dict[str, list[dict[str, Any]]] = {}
+    definitions: dict[str, list[dict[str, Any]]] = {}
     try:
         body = parse_body(text, problems)
         problems += [
@@ -70,12 +70,12 @@ def _from_hcl(path: str, text: str) -> Definitions:
                 problems += errors
             else:
                 settings = reader.struct("IngressMiddleware", block, evaluator)
-                found.setdefault(block.labels[0].text.lower(), []).append(settings)
+                definitions.setdefault(block.labels[0].text.lower(), []).append(settings)
     except DiagnosticError as error:
         problems.append(error.problem)
     if problems:
         raise CliError(HclError([(NamedText(path, text), problem) for problem in problems]).message)
-    return msgspec.convert(found, Definitions)
+    return msgspec.convert(definitions, Definitions)
 
 
 def _from_traefik(path: str, text: str) -> Definitions:

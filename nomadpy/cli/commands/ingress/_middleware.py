@@ -39,7 +39,7 @@ def list_(call: Call) -> int:
         call.client.get("/v1/vars", {"prefix": DEFINITIONS}, doing="listing middleware") or []
     )
     users = _users(call.client)
-    found = [
+    entries = [
         {
             "Name": (name := variable["Path"].removeprefix(DEFINITIONS)),
             "Namespace": variable["Namespace"],
@@ -48,10 +48,10 @@ def list_(call: Call) -> int:
         }
         for variable in variables
     ]
-    if not call.formatted(found):
+    if not call.formatted(entries):
         rows = [
             [row["Name"], row["Namespace"], ", ".join(row["Services"]), stamp(row["ModifyTime"])]
-            for row in found
+            for row in entries
         ]
         say(table("Name|Namespace|Services|Updated", rows) if rows else "No middleware found")
     return 0

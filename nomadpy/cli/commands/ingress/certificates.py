@@ -19,19 +19,19 @@ _ISSUED = ("acme", "cluster")
 )
 def list_(call: Call) -> int:
     """List ingress certificates."""
-    found = call.client.get("/v1/ingress/certificates", doing="listing certificates")
-    if call.formatted(found):
+    certificates = call.client.get("/v1/ingress/certificates", doing="listing certificates")
+    if call.formatted(certificates):
         return 0
     rows = [
         [
-            one["Name"],
-            one["Namespace"],
-            one["Source"],
-            one["Status"],
-            stamp(one["ExpiryTime"]) if one["ExpiryTime"] else "",
-            ", ".join(one["Jobs"]),
+            certificate["Name"],
+            certificate["Namespace"],
+            certificate["Source"],
+            certificate["Status"],
+            stamp(certificate["ExpiryTime"]) if certificate["ExpiryTime"] else "",
+            ", ".join(certificate["Jobs"]),
         ]
-        for one in found
+        for certificate in certificates
     ]
     say(
         table("Name|Namespace|Source|Status|Expires|Jobs", rows)
@@ -39,10 +39,14 @@ def list_(call: Call) -> int:
         else "No certificates found"
     )
     errors = [
-        f"{one['Name']}: {one['Error']}"
-        + (f" (next attempt at {stamp(one['RetryTime'])})" if one["RetryTime"] else "")
-        for one in found
-        if one["Status"] == "failing"
+        f"{certificate['Name']}: {certificate['Error']}"
+        + (
+            f" (next attempt at {stamp(certificate['RetryTime'])})"
+            if certificate["RetryTime"]
+            else ""
+        )
+        for certificate in certificates
+        if certificate["Status"] == "failing"
     ]
     if errors:
         section("Errors", each_line(errors))

@@ -15,21 +15,23 @@ from nomadpy.cli.core.output import each_line, say, section, table
 )
 def routes(call: Call) -> int:
     """List ingress routes."""
-    found = call.client.get("/v1/ingress/routes", doing="listing routes")
-    found = [one for one in found if not call.operands or one["Service"] == call.operand()]
-    if call.formatted(found):
+    entries = call.client.get("/v1/ingress/routes", doing="listing routes")
+    entries = [
+        route for route in entries if not call.operands or route["Service"] == call.operand()
+    ]
+    if call.formatted(entries):
         return 0
     rows = [
         [
             f"{prefix[:-2]} (exact)" if prefix.endswith("/?") else prefix,
-            one["Service"],
-            one["Namespace"],
-            one["Source"],
-            str(len(one["Instances"])),
-            one["Status"],
+            route["Service"],
+            route["Namespace"],
+            route["Source"],
+            str(len(route["Instances"])),
+            route["Status"],
         ]
-        for one in found
-        for prefix in one["Prefixes"] or ["-"]
+        for route in entries
+        for prefix in route["Prefixes"] or ["-"]
     ]
     say(
         table("Route|Service|Namespace|Source|Instances|Status", rows)
@@ -37,17 +39,22 @@ def routes(call: Call) -> int:
         else "No routes found"
     )
     instances = {
-        (one["AllocID"][:8], one["NodeID"][:8], one["Address"], str(one["Port"])): one["Canary"]
-        for route in found
-        for one in route["Instances"]
+        (
+            instance["AllocID"][:8],
+            instance["NodeID"][:8],
+            instance["Address"],
+            str(instance["Port"]),
+        ): instance["Canary"]
+        for route in entries
+        for instance in route["Instances"]
     }
     if call.operands and instances:
         rows = [[*place, str(canary).lower()] for place, canary in instances.items()]
         section("Instances", table("Alloc ID|Node ID|Address|Port|Canary", rows))
     problems = {
-        f"{one['Service']}: {problem}" if one["Status"] == "blocked" else problem: None
-        for one in found
-        for problem in one["Problems"]
+        f"{route['Service']}: {problem}" if route["Status"] == "blocked" else problem: None
+        for route in entries
+        for problem in route["Problems"]
     }
     if problems:
         section("Problems", each_line(list(problems)))

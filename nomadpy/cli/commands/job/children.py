@@ -62,8 +62,8 @@ def dispatch(call: Call) -> int:
     }
     query = {**in_namespace(stub), "idempotency_token": options.text("idempotency-token") or None}
     path = f"/v1/job/{escaped(stub['ID'])}/dispatch"
-    answer = call.client.put(path, body, query, doing="dispatching job")
-    job_id, eval_id = answer["DispatchedJobID"], answer["EvalID"]
+    response = call.client.put(path, body, query, doing="dispatching job")
+    job_id, eval_id = response["DispatchedJobID"], response["EvalID"]
     say(pairs([("Dispatched Job ID", job_id), ("Evaluation ID", eval_id[: call.id_length])]))
     if not eval_id:
         say("This idempotency token was already used. Showing the job from the original dispatch.")
@@ -93,8 +93,8 @@ def force(call: Call) -> int:
     """Launch a periodic job now."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/periodic/force"
-    answer = call.client.put(path, None, in_namespace(stub), doing="forcing periodic job")
-    eval_id = answer["EvalID"]
+    response = call.client.put(path, None, in_namespace(stub), doing="forcing periodic job")
+    eval_id = response["EvalID"]
     if call.options.on("detach"):
         say(f"Force periodic successful\nEvaluation ID: {eval_id}")
         return 0
@@ -113,28 +113,28 @@ def _payload(path: str) -> str:
     return base64.b64encode(data).decode()
 
 
-def _meta(given: list[str]) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for one in given:
-        key, sign, value = one.partition("=")
+def _meta(arguments: list[str]) -> dict[str, str]:
+    meta: dict[str, str] = {}
+    for argument in arguments:
+        key, sign, value = argument.partition("=")
         if not sign or not key:
-            raise UsageError(f'-meta must be key=value, not "{one}"')
-        found[key] = value
-    return found
+            raise UsageError(f'-meta must be key=value, not "{argument}"')
+        meta[key] = value
+    return meta
 
 
 def _wait(call: Call, parent: dict[str, Any], job_id: str) -> int:
     """Wait for a dispatched job on servers that do not report health. Raises CliError if the user interrupts."""
     try:
-        return _until_ended(call, parent, job_id)
+        return _poll_until_finished(call, parent, job_id)
     except KeyboardInterrupt as cause:
-        see = proposed(call.client.settings, "job status", [job_id], namespace=parent["Namespace"])
+        hint = proposed(call.client.settings, "job status", [job_id], namespace=parent["Namespace"])
         raise CliError(
-            f"Stopped waiting. The job is still running. To check on it, run: {see}", status=130
+            f"Stopped waiting. The job is still running. To check on it, run: {hint}", status=130
         ) from cause
 
 
-def _until_ended(call: Call, parent: dict[str, Any], job_id: str) -> int:
+def _poll_until_finished(call: Call, parent: dict[str, Any], job_id: str) -> int:
     path, index = f"/v1/job/{escaped(job_id)}", 0
     while True:
         query = {**in_namespace(parent), "index": index, "wait": "60s"}

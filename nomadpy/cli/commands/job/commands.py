@@ -87,23 +87,25 @@ def run(call: Call) -> int:
     index = options.number("check-index")
     if index is not None:
         body |= {"EnforceIndex": True, "JobModifyIndex": index}
-    mine = call.client.settings
-    query = job_file.place(file.job, mine.namespace, mine.region)
+    settings = call.client.settings
+    query = job_file.place(file.job, settings.namespace, settings.region)
     try:
-        answer = call.client.put("/v1/jobs", body, query, doing="submitting job")
+        response = call.client.put("/v1/jobs", body, query, doing="submitting job")
     except ApiError as error:
         if error.body.startswith("Enforcing job modify index"):
             words = [*repeated(options), *as_given(options), call.operand()]
-            again = proposed(mine, "job plan", words, usual=str(file.job.get("Namespace") or ""))
+            plan_command = proposed(
+                settings, "job plan", words, usual=str(file.job.get("Namespace") or "")
+            )
             raise CliError(
-                f"{error.body}\n\nThe job has changed since it was planned. To plan it again, run: {again}"
+                f"{error.body}\n\nThe job has changed since it was planned. To plan it again, run: {plan_command}"
             ) from error
         raise file.rejected(error) from None
-    file.show_warnings(answer.get("Warnings"))
-    job_file.ask_its_region(call.client, file.job, answer)
-    where = query.get("namespace") or mine.namespace
-    open_page(call, job_page({"ID": file.job["ID"], "Namespace": where}))
-    if not answer.get("EvalID"):
+    file.show_warnings(response.get("Warnings"))
+    job_file.ask_its_region(call.client, file.job, response)
+    job_namespace = query.get("namespace") or settings.namespace
+    open_page(call, job_page({"ID": file.job["ID"], "Namespace": job_namespace}))
+    if not response.get("EvalID"):
         say("Job registration successful")
         if file.job.get("Periodic"):
             # The job is registered even if the token lacks permission to read it.
@@ -113,16 +115,16 @@ def run(call: Call) -> int:
                 say(f"Approximate next launch time: {launch}")
         return 0
     if options.on("detach"):
-        say(f"Job registration successful\nEvaluation ID: {answer['EvalID']}")
+        say(f"Job registration successful\nEvaluation ID: {response['EvalID']}")
         return 0
     follower = Follower.of(call)
-    status = follower.evaluation(answer["EvalID"])
+    status = follower.evaluation(response["EvalID"])
     if status == 0 and options.on("wait"):
         batch = file.job.get("Type") in ("batch", "sysbatch")
-        return wait_for(call.client, file.job["ID"], where, batch=batch)
+        return wait_for(call.client, file.job["ID"], job_namespace, batch=batch)
     if status == 0 and not follower.saw_deployment:
-        see = proposed(mine, "job status", [file.job["ID"]], namespace=where)
-        say(one_line(f"To see whether its tasks succeed, run: {see}"))
+        hint = proposed(settings, "job status", [file.job["ID"]], namespace=job_namespace)
+        say(one_line(f"To see whether its tasks succeed, run: {hint}"))
     return status
 
 
@@ -159,8 +161,8 @@ def stop(call: Call) -> int:
 def _stop_one(call: Call, name: str) -> int:
     """Deregister one job and monitor the evaluation."""
     stub = find_job(call.client, name)
-    sure = stub["ID"] == name or call.options.on("yes")
-    if not sure and not agreed(f'Are you sure you want to stop job "{stub["ID"]}"?'):
+    confirmed = stub["ID"] == name or call.options.on("yes")
+    if not confirmed and not agreed(f'Are you sure you want to stop job "{stub["ID"]}"?'):
         say("Cancelling job stop")
         return 0
     query: dict[str, Any] = {
@@ -171,12 +173,14 @@ def _stop_one(call: Call, name: str) -> int:
         "eval_priority": call.options.number("eval-priority"),
     }
     warnings = plugin_warnings(call.client, stub)  # A purged job can no longer be read.
-    answer = call.client.delete(f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job")
+    response = call.client.delete(
+        f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job"
+    )
     for warning in warnings:
         warn(one_line(warning))
     if is_spread(stub) and not call.options.on("global"):
         warn("The job was stopped in this region only. Use -global to stop it in all regions.")
-    return _follow(call, answer.get("EvalID", ""), "Job stopped")
+    return _follow(call, response.get("EvalID", ""), "Job stopped")
 
 
 @command(
@@ -221,9 +225,9 @@ def scale(call: Call) -> int:
     if call.options.on("policy-override"):
         body["PolicyOverride"] = True
     _add_instance_volumes(call, stub, group, int(count))
-    answer = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
-    _show_warnings(answer)
-    return _follow(call, answer.get("EvalID", ""), "Job scaled")
+    response = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
+    _show_warnings(response)
+    return _follow(call, response.get("EvalID", ""), "Job scaled")
 
 
 def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str, count: int) -> None:
@@ -255,18 +259,21 @@ def revert(call: Call) -> int:
     stub = find_job(call.client, call.operand())
     version = call.operand(1)
     body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
-    see = proposed(call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"])
+    hint = proposed(call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"])
     if len(call.operands) == 1:
         current, *earlier = call.client.get(
             f"/v1/job/{escaped(stub['ID'])}/versions",
             in_namespace(stub),
             doing="querying job versions",
         )["Versions"]
-        stable = next((one for one in earlier if one["Stable"] and not one["Stop"]), None)
+        stable = next(
+            (candidate for candidate in earlier if candidate["Stable"] and not candidate["Stop"]),
+            None,
+        )
         if stable is None:
             raise CliError(
                 f'Job "{stub["ID"]}" has no earlier stable version. A version is stable once its '
-                f"deployment succeeds. Specify a version instead. To list them, run: {see}"
+                f"deployment succeeds. Specify a version instead. To list them, run: {hint}"
             )
         body |= {"JobVersion": stable["Version"], "EnforcePriorVersion": current["Version"]}
         warn(f"Reverting to version {stable['Version']}, the last stable version")
@@ -282,15 +289,15 @@ def revert(call: Call) -> int:
         body["TaggedVersion"] = version
     path = f"/v1/job/{escaped(stub['ID'])}/revert"
     try:
-        answer = call.client.put(path, body, in_namespace(stub), doing="reverting job")
+        response = call.client.put(path, body, in_namespace(stub), doing="reverting job")
     except ApiError as error:
         if "not found" not in error.body:
             raise
-        raise CliError(f"{error}\nTo list the job's versions, run: {see}") from error
-    _show_warnings(answer)
-    if (index := answer.get("JobModifyIndex")) and index == stub.get("JobModifyIndex"):
+        raise CliError(f"{error}\nTo list the job's versions, run: {hint}") from error
+    _show_warnings(response)
+    if (index := response.get("JobModifyIndex")) and index == stub.get("JobModifyIndex"):
         warn("That version is identical to the current one, so the job did not change")
-    return _follow(call, answer.get("EvalID", ""), "Job reverted")
+    return _follow(call, response.get("EvalID", ""), "Job reverted")
 
 
 @command(
@@ -313,15 +320,15 @@ def evaluate(call: Call) -> int:
         "JobID": stub["ID"],
         "EvalOptions": {"ForceReschedule": call.options.on("force-reschedule")},
     }
-    answer = call.client.put(
+    response = call.client.put(
         f"/v1/job/{escaped(stub['ID'])}/evaluate", body, in_namespace(stub), doing="evaluating job"
     )
-    return _follow(call, answer.get("EvalID", ""), "Job evaluated")
+    return _follow(call, response.get("EvalID", ""), "Job evaluated")
 
 
-def _show_warnings(answer: dict[str, Any]) -> None:
-    if answer.get("Warnings"):
-        warn(f"Job Warnings:\n{answer['Warnings']}\n")
+def _show_warnings(response: dict[str, Any]) -> None:
+    if response.get("Warnings"):
+        warn(f"Job Warnings:\n{response['Warnings']}\n")
 
 
 def _follow(call: Call, evaluation: str, done: str) -> int:

@@ -6,8 +6,8 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.id_lookup import Row, in_namespace
 
-_NAMED = 5
-"""The most volumes that one warning names."""
+_MAX_LISTED = 5
+"""The maximum number of volumes listed in a warning."""
 
 
 def plugin_warnings(client: Client, stub: Row) -> list[str]:
@@ -35,11 +35,13 @@ def _warning(client: Client, plugin_id: str) -> str:
         volumes: list[Row] = client.get("/v1/volumes", query)
     except ApiError:
         return f'Could not list the volumes of CSI plugin "{plugin_id}". Any that are in use {consequence}'
-    used = [one["ID"] for one in volumes if one["CurrentReaders"] or one["CurrentWriters"]]
+    used = [
+        volume["ID"] for volume in volumes if volume["CurrentReaders"] or volume["CurrentWriters"]
+    ]
     if not used:
         return ""
-    more = f" and {len(used) - _NAMED} more" if len(used) > _NAMED else ""
+    suffix = f" and {len(used) - _MAX_LISTED} more" if len(used) > _MAX_LISTED else ""
     return (
-        f'CSI plugin "{plugin_id}" has volumes in use: {", ".join(used[:_NAMED])}{more}. '
+        f'CSI plugin "{plugin_id}" has volumes in use: {", ".join(used[:_MAX_LISTED])}{suffix}. '
         f"They {consequence} To release them, run this job again and stop their jobs first."
     )

@@ -21,7 +21,7 @@ def diff_lines(diff: dict[str, Any], *, whole: bool = False) -> list[str]:
         lines += _parts(diff, "")
     for group in diff.get("TaskGroups") or []:
         counts = ", ".join(
-            f"{n} {what}" for what, n in sorted((group.get("Updates") or {}).items())
+            f"{n} {update_type}" for update_type, n in sorted((group.get("Updates") or {}).items())
         )
         if group["Type"] == "None" and not counts:
             continue
@@ -81,15 +81,16 @@ def text_diff(old: str, new: str) -> list[str]:
             marked += [f"{' ' if kind == 'equal' else '-'} {line}" for line in removed[a:b]]
             marked += [f"+ {line}" for line in added[c:d] if kind != "equal"]
     marked += [f"  {line}" for line in before[len(before) - end :]]
-    shown: list[str] = []
+    output: list[str] = []
     for at, line in enumerate(marked):
         if any(
-            near[0] != " " for near in marked[max(at - CONTEXT_LINES, 0) : at + CONTEXT_LINES + 1]
+            neighbor[0] != " "
+            for neighbor in marked[max(at - CONTEXT_LINES, 0) : at + CONTEXT_LINES + 1]
         ):
-            shown.append(line)
-        elif shown[-1:] != ["..."]:
-            shown.append("...")
-    return shown
+            output.append(line)
+        elif output[-1:] != ["..."]:
+            output.append("...")
+    return output
 
 
 def _common_length(left: list[str], right: list[str]) -> int:

@@ -42,20 +42,20 @@ def job(call: Call) -> int:
     stub = find_job(call.client, operand)
     path = f"/v1/job/{escaped(stub['ID'])}/explain"
     query = {"namespace": stub["Namespace"], "nodes": str(_shown(call))}
-    found = call.client.get(path, query, doing="explaining job")
+    explanation = call.client.get(path, query, doing="explaining job")
     if not call.wants_data:
-        _show_troubles(call, stub)
-    return _show(call, found)
+        _show_failures(call, stub)
+    return _show(call, explanation)
 
 
 def _explain_file(call: Call, name: str) -> int:
-    wanted, mine = job_file.read(name).job, call.client.settings
-    query = job_file.place(wanted, mine.namespace, mine.region)
+    wanted, settings = job_file.read(name).job, call.client.settings
+    query = job_file.place(wanted, settings.namespace, settings.region)
     path, body = f"/v1/job/{escaped(wanted['ID'])}", {"Job": wanted}
-    found = call.client.put(f"{path}/explain", body, query, doing="explaining job")
-    status = _show(call, found)
-    stuck = any(group["Missing"] and group["Suggestions"] for group in found["Groups"] or [])
-    if status == 0 or stuck or found.get("WaitsFor") or found.get("Failure"):
+    explanation = call.client.put(f"{path}/explain", body, query, doing="explaining job")
+    status = _show(call, explanation)
+    stuck = any(group["Missing"] and group["Suggestions"] for group in explanation["Groups"] or [])
+    if status == 0 or stuck or explanation.get("WaitsFor") or explanation.get("Failure"):
         return status
     # An explanation covers only whether one more allocation fits. Checking all of them takes a plan.
     try:
@@ -89,7 +89,7 @@ def _shown(call: Call) -> int:
     return 5 if wanted is None else max(0, wanted)
 
 
-def _show_troubles(call: Call, stub: Row) -> None:
+def _show_failures(call: Call, stub: Row) -> None:
     """Show task failures from the newest allocation in each group."""
     rows = call.client.get(
         f"/v1/job/{escaped(stub['ID'])}/allocations",
@@ -97,10 +97,10 @@ def _show_troubles(call: Call, stub: Row) -> None:
         doing="querying job allocations",
     )
     newest: dict[str, Row] = {}
-    for row in sorted(rows or [], key=lambda one: int(one["CreateIndex"])):
+    for row in sorted(rows or [], key=lambda alloc: int(alloc["CreateIndex"])):
         newest[row["TaskGroup"]] = row
-    if found := troubles(newest.values()):
-        say(each_line(found) + "\n")
+    if failures := troubles(newest.values()):
+        say(each_line(failures) + "\n")
 
 
 def _show(call: Call, found: Row) -> int:
@@ -130,16 +130,16 @@ def lines(found: Row, length: int, shown: int) -> list[str]:
     for group in found["Groups"] or []:
         out += ["", *_group(group, length, shown)]
     if found["WaitingEval"]:
-        when = "the job is unblocked" if found.get("WaitsFor") else "capacity is available"
+        condition = "the job is unblocked" if found.get("WaitsFor") else "capacity is available"
         out += [
             "",
             f'Evaluation "{short(found["WaitingEval"], length)}" will place the remaining allocations '
-            f"when {when}.",
+            f"when {condition}.",
         ]
     return out
 
 
-def _group(group: Row, length: int, shown: int) -> list[str]:
+def _group(group: Row, length: int, node_limit: int) -> list[str]:
     out = [f'Group "{group["Name"]}": {group["Summary"]}.']
     if group["Suggestions"]:
         out += ["", "  Suggested fixes:"]
@@ -148,27 +148,27 @@ def _group(group: Row, length: int, shown: int) -> list[str]:
         out += ["", f"  Placement blockers across {_nodes(group['TotalNodes'])}:"]
         out += [f"    {kind}: {_nodes(count)}" for kind, count in group["Tally"].items()]
     if group["Missing"]:
-        out += _verdicts(group, length, shown)
+        out += _verdicts(group, length, node_limit)
     if group["Allocs"]:
         rows = [
             [
-                short(one["AllocID"], length),
-                one["Name"],
-                one["NodeName"],
-                one["ClientStatus"],
-                f"{one['Score']:.3f}" if one["Scores"] else "-",
-                ", ".join(f"{k} {v:.3f}" for k, v in (one["Scores"] or {}).items()) or "-",
-                f"{one['RunnerUp']} {one['RunnerUpScore']:.3f}" if one["RunnerUp"] else "-",
+                short(alloc["AllocID"], length),
+                alloc["Name"],
+                alloc["NodeName"],
+                alloc["ClientStatus"],
+                f"{alloc['Score']:.3f}" if alloc["Scores"] else "-",
+                ", ".join(f"{k} {v:.3f}" for k, v in (alloc["Scores"] or {}).items()) or "-",
+                f"{alloc['RunnerUp']} {alloc['RunnerUpScore']:.3f}" if alloc["RunnerUp"] else "-",
             ]
-            for one in group["Allocs"]
+            for alloc in group["Allocs"]
         ]
         header = "Alloc|Name|Node|Status|Score|Breakdown|Next best"
         out += ["", *("  " + line for line in table(header, rows).splitlines())]
     return out
 
 
-def _verdicts(group: Row, length: int, shown: int) -> list[str]:
-    listed = (group["Nodes"] or [])[:shown]
+def _verdicts(group: Row, length: int, node_limit: int) -> list[str]:
+    listed = (group["Nodes"] or [])[:node_limit]
     if not listed:
         return []
     out = ["", "  Nodes, closest match first:"]
@@ -180,10 +180,10 @@ def _verdicts(group: Row, length: int, shown: int) -> list[str]:
         count = len(verdict["Obstacles"])
         noun = "1 blocker" if count == 1 else f"{count} blockers"
         out.append(f"    {where}: {noun}")
-        out += [f"      - {one['Text']}" for one in verdict["Obstacles"]]
-    more = group["LeftOut"] + len(group["Nodes"]) - len(listed)
-    if more:
-        out.append(f"    and {more} more (use -nodes to list them)")
+        out += [f"      - {obstacle['Text']}" for obstacle in verdict["Obstacles"]]
+    omitted = group["LeftOut"] + len(group["Nodes"]) - len(listed)
+    if omitted:
+        out.append(f"    and {omitted} more (use -nodes to list them)")
     return out
 
 

@@ -27,15 +27,15 @@ def graph(call: Call) -> int:
     if call.operands:
         stub = find_job(call.client, call.operand())
         query = {"job": stub["ID"], "namespace": stub["Namespace"]}
-    found = call.client.get("/v1/jobs/graph", query, doing="querying job dependencies")
-    if call.formatted(found):
+    job_graph = call.client.get("/v1/jobs/graph", query, doing="querying job dependencies")
+    if call.formatted(job_graph):
         return 0
-    lines = drawn(found)
+    lines = drawn(job_graph)
     say(each_line(lines) if lines else "No job dependencies found")
-    if found["LeftOut"]:
-        say(f"\nand {found['LeftOut']} more jobs")
-    if found["Queue"]:
-        section("Queue", queue_table(found["Queue"]))
+    if job_graph["LeftOut"]:
+        say(f"\nand {job_graph['LeftOut']} more jobs")
+    if job_graph["Queue"]:
+        section("Queue", queue_table(job_graph["Queue"]))
     return 0
 
 
@@ -53,7 +53,7 @@ def queue_table(rows: list[Row]) -> str:
 
 def drawn(found: Row) -> list[str]:
     """Format the graph as indented lines. A job appears under each dependency, but its dependents appear only once."""
-    nodes: dict[_Key, Row] = {(one["Namespace"], one["JobID"]): one for one in found["Nodes"]}
+    nodes: dict[_Key, Row] = {(node["Namespace"], node["JobID"]): node for node in found["Nodes"]}
     dependents: dict[_Key, dict[_Key, list[Row]]] = {}
     waiting: set[_Key] = set()
     for edge in found["Edges"]:
@@ -71,11 +71,11 @@ def drawn(found: Row) -> list[str]:
     while ahead:
         key, depth, edges = ahead.pop()
         name = "/".join(key) if spaces else key[1]
-        again = key in printed and bool(dependents.get(key))
+        is_repeat = key in printed and bool(dependents.get(key))
         text = f"{'   ' * (depth - 1)}{'└─ ' if depth else ''}{name}  {_state(nodes[key])}"
         notes = [_note(edge) for edge in edges]
         lines.append(one_line(text + (f"  ({'; '.join(notes)})" if notes else "")))
-        if again:
+        if is_repeat:
             lines[-1] += "  (see above)"
             continue
         printed.add(key)
@@ -94,8 +94,8 @@ def _state(node: Row) -> str:
 
 def _note(edge: Row) -> str:
     """Describe a dependency's condition and whether it is met."""
-    what = {"complete": "is complete", "healthy": "is healthy", "running": "is running"}
+    phrases = {"complete": "is complete", "healthy": "is healthy", "running": "is running"}
     group = f'group "{edge["Group"]}" ' if edge["Group"] else ""
     source = f'group "{edge["OnGroup"]}"' if edge["OnGroup"] else "it"
-    when = f"{group}when {source} {what.get(edge['Condition'], 'exists')}"
-    return when + {"holds": ": yes", "failed": ": it failed"}.get(edge["State"], ": not yet")
+    condition = f"{group}when {source} {phrases.get(edge['Condition'], 'exists')}"
+    return condition + {"holds": ": yes", "failed": ": it failed"}.get(edge["State"], ": not yet")

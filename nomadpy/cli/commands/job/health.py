@@ -25,7 +25,7 @@ def health_pairs(health: Row | None) -> list[tuple[str, object]]:
     counts = f" ({running_of(health)} running)" if health["Desired"] or health["Running"] else ""
     return [
         ("Health", health["State"] + counts),
-        ("Health Since", _moment(health["Since"])),
+        ("Health Since", _format_time(health["Since"])),
         *([("Reason", health["Reason"])] if health["Reason"] else []),
     ]
 
@@ -37,8 +37,8 @@ def show_last_run(health: Row | None) -> None:
             ("ID", run["JobID"]),
             ("Result", run["State"]),
             *([("Reason", run["Reason"])] if run["Reason"] else []),
-            ("Started", _moment(run["StartTime"])),
-            ("Finished", _moment(run["FinishTime"])),
+            ("Started", _format_time(run["StartTime"])),
+            ("Finished", _format_time(run["FinishTime"])),
         ]
         section("Last Run", pairs(rows))
 
@@ -59,7 +59,7 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
     Raises CliError if the user interrupts or the servers do not report health.
     """
     reader = SteadyReader(client, lambda text: say(one_line(text)))
-    path, index, shown = f"/v1/job/{escaped(job_id)}/health", 0, None
+    path, index, last_printed = f"/v1/job/{escaped(job_id)}/health", 0, None
     try:
         while True:
             query = {"namespace": namespace, "index": index or None, "wait": "10s"}
@@ -67,13 +67,13 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
             state, reason = health["State"], health["Reason"]
             if state in _FINISHED or not (batch or state == "deploying"):
                 break
-            if state not in ("healthy", "deploying") and reason != shown:
+            if state not in ("healthy", "deploying") and reason != last_printed:
                 say(one_line(f'Job "{job_id}" is {state}: {reason}'))
-                shown = reason
+                last_printed = reason
     except KeyboardInterrupt as cause:
-        see = proposed(client.settings, "job status", [job_id], namespace=namespace)
+        hint = proposed(client.settings, "job status", [job_id], namespace=namespace)
         raise CliError(
-            f"Stopped waiting. The job is still running. To check on it, run: {see}",
+            f"Stopped waiting. The job is still running. To check on it, run: {hint}",
             status=INTERRUPTED,
         ) from cause
     except ApiError as error:
@@ -89,5 +89,5 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
     return 0 if state in ("healthy", "succeeded") or (state == "stopped" and reason) else 1
 
 
-def _moment(time_ns: int) -> str:
+def _format_time(time_ns: int) -> str:
     return f"{stamp(time_ns)} ({age(time_ns)})"

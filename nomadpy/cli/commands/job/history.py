@@ -48,27 +48,28 @@ def history(call: Call) -> int:
         "diff_tag": tag or None,
     }
     path = f"/v1/job/{escaped(stub['ID'])}"
-    found = call.client.get(f"{path}/versions", query, doing="querying job versions")
-    versions = found["Versions"] or []
+    response = call.client.get(f"{path}/versions", query, doing="querying job versions")
+    versions = response["Versions"] or []
     # The oldest version has no predecessor, so there may be one fewer diff than versions.
-    diffs = [*(found.get("Diffs") or []), *[None] * len(versions)]
-    shown = list(zip(versions, diffs, strict=False))
+    diffs = [*(response.get("Diffs") or []), *[None] * len(versions)]
+    entries = list(zip(versions, diffs, strict=False))
     if wanted := options.text("version"):
-        shown = [one for one in shown if str(one[0]["Version"]) == wanted]
-        if not shown:
+        entries = [entry for entry in entries if str(entry[0]["Version"]) == wanted]
+        if not entries:
             raise CliError(f'Job "{stub["ID"]}" has no version {wanted}')
-    if call.formatted([version for version, _ in shown]):
+    if call.formatted([version for version, _ in entries]):
         return 0
     listed = call.client.get(
         f"{path}/deployments", in_namespace(stub), doing="querying deployments"
     )
     deployments = {
-        one["JobVersion"]: one for one in sorted(listed or [], key=itemgetter("CreateIndex"))
+        deployment["JobVersion"]: deployment
+        for deployment in sorted(listed or [], key=itemgetter("CreateIndex"))
     }
     say(
         "\n\n".join(
             _block(version, diff, deployments.get(version["Version"]), full=options.on("full"))
-            for version, diff in shown
+            for version, diff in entries
         )
     )
     return 0
@@ -88,8 +89,8 @@ def _block(version: Row, diff: Row | None, deployment: Row | None, *, full: bool
         rows.append(("Deployment", deployment["Status"] + reason))
     parts = [pairs(rows)]
     if diff is not None:
-        same = diff["Type"] == "None"
-        parts.append("No differences" if same else f"Diff:\n{each_line(diff_lines(diff))}")
+        unchanged = diff["Type"] == "None"
+        parts.append("No differences" if unchanged else f"Diff:\n{each_line(diff_lines(diff))}")
     if full:
         parts.append(json.dumps(version, indent=4, ensure_ascii=False))
     return "\n".join(parts)

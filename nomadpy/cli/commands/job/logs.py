@@ -195,14 +195,14 @@ class _Reading:
 
     def _report_unreachable(self) -> None:
         new, self._reported = self.unreachable[self._reported :], len(self.unreachable)
-        named = [node for node in new if node["NodeID"]][:_MAX_NAMED_NODES]
-        for node in named:
+        listed = [node for node in new if node["NodeID"]][:_MAX_NAMED_NODES]
+        for node in listed:
             warn(
                 one_line(
                     f"Warning: logs on node {node['NodeName']} ({node['NodeID'][:8]}) may be "
                     f"missing: {node['Reason']}"
                 )
             )
-        if others := len(new) - len(named):
-            nodes = f"{others} {'other ' if named else ''}node{'s' if others > 1 else ''}"
+        if others := len(new) - len(listed):
+            nodes = f"{others} {'other ' if listed else ''}node{'s' if others > 1 else ''}"
             warn(f"Warning: logs may be missing: {nodes} could not be reached")

@@ -40,10 +40,10 @@ def next_launch(job: Row) -> str:
     now = now_ns()
     specs = periodic.get("Specs") or [periodic["Spec"]]
     try:
-        found = [next_launch(one, now, periodic.get("TimeZone") or "UTC") for one in specs]
+        candidates = [next_launch(spec, now, periodic.get("TimeZone") or "UTC") for spec in specs]
     except CronError as problem:
         return f"unknown: {problem}"
-    launches = [one for one in found if one is not None]
+    launches = [launch for launch in candidates if launch is not None]
     return (
         f"{stamp(min(launches))} ({until(min(launches))})"
         if launches
@@ -62,8 +62,8 @@ def _limits(rules: Row) -> list[tuple[str, object]]:
 def queue_places(client: Client, job: Row) -> dict[str, int]:
     """Return the queue positions of waiting child jobs, given the parent or one of the children."""
     query = {**in_namespace(job), "job": job["ID"]}
-    found = client.get("/v1/jobs/graph", query, doing="querying the queue")
-    return {row["JobID"]: row["Place"] for row in found["Queue"] if row["Place"]}
+    graph = client.get("/v1/jobs/graph", query, doing="querying the queue")
+    return {row["JobID"]: row["Place"] for row in graph["Queue"] if row["Place"]}
 
 
 def show_children(client: Client, job: Row, summary: Row) -> None:
@@ -95,14 +95,15 @@ def show_children(client: Client, job: Row, summary: Row) -> None:
     limited = (job.get("ParameterizedJob") or {}).get("MaxRunning") or (
         job.get("Periodic") or {}
     ).get("MaxRunning")
-    places = queue_places(client, job) if limited else {}
-    shown = [
+    positions = queue_places(client, job) if limited else {}
+    cells = [
         [
             row["ID"],
-            status_of(row) + (f" (position {places[row['ID']]})" if places.get(row["ID"]) else ""),
+            status_of(row)
+            + (f" (position {positions[row['ID']]})" if positions.get(row["ID"]) else ""),
             stamp(row["SubmitTime"]),
         ]
         for row in children
     ]
     none = f"No instances of {'parameterized' if template else 'periodic'} job found"
-    section(title, with_health("ID|Status|Submit Date", shown, children) if shown else none)
+    section(title, with_health("ID|Status|Submit Date", cells, children) if cells else none)

@@ -50,8 +50,8 @@ def plan(call: Call) -> int:
         "PolicyOverride": call.options.on("policy-override"),
         **preserved(call.options),
     }
-    mine = call.client.settings
-    query = job_file.place(file.job, mine.namespace, mine.region)
+    settings = call.client.settings
+    query = job_file.place(file.job, settings.namespace, settings.region)
     path = f"/v1/job/{escaped(file.job['ID'])}/plan"
     try:
         plan = call.client.put(path, body, query, doing="during plan")
@@ -67,16 +67,16 @@ def plan(call: Call) -> int:
     if "Region" not in plan:
         _show(call, plan, file, query)
     for region in regions_of(file.job) if "Region" in plan else ():
-        there, found = {**query, "region": region}, plan
+        region_query, region_plan = {**query, "region": region}, plan
         if region != plan["Region"]:
-            found = call.client.put(path, body, there, doing="during plan")
+            region_plan = call.client.put(path, body, region_query, doing="during plan")
         say(one_line(f'Region: "{region}"'))
-        _show(call, found, file, there)
+        _show(call, region_plan, file, region_query)
         say("")
-        status = max(status, _status(found))
+        status = max(status, _status(region_plan))
     index = plan["JobModifyIndex"]
-    again = proposed(
-        mine,
+    run_command = proposed(
+        settings,
         "job run",
         [
             "-check-index",
@@ -90,7 +90,7 @@ def plan(call: Call) -> int:
     say(
         f"\nJob Modify Index: {index}\n"
         "To submit the job with version verification run:\n\n"
-        f"{again}\n\n"
+        f"{run_command}\n\n"
         "With -check-index, the job is submitted only if it has not changed since this plan."
     )
     return status
@@ -117,8 +117,8 @@ def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[
     if preempted := (plan.get("Annotations") or {}).get("PreemptedAllocs"):
         say(f"\nPreemptions: {len(preempted)} allocations would be evicted:")
         for alloc in preempted:
-            shown = short(alloc["ID"], call.id_length)
-            say(one_line(f"  {shown}  job {alloc['JobID']}, group {alloc['TaskGroup']}"))
+            short_id = short(alloc["ID"], call.id_length)
+            say(one_line(f"  {short_id}  job {alloc['JobID']}, group {alloc['TaskGroup']}"))
     if plan.get("Warnings"):
         warn(f"\nJob Warnings:\n{file.annotate(plan['Warnings'])}")
 
@@ -137,23 +137,23 @@ def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[
 def validate(call: Call) -> int:
     """Validate a job file."""
     file = job_file.read(call.operand(), variables(call.options))
-    mine = call.client.settings
-    query = job_file.place(file.job, mine.namespace, mine.region)
+    settings = call.client.settings
+    query = job_file.place(file.job, settings.namespace, settings.region)
     try:
-        found = call.client.put(
+        result = call.client.put(
             "/v1/validate/job", {"Job": file.job}, query, doing="validating job"
         )
     except CliError as error:
         if not error.away and not isinstance(error.__cause__, socket.gaierror):
             raise
-        found = _validate_locally(file.job, mine.namespace)
+        result = _validate_locally(file.job, settings.namespace)
         warn(
             f"{str(error).splitlines()[0]}\n"
             "Cluster checks were skipped: nodes, variables, namespaces, policies and server limits.\n"
         )
-    file.show_warnings(found.get("Warnings"))
-    if found.get("Error") or found.get("ValidationErrors"):
-        text = found.get("Error") or "\n".join(f"* {e}" for e in found["ValidationErrors"])
+    file.show_warnings(result.get("Warnings"))
+    if result.get("Error") or result.get("ValidationErrors"):
+        text = result.get("Error") or "\n".join(f"* {e}" for e in result["ValidationErrors"])
         raise CliError(f"Job validation errors:\n{file.annotate(text.strip())}")
     say("Job validation successful")
     return 0

@@ -13,7 +13,9 @@ Row = dict[str, Any]
 
 def regions_of(job: Row) -> list[str]:
     """The regions that a job lists."""
-    return [one.get("Name", "") for one in (job.get("Multiregion") or {}).get("Regions") or []]
+    return [
+        region.get("Name", "") for region in (job.get("Multiregion") or {}).get("Regions") or []
+    ]
 
 
 def is_spread(job: Row) -> bool:
@@ -36,8 +38,8 @@ def _cells(client: Client, job: Row, region: str, id_length: int) -> list[object
     except ApiError as error:
         return ["", "unknown", "", error.body]
     note = ""
-    if taken := (copy.get("Multiregion") or {}).get("TakenOver"):
-        note = f"{sum(taken['Added'].values())} taken over from {', '.join(taken['Regions'])}"
+    if taken_over := (copy.get("Multiregion") or {}).get("TakenOver"):
+        note = f"{sum(taken_over['Added'].values())} taken over from {', '.join(taken_over['Regions'])}"
     return [
         short(deployment.get("ID", ""), id_length),
         "stopped" if copy["Stop"] else deployment.get("Status", copy["Status"]),

@@ -62,15 +62,15 @@ def restart(call: Call) -> int:
     _check(call)
     wait_s = _seconds(call.options.text("batch-wait") or "0")
     stub = find_job(call.client, call.operand())
-    sure = stub["ID"] == call.operand() or call.options.on("yes")
-    if not sure and not agreed(f'Are you sure you want to restart job "{stub["ID"]}"?'):
+    confirmed = stub["ID"] == call.operand() or call.options.on("yes")
+    if not confirmed and not agreed(f'Are you sure you want to restart job "{stub["ID"]}"?'):
         say("Cancelling job restart")
         return 0
     if stub["Type"] == "sysbatch" and call.options.on("reschedule"):
         raise CliError(
             "Allocations of sysbatch jobs cannot be rescheduled. Omit -reschedule to restart them in place."
         )
-    rows = _chosen(call, stub)
+    rows = _select_allocs(call, stub)
     if not rows:
         say("No allocations to restart")
         return 0
@@ -93,7 +93,7 @@ def restart(call: Call) -> int:
         except CliError as error:
             failed += 1
             warn(str(error))
-            if not _goes_on(call, last=begin + size >= len(rows)):
+            if not _should_continue(call, last=begin + size >= len(rows)):
                 raise CliError(
                     "Restart stopped. The remaining allocations are still running."
                 ) from error
@@ -128,18 +128,20 @@ def _seconds(given: str) -> float | None:
     return wait_ns / 1e9
 
 
-def _chosen(call: Call, stub: Row) -> list[Row]:
+def _select_allocs(call: Call, stub: Row) -> list[Row]:
     """Return the selected running allocations. Raises CliError for an unknown group or task."""
     path, place = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
     job = call.client.get(path, place, doing="querying job")
     groups, tasks = call.options.many("group"), call.options.many("task")
-    there = {one["Name"]: [task["Name"] for task in one["Tasks"]] for one in job["TaskGroups"]}
+    tasks_by_group = {
+        group["Name"]: [task["Name"] for task in group["Tasks"]] for group in job["TaskGroups"]
+    }
     for name in groups:
-        if name not in there:
+        if name not in tasks_by_group:
             raise CliError(
-                f'Job "{job["ID"]}" has no group "{name}". Available groups: {", ".join(there)}'
+                f'Job "{job["ID"]}" has no group "{name}". Available groups: {", ".join(tasks_by_group)}'
             )
-    of_groups = [task for name in groups or there for task in there[name]]
+    of_groups = [task for name in groups or tasks_by_group for task in tasks_by_group[name]]
     for name in tasks:
         if name not in of_groups:
             raise CliError(f'Task "{name}" not found. Available tasks: {", ".join(of_groups)}')
@@ -152,8 +154,8 @@ def _chosen(call: Call, stub: Row) -> list[Row]:
             for row in rows
             if row["ClientStatus"] == "running"
             and row["DesiredStatus"] == "run"
-            and row["TaskGroup"] in (groups or there)
-            and (not tasks or set(tasks) & set(there.get(row["TaskGroup"], ())))
+            and row["TaskGroup"] in (groups or tasks_by_group)
+            and (not tasks or set(tasks) & set(tasks_by_group.get(row["TaskGroup"], ())))
         ),
         key=lambda row: (row["TaskGroup"], row["Name"], row["NodeID"]),
     )
@@ -176,7 +178,7 @@ def _batch(call: Call, stub: Row, rows: list[Row]) -> None:
 
 def _restart(call: Call, row: Row) -> Callable[[], None]:
     """Restart tasks in place, and return a function that waits until they are running."""
-    client, everything = call.client, call.options.on("all-tasks")
+    client, all_tasks = call.client, call.options.on("all-tasks")
     path = f"/v1/allocation/{row['ID']}"
     before = client.get(path, doing="querying allocation")["TaskStates"] or {}
     wanted = call.options.many("task")
@@ -186,7 +188,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
     for task in (name for name in wanted if name in before) if wanted else ("",):
         client.put(
             f"/v1/client/allocation/{row['ID']}/restart",
-            {"TaskName": task, "AllTasks": everything},
+            {"TaskName": task, "AllTasks": all_tasks},
             doing="restarting allocation",
         )
 
@@ -196,7 +198,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
             query = {"index": index, "wait": _WAIT} if index else None
             now, index = client.get_indexed(path, query, doing="querying allocation")
             states = now["TaskStates"] or {}
-            if all(_runs_again(before[name], states[name]) for name in meant):
+            if all(_has_restarted(before[name], states[name]) for name in meant):
                 return
             if now["ClientStatus"] in CLIENT_TERMINAL:
                 raise CliError(
@@ -209,7 +211,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
     return wait
 
 
-def _runs_again(before: Row, now: Row) -> bool:
+def _has_restarted(before: Row, now: Row) -> bool:
     """Return whether a task has restarted. A short-lived task may have already exited successfully."""
     ended_well = now["State"] == "dead" and not now["Failed"]
     return now["StartedAt"] != before["StartedAt"] and (now["State"] == "running" or ended_well)
@@ -234,7 +236,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
                 return
             if new is not None and new["ClientStatus"] in CLIENT_TERMINAL:
                 raise _not_replaced(client, stub, row, f"its replacement is {new['ClientStatus']}")
-            old = next((one for one in rows if one["ID"] == row["ID"]), None)
+            old = next((alloc for alloc in rows if alloc["ID"] == row["ID"]), None)
             if not evaluated and (old is None or old["ClientStatus"] in CLIENT_TERMINAL):
                 # A system job is placed on the node again only by an evaluation that runs after its allocation stops.
                 body = {"JobID": stub["ID"]}
@@ -264,14 +266,16 @@ def _successor(rows: list[Row], old: Row, *, by_node: bool) -> Row | None:
 
 
 def _check_placed(client: Client, stub: Row, row: Row, evaluation: str) -> None:
-    found = client.get(f"/v1/evaluation/{evaluation}", doing="reading evaluation")
-    if found.get("FailedTGAllocs"):
+    result = client.get(f"/v1/evaluation/{evaluation}", doing="reading evaluation")
+    if result.get("FailedTGAllocs"):
         raise _not_replaced(client, stub, row, "no node can run the replacement right now")
 
 
-def _not_replaced(client: Client, stub: Row, row: Row, why: str) -> CliError:
+def _not_replaced(client: Client, stub: Row, row: Row, reason: str) -> CliError:
     explain = proposed(client.settings, "job explain", [stub["ID"]], namespace=stub["Namespace"])
-    return CliError(f"Allocation {row['ID']} was not replaced: {why}. For details, run: {explain}")
+    return CliError(
+        f"Allocation {row['ID']} was not replaced: {reason}. For details, run: {explain}"
+    )
 
 
 def _pause(wait_s: float | None) -> float | None:
@@ -293,7 +297,7 @@ def _pause(wait_s: float | None) -> float | None:
     return wait_s
 
 
-def _goes_on(call: Call, *, last: bool) -> bool:
+def _should_continue(call: Call, *, last: bool) -> bool:
     """Return whether to continue after an error in a batch."""
     if call.options.text("on-error") == "fail":
         return False

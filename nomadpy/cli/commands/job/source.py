@@ -64,14 +64,14 @@ def _list_templates(call: Call) -> int:
 
 def _template(call: Call, name: str) -> str:
     """Return the job file stored in a variable's `template` item."""
-    answer = call.client.raw("GET", f"/v1/var/{quote(_TEMPLATES + name, safe='/')}")
-    if answer.status == 404:
+    response = call.client.raw("GET", f"/v1/var/{quote(_TEMPLATES + name, safe='/')}")
+    if response.status == 404:
         raise CliError(
             f'Job template "{name}" not found. To list templates, run: nomadpy job init -list-templates'
         )
-    if answer.status != 200:
-        raise call.client.failed(answer, "reading the job template")
-    items = json.loads(answer.body).get("Items") or {}
+    if response.status != 200:
+        raise call.client.failed(response, "reading the job template")
+    items = json.loads(response.body).get("Items") or {}
     if "template" not in items:
         raise CliError(
             f'Variable {_TEMPLATES}{name} has no item "template". Store the job file in that item.'
@@ -129,15 +129,17 @@ def format_files(call: Call) -> int:
 
 
 def _files(operands: list[str], *, deep: bool) -> list[str]:
-    found: list[str] = []
+    files: list[str] = []
     for name in operands:
         path = Path(name)
         if name == "-" or not path.is_dir():
-            found.append(name)
+            files.append(name)
             continue
-        inside = path.rglob("*") if deep else path.iterdir()
-        found += sorted(str(one) for one in inside if one.suffix in _SUFFIXES and one.is_file())
-    return found
+        entries = path.rglob("*") if deep else path.iterdir()
+        files += sorted(
+            str(entry) for entry in entries if entry.suffix in _SUFFIXES and entry.is_file()
+        )
+    return files
 
 
 def _formatted(text: str, path: str) -> str:

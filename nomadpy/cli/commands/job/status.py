@@ -82,7 +82,7 @@ def show_job(call: Call, stub: Row) -> None:
         health = {"Health": stub["Health"]} if "Health" in stub else {}
         call.formatted([_with_parts(call, job) | health])
         return
-    say(_about(job, stub))
+    say(_overview(job, stub))
     if call.options.on("short"):
         return
     show_last_run(stub.get("Health"))
@@ -109,7 +109,7 @@ def show_job(call: Call, stub: Row) -> None:
         newest = max(blocked, key=lambda e: int(e.get("CreateIndex", 0)))
         if newest.get("WaitsFor"):
             lines = waits(newest["WaitsFor"])
-            if any(one.get("Condition") == "place" for one in newest["WaitsFor"]):
+            if any(dependency.get("Condition") == "place" for dependency in newest["WaitsFor"]):
                 place = queue_places(client, job).get(job["ID"])
                 lines = [f"{line}: position {place}" if place else line for line in lines]
             section("Waiting For", each_line(lines))
@@ -136,14 +136,14 @@ def show_job(call: Call, stub: Row) -> None:
 def _with_parts(call: Call, job: Row) -> Row:
     """Add a job's summary, allocations, latest deployment, and evaluations, as in Nomad's -json output."""
     path, query = f"/v1/job/{escaped(job['ID'])}", in_namespace(job)
-    everything = {**query, "all": call.options.on("all-allocs") or None}
-    ask = call.client.get
+    alloc_query = {**query, "all": call.options.on("all-allocs") or None}
+    get = call.client.get
     return {
         **job,
-        "Summary": ask(f"{path}/summary", query, doing="querying job summary"),
-        "Allocations": ask(f"{path}/allocations", everything, doing="querying job allocations"),
-        "LatestDeployment": ask(f"{path}/deployment", query, doing="querying job deployment"),
-        "Evaluations": ask(f"{path}/evaluations", query, doing="querying job evaluations"),
+        "Summary": get(f"{path}/summary", query, doing="querying job summary"),
+        "Allocations": get(f"{path}/allocations", alloc_query, doing="querying job allocations"),
+        "LatestDeployment": get(f"{path}/deployment", query, doing="querying job deployment"),
+        "Evaluations": get(f"{path}/evaluations", query, doing="querying job evaluations"),
     }
 
 
@@ -151,10 +151,10 @@ def _all_with_parts(call: Call, rows: list[Row]) -> list[Row]:
     """Like `_with_parts` for every job, using one request per object type."""
     parts: dict[str, dict[tuple[str, str], list[Row]]] = {}
     for kind in ("allocations", "deployments", "evaluations") if rows else ():
-        found = call.client.get(f"/v1/{kind}", doing=f"querying {kind}")
+        objects = call.client.get(f"/v1/{kind}", doing=f"querying {kind}")
         by_job = parts.setdefault(kind, {})
-        for one in found:
-            by_job.setdefault((one["Namespace"], one["JobID"]), []).append(one)
+        for item in objects:
+            by_job.setdefault((item["Namespace"], item["JobID"]), []).append(item)
 
     def of(kind: str, row: Row) -> list[Row]:
         return parts[kind].get((row["Namespace"], row["ID"]), [])
@@ -165,7 +165,9 @@ def _all_with_parts(call: Call, rows: list[Row]) -> list[Row]:
             "Summary": row.get("JobSummary"),
             "Allocations": of("allocations", row),
             "LatestDeployment": max(
-                of("deployments", row), key=lambda one: int(one["CreateIndex"]), default=None
+                of("deployments", row),
+                key=lambda deployment: int(deployment["CreateIndex"]),
+                default=None,
             ),
             "Evaluations": of("evaluations", row),
         }
@@ -217,12 +219,12 @@ def inspect(call: Call) -> int:
         say(_source(call, stub, wanted))
         return 0
     if not wanted:
-        _say_job(call, call.client.get(path, in_namespace(stub), doing="inspecting job"))
+        _print_job(call, call.client.get(path, in_namespace(stub), doing="inspecting job"))
         return 0
-    found = call.client.get(f"{path}/versions", in_namespace(stub), doing="inspecting job")
-    for version in found["Versions"] or []:
+    response = call.client.get(f"{path}/versions", in_namespace(stub), doing="inspecting job")
+    for version in response["Versions"] or []:
         if str(version["Version"]) == wanted:
-            _say_job(call, version)
+            _print_job(call, version)
             return 0
     history_of = proposed(
         call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
@@ -240,7 +242,7 @@ def _source(call: Call, stub: Row, version: str) -> str:
         version = str(job["Version"])
     query = {**in_namespace(stub), "version": version}
     try:
-        found = call.client.get(f"{path}/submission", query, doing="reading the job's source")
+        submission = call.client.get(f"{path}/submission", query, doing="reading the job's source")
     except ApiError as error:
         if error.code != 404:
             raise
@@ -248,17 +250,17 @@ def _source(call: Call, stub: Row, version: str) -> str:
             f'No source is stored for version {version} of job "{stub["ID"]}". '
             "Source is stored only for jobs submitted with `nomadpy job run`."
         ) from error
-    source = str(found["Source"]).removesuffix("\n")
+    source = str(submission["Source"]).removesuffix("\n")
     from nomadpy.cli.files.hcl_job import run_with
 
-    given = run_with(found)
+    given = run_with(submission)
     if given and not call.options.on("with-vars"):
         warn("This version was submitted with variables. Use -with-vars to show them.")
         return source
     return "\n".join([source, *given])
 
 
-def _say_job(call: Call, job: Row) -> None:
+def _print_job(call: Call, job: Row) -> None:
     """Print a job as a registration request body. A template receives the bare job."""
     if "t" in call.options.given:
         call.formatted(job)
@@ -308,7 +310,7 @@ def evaluations_table(rows: list[Row], length: int) -> str:
     )
 
 
-def _about(job: Row, stub: Row) -> str:
+def _overview(job: Row, stub: Row) -> str:
     return pairs(
         [
             ("ID", job["ID"]),

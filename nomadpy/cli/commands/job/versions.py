@@ -29,25 +29,25 @@ def start(call: Call) -> int:
 
 def _start_one(call: Call, name: str) -> int:
     stub = find_job(call.client, name)
-    place = in_namespace(stub)
+    scope = in_namespace(stub)
     path = f"/v1/job/{escaped(stub['ID'])}"
-    job = call.client.get(path, place, doing="querying job")
+    job = call.client.get(path, scope, doing="querying job")
     if not job["Stop"]:
         raise CliError(f'Job "{job["ID"]}" is not stopped')
     body: Row = {
         "Job": {**job, "Stop": False},
-        "Submission": _submission(call.client, path, place, job),
+        "Submission": _submission(call.client, path, scope, job),
     }
     if call.options.on("policy-override"):
         body["PolicyOverride"] = True
-    answer = call.client.put("/v1/jobs", body, place, doing="starting job")
-    if not answer.get("EvalID"):
+    response = call.client.put("/v1/jobs", body, scope, doing="starting job")
+    if not response.get("EvalID"):
         say(f'Job "{job["ID"]}" started')
         return 0
     if call.options.on("detach"):
-        say(answer["EvalID"])
+        say(response["EvalID"])
         return 0
-    return Follower.of(call).evaluation(answer["EvalID"])
+    return Follower.of(call).evaluation(response["EvalID"])
 
 
 def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
@@ -55,14 +55,14 @@ def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
     # Stopping a job creates a new version that has no source file.
     for version in (job["Version"], max(job["Version"] - 1, 0)):
         try:
-            found: Row = client.get(
+            submission: Row = client.get(
                 f"{path}/submission", {**place, "version": version}, doing="querying the job file"
             )
         except ApiError as error:
             if error.code != 404:
                 raise
         else:
-            return found
+            return submission
     return None
 
 

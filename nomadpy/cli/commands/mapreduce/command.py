@@ -51,27 +51,27 @@ def mapreduce(call: Call) -> int:
         speculative=options.given.get("speculative", True),
     )
     try:
-        _carry_out(Client(call.client.settings, answer_s=SILENCE_S), run, schedule, output)
+        _execute(Client(call.client.settings, answer_s=SILENCE_S), run, schedule, output)
     except (DefiniteError, OSError) as error:
         raise CliError(f"The run failed, and {output} was not written: {error}") from error
     _show(call, run.workers.job_id, schedule.counters(), output)
     return 0
 
 
-def _carry_out(client: Client, run: Run, schedule: Schedule, output: Path) -> None:
+def _execute(client: Client, run: Run, schedule: Schedule, output: Path) -> None:
     output.parent.mkdir(parents=True, exist_ok=True)
     with (
         tempfile.TemporaryDirectory(
             prefix=".mapreduce-", dir=output.parent, ignore_cleanup_errors=True
-        ) as folder,
+        ) as directory,
         _running(client, run.workers),
     ):
-        Coordinator(client, run, schedule, Path(folder), warn).complete()
-        result = Path(folder, "result")
+        Coordinator(client, run, schedule, Path(directory), warn).complete()
+        result = Path(directory, "result")
         result.mkdir()
         for task in schedule.last_tasks:
             assert task.result is not None
-            Path(folder, task.result.name).rename(result / f"part-{task.index:05}")
+            Path(directory, task.result.name).rename(result / f"part-{task.index:05}")
         (result / "_SUCCESS").touch()
         result.rename(output)
 

@@ -128,8 +128,8 @@ def _recipe(options: Options, memory_mb: int) -> Recipe:
     if len(separator) != 1 or separator in "\r\n":
         raise _invalid(options, "separator", "use a single character other than a line ending")
     for field in filter(None, options.text("sort-by").split(",")):
-        found = SORT_FIELD.fullmatch(field)
-        if found is None or int(found[1]) > key_fields:
+        match = SORT_FIELD.fullmatch(field)
+        if match is None or int(match[1]) > key_fields:
             raise _invalid(
                 options, "sort-by", "use field numbers within -key-fields, such as 1,2nr"
             )
@@ -168,13 +168,13 @@ def _workers(options: Options) -> Workers:
 
 
 def _files(options: Options) -> list[Path]:
-    found: dict[str, Path] = {}
+    by_name: dict[str, Path] = {}
     for path in map(Path, filter(None, [*options.many("file"), *options.text("files").split(",")])):
         if not path.is_file():
             raise CliError(f"-file {path}: not found or not a regular file.")
-        if not found.setdefault(path.name, path).samefile(path):
+        if not by_name.setdefault(path.name, path).samefile(path):
             raise CliError(
-                f"-file {path}: {found[path.name]} has the same name. Rename one of them."
+                f"-file {path}: {by_name[path.name]} has the same name. Rename one of them."
             )
         with path.open("rb") as file:
             line = file.readline(256)
@@ -183,7 +183,7 @@ def _files(options: Options) -> list[Path]:
                 f"-file {path}: Linux cannot run a script that has CRLF line endings or a byte order "
                 "mark. Convert it with dos2unix."
             )
-    return list(found.values())
+    return list(by_name.values())
 
 
 def _environment(options: Options) -> dict[str, str]:

@@ -160,7 +160,7 @@ def _consul_keys(call: Call) -> Iterator[Outcome]:
         source = consul_kv.read_source(consul, settings.token)
         services = list(consul_services.report_external(consul, settings.token))
     except CliError as error:
-        raise CliError(_about_source(str(error))) from error
+        raise CliError(_reword_for_source(str(error))) from error
     keys = consul_kv.copy_keys(
         source, call.client, dry_run=options.on("dry-run"), overwrite=options.on("overwrite")
     )
@@ -177,12 +177,12 @@ def _copy(call: Call, steps: Iterator[Outcome], outcomes: list[Outcome]) -> int:
         ) from error
     finally:
         _report(call, outcomes)
-    return 2 if any(one.result == NOT_TAKEN for one in outcomes) else 0
+    return 2 if any(outcome.result == NOT_TAKEN for outcome in outcomes) else 0
 
 
 def _open_vault(call: Call, only: list[str]) -> VaultSource | None:
     folders = list(call.options.many("vault-path"))
-    if not (folders or call.options.on("vault") or any(one.startswith("vault-") for one in only)):
+    if not (folders or call.options.on("vault") or any(kind.startswith("vault-") for kind in only)):
         return None
     from nomadpy.agent.vault.operator_client import OperatorClient
 
@@ -206,7 +206,7 @@ def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Ou
                 "The source denied the request. Set NOMAD_SOURCE_TOKEN to a management token for the source "
                 "cluster."
             )
-        raise CliError(_about_source(message)) from error
+        raise CliError(_reword_for_source(message)) from error
     if namespace and namespace not in names:
         raise CliError(
             f'Namespace "{namespace}" not found in the source. Available namespaces: {", ".join(names)}'
@@ -219,9 +219,9 @@ def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Ou
     return source, [namespace] if namespace else names, outcomes
 
 
-def _about_source(message: str) -> str:
-    for general, own in _ADVICE_FOR_SOURCE.items():
-        message = message.replace(general, own)
+def _reword_for_source(message: str) -> str:
+    for general, specific in _ADVICE_FOR_SOURCE.items():
+        message = message.replace(general, specific)
     return message
 
 
@@ -262,10 +262,15 @@ def _shown(result: str) -> str:
 
 def _report(call: Call, outcomes: list[Outcome]) -> None:
     dry_run = call.options.on("dry-run")
-    objects = [{name.title(): value for name, value in one._asdict().items()} for one in outcomes]
+    objects = [
+        {name.title(): value for name, value in outcome._asdict().items()} for outcome in outcomes
+    ]
     if call.formatted({"DryRun": dry_run, "Objects": objects}):
         return
-    rows = [(one.kind, one.namespace or "-", one.name, _shown(one.result)) for one in outcomes]
+    rows = [
+        (outcome.kind, outcome.namespace or "-", outcome.name, _shown(outcome.result))
+        for outcome in outcomes
+    ]
     say(table("Kind|Namespace|Name|Result", rows))
     for title, results in (
         ("Notes", ("created", "updated")),
@@ -273,14 +278,14 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
         ("Not copied", (NOT_TAKEN,)),
     ):
         lines = [
-            f'{one.kind} "{one.name}"{one.namespace and f" in {one.namespace}"}: {note}'
-            for one in outcomes
-            if one.result in results
-            for note in one.notes
+            f'{outcome.kind} "{outcome.name}"{outcome.namespace and f" in {outcome.namespace}"}: {note}'
+            for outcome in outcomes
+            if outcome.result in results
+            for note in outcome.notes
         ]
         if lines:
             section(title, each_line(lines))
-    counts = Counter(_shown(one.result) for one in outcomes)
+    counts = Counter(_shown(outcome.result) for outcome in outcomes)
     summary = (
         ", ".join(f"{count} {result}" for result, count in sorted(counts.items())) or "0 objects"
     )

@@ -21,11 +21,11 @@ BLOCKED = 2
 def check(call: Call) -> int:
     """Trace the paths between two ends."""
     source, destination = call.operands
-    found = call.client.get(
+    result = call.client.get(
         "/v1/network/check", {"from": source, "to": destination}, doing="checking the path"
     )
-    if not call.formatted(found):
-        for number, path in enumerate(found["Paths"]):
+    if not call.formatted(result):
+        for number, path in enumerate(result["Paths"]):
             verdict = "Allowed" if path["Allowed"] else "Blocked"
             rows = [
                 [step["Name"], "ok" if step["Passed"] else "blocked", step["Detail"]]
@@ -35,4 +35,4 @@ def check(call: Call) -> int:
                 say("")
             say(f"{verdict}: {path['Source']} -> {path['Destination']}")
             say(table("Step|Result|Detail", rows))
-    return 0 if found["Allowed"] else BLOCKED
+    return 0 if result["Allowed"] else BLOCKED

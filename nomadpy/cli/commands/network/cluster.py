@@ -20,10 +20,10 @@ _CONFIGURATION = "/v1/network/configuration"
 )
 def status(call: Call) -> int:
     """Show the cluster network."""
-    found = call.client.get("/v1/network/status", doing="querying the cluster network")
-    if call.formatted(found):
+    network = call.client.get("/v1/network/status", doing="querying the cluster network")
+    if call.formatted(network):
         return 0
-    config, nodes = found["Config"], found["Nodes"]
+    config, nodes = network["Config"], network["Nodes"]
     settings = [
         ("Enabled", config["Enabled"]),
         ("Allocation range", f"{config['CIDR']} (/{config['NodePrefix']} per node)"),
@@ -33,10 +33,12 @@ def status(call: Call) -> int:
     ]
     say(pairs(settings))
     columns = ("Name", "Status", "Subnet", "Address", "Backend")
-    rows = [[short(one["ID"], call.id_length), *(one[name] for name in columns)] for one in nodes]
+    rows = [
+        [short(node["ID"], call.id_length), *(node[name] for name in columns)] for node in nodes
+    ]
     if rows:
         section("Nodes", table("ID|Name|Status|Subnet|Address|Tunnel", rows))
-    if problems := [f"{one['Name']}: {one['Problem']}" for one in nodes if one["Problem"]]:
+    if problems := [f"{node['Name']}: {node['Problem']}" for node in nodes if node["Problem"]]:
         section("Using the local bridge", each_line(problems))
     return 0
 
