@@ -126,8 +126,8 @@ class _Upload:
 
     def _step(self) -> PushStatus:
         body = msgspec.to_builtins(self._manifest)
-        found = self._client.put("/v1/images", body, self._query, doing=_DOING)
-        status = msgspec.convert(found, PushStatus)
+        response = self._client.put("/v1/images", body, self._query, doing=_DOING)
+        status = msgspec.convert(response, PushStatus)
         deadline_s = _CLOCK.monotonic() + RENEW_S
         for blob in dict.fromkeys((self._archive.config, *self._archive.layers)):
             if blob.digest in status.missing:
@@ -139,18 +139,18 @@ class _Upload:
         # An empty chunk returns the offset at which an interrupted upload resumes.
         offset, data = 0, b""
         while _CLOCK.monotonic() < deadline_s:
-            answer = self._client.raw(
+            response = self._client.raw(
                 "PUT",
                 f"/v1/image/{image}/blob/{blob.digest}",
                 data=data,
                 query={**self._query, "offset": str(offset)},
                 headers={"Content-Type": "application/octet-stream"},
             )
-            if answer.status != 200:
-                raise self._client.failed(answer, _DOING)
+            if response.status != 200:
+                raise self._client.failed(response, _DOING)
             if data:
                 self._sent[blob.digest] = self._sent.get(blob.digest, 0) + len(data)
-            offset = msgspec.json.decode(answer.body, type=BlobProgress).offset
+            offset = msgspec.json.decode(response.body, type=BlobProgress).offset
             if offset >= blob.size:
                 return
             file.seek(offset)
@@ -167,6 +167,6 @@ class _Upload:
             }
             listed, index = self._client.get_indexed("/v1/images", query, doing="replicating image")
             copies = sum(
-                len(one["Nodes"]) for one in listed if one["Reference"] == status.reference
+                len(image["Nodes"]) for image in listed if image["Reference"] == status.reference
             )
         return copies

@@ -79,9 +79,9 @@ def _dispatch(line: list[str]) -> int:
         raise CliError(
             f"The {line[0]} flag must come after the command: nomadpy {' '.join(words)} {line[0]}"
         )
-    if why := reason(words):
+    if explanation := reason(words):
         length = 3 if " ".join(words[:3]) in REASONS else 2
-        raise CliError(f"`nomadpy {' '.join(words[:length])}` is not supported. {why}")
+        raise CliError(f"`nomadpy {' '.join(words[:length])}` is not supported. {explanation}")
     group = " ".join(_longest_group(words))
     text = overview(group)
     if len(words) == len(group.split()):

@@ -35,12 +35,12 @@ def status(call: Call) -> int:
         if not call.formatted(rows):
             say(_table(rows) if rows else "No CSI plugins")
         return 0
-    found = [row for row in rows if row["ID"] == wanted][:1] or rows
-    if not found:
+    matches = [row for row in rows if row["ID"] == wanted][:1] or rows
+    if not matches:
         raise CliError(f'No plugin matches "{wanted}". To list plugins, run: nomadpy plugin status')
-    if len(found) > 1:
-        raise CliError(f"{wanted!r} matches multiple plugins.\n\n{_table(found)}")
-    path = f"/v1/plugin/csi/{escaped(found[0]['ID'])}"
+    if len(matches) > 1:
+        raise CliError(f"{wanted!r} matches multiple plugins.\n\n{_table(matches)}")
+    path = f"/v1/plugin/csi/{escaped(matches[0]['ID'])}"
     plugin: Row = call.client.get(path, doing="querying plugin")
     if not call.formatted(plugin):
         _show(call, plugin)

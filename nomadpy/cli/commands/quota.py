@@ -159,9 +159,9 @@ def inspect(call: Call) -> int:
     quota = _find(call.client, call.operand())
     usage = _usage(call.client, quota["Name"])
     usages = {limit["Region"]: usage for limit in (quota["Limits"] or [])[:1]}
-    found = {"Spec": quota, "Usages": usages}
-    if not call.formatted(found):
-        say_json(found)
+    report = {"Spec": quota, "Usages": usages}
+    if not call.formatted(report):
+        say_json(report)
     return 0
 
 
@@ -193,8 +193,8 @@ def show_limits(client: Client, quota: Row) -> None:
     used = _usage(client, quota["Name"])["Used"] or {}
     lines: list[list[object]] = []
     for limit in (quota["Limits"] or [])[:1]:  # the rest belong to other regions
-        taken = (used.get(limit["Hash"]) or {}).get("RegionLimit") or {}
-        lines += _lines(limit["RegionLimit"] or {}, taken)
+        region_usage = (used.get(limit["Hash"]) or {}).get("RegionLimit") or {}
+        lines += _lines(limit["RegionLimit"] or {}, region_usage)
     section("Quota Limits", table("Resource|Used|Limit", lines))
 
 
@@ -215,17 +215,20 @@ _STORAGE = (
 
 
 def _lines(limit: Row, used: Row) -> list[list[object]]:
-    lines = [[name, used.get(key, 0), _most(limit.get(key))] for name, key in _RESOURCES]
-    counts = {one["Name"]: one["Count"] for one in used.get("Devices") or []}
+    lines = [[name, used.get(key, 0), _format_limit(limit.get(key))] for name, key in _RESOURCES]
+    counts = {device["Name"]: device["Count"] for device in used.get("Devices") or []}
     lines += [
-        [f"Device {one['Name']}", counts.get(one["Name"], 0), _most(one["Count"])]
-        for one in limit.get("Devices") or []
+        [f"Device {device['Name']}", counts.get(device["Name"], 0), _format_limit(device["Count"])]
+        for device in limit.get("Devices") or []
     ]
-    allowed, taken = limit.get("Storage") or {}, used.get("Storage") or {}
-    return [*lines, *([name, taken.get(key, 0), _most(allowed.get(key))] for name, key in _STORAGE)]
+    allowed, consumed = limit.get("Storage") or {}, used.get("Storage") or {}
+    return [
+        *lines,
+        *([name, consumed.get(key, 0), _format_limit(allowed.get(key))] for name, key in _STORAGE),
+    ]
 
 
-def _most(limit: int | None) -> str:
+def _format_limit(limit: int | None) -> str:
     return "inf" if not limit else str(max(0, limit))
 
 
@@ -241,9 +244,9 @@ def _table(rows: list[Row]) -> str:
 def _find(client: Client, wanted: str) -> Row:
     """Return the quota with this name or unique prefix. Raises CliError."""
     rows: list[Row] = client.get("/v1/quotas", {"prefix": wanted}, doing="retrieving quotas")
-    found = [row for row in rows if row["Name"] == wanted] or rows
-    if not found:
+    matches = [row for row in rows if row["Name"] == wanted] or rows
+    if not matches:
         raise CliError(f'Quota "{wanted}" not found. To list quotas, run: nomadpy quota list')
-    if len(found) > 1:
-        raise CliError(f"Prefix matched multiple quotas\n\n{_table(found)}")
-    return found[0]
+    if len(matches) > 1:
+        raise CliError(f"Prefix matched multiple quotas\n\n{_table(matches)}")
+    return matches[0]

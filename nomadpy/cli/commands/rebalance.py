@@ -41,25 +41,25 @@ def rebalance(call: Call) -> int:
         "Namespace": call.client.settings.namespace if options.text("job") else "",
         "DryRun": not options.on("run"),
     }
-    found = call.client.put("/v1/rebalance", body, doing="rebalancing")
-    if call.formatted(found):
+    result = call.client.put("/v1/rebalance", body, doing="rebalancing")
+    if call.formatted(result):
         return 0
-    moves = found["Moves"] or []
+    moves = result["Moves"] or []
     if not moves:
-        say(f"No moves would improve the cluster's balance (goal: {found['Goal']}).")
+        say(f"No moves would improve the cluster's balance (goal: {result['Goal']}).")
         return 0
     verb = "Moving" if options.on("run") else "Would move"
     noun = "allocation" if len(moves) == 1 else "allocations"
-    say(f"{verb} {len(moves)} {noun} (goal: {found['Goal']}).")
+    say(f"{verb} {len(moves)} {noun} (goal: {result['Goal']}).")
     rows = [
-        [short(one["AllocID"], call.id_length), one["Name"], one["FromNode"], one["ToNode"]]
-        for one in moves
+        [short(move["AllocID"], call.id_length), move["Name"], move["FromNode"], move["ToNode"]]
+        for move in moves
     ]
     section("Moves", table("Alloc|Name|From|To", rows))
     say("")
     say(
-        f"Nodes in use: {found['NodesUsedBefore']} -> {found['NodesUsedAfter']}; "
-        f"{found['Goal']} score: {found['ScoreBefore']:.3f} -> {found['ScoreAfter']:.3f}"
+        f"Nodes in use: {result['NodesUsedBefore']} -> {result['NodesUsedAfter']}; "
+        f"{result['Goal']} score: {result['ScoreBefore']:.3f} -> {result['ScoreAfter']:.3f}"
     )
     if not options.on("run"):
         say("To apply these moves, run: nomadpy rebalance -run")

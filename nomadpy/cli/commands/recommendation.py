@@ -28,11 +28,11 @@ _KEYS = ("ID", "Namespace", "JobID", "Group", "Task", "Resource", "Current", "Va
 def list_(call: Call) -> int:
     """List resource recommendations."""
     query = {name: call.options.text(name) or None for name in ("job", "group", "task")}
-    found = call.client.get(_PATH, query, doing="listing recommendations")
-    if call.formatted(found):
+    recommendations = call.client.get(_PATH, query, doing="listing recommendations")
+    if call.formatted(recommendations):
         return 0
-    if found:
-        rows = [[one[key] for key in _KEYS] for one in found]
+    if recommendations:
+        rows = [[row[key] for key in _KEYS] for row in recommendations]
         rows.sort(key=lambda row: row[1:])
         say(table(_TITLES, rows))
     else:
@@ -48,13 +48,16 @@ def list_(call: Call) -> int:
 )
 def info(call: Call) -> int:
     """Show a recommendation."""
-    found = _find(call, call.operand())
-    if not call.formatted(found):
-        rows = [(title, found[key]) for title, key in zip(_TITLES.split("|"), _KEYS, strict=True)]
-        say(pairs([*rows, ("Submitted", stamp(found["SubmitTime"]))]))
+    recommendation = _find(call, call.operand())
+    if not call.formatted(recommendation):
+        rows = [
+            (title, recommendation[key])
+            for title, key in zip(_TITLES.split("|"), _KEYS, strict=True)
+        ]
+        say(pairs([*rows, ("Submitted", stamp(recommendation["SubmitTime"]))]))
         for name in ("Stats", "Meta"):
-            if found[name]:
-                section(name, pairs(sorted(found[name].items())))
+            if recommendation[name]:
+                section(name, pairs(sorted(recommendation[name].items())))
     return 0
 
 
@@ -67,18 +70,18 @@ def info(call: Call) -> int:
 def apply(call: Call) -> int:
     """Apply resource recommendations."""
     body = {"Apply": _ids(call), "PolicyOverride": call.options.on("policy-override")}
-    answer = call.client.put(f"{_PATH}/apply", body, doing="applying recommendations")
-    code = 1 if answer["Errors"] else 0
-    for failed in answer["Errors"]:
+    response = call.client.put(f"{_PATH}/apply", body, doing="applying recommendations")
+    code = 1 if response["Errors"] else 0
+    for failed in response["Errors"]:
         warn(f'Job "{failed["JobID"]}" was not changed: {failed["Error"].rstrip()}')
-    for job in answer["UpdatedJobs"]:
+    for job in response["UpdatedJobs"]:
         say(
             f'Job "{job["JobID"]}" updated'
             + (f", evaluation {job['EvalID']}" if job["EvalID"] else "")
         )
         if job["Warnings"]:
             warn(f"Job Warnings:\n{job['Warnings']}\n")
-    for job in answer["UpdatedJobs"]:
+    for job in response["UpdatedJobs"]:
         if job["EvalID"] and not call.options.on("detach") and code != INTERRUPTED:
             code = Follower.of(call).evaluation(job["EvalID"]) or code
     return code

@@ -12,7 +12,8 @@ from nomadpy.state.tables.trust import revocations
 def new_cluster_warning(state: Snapshot, created: str) -> str:
     """Return the warning for a restore into a new cluster. created: when the snapshot was saved."""
     known = [
-        " ".join(filter(None, ("\n ", one.kind, one.name, one.id))) for one in revocations(state)
+        " ".join(filter(None, ("\n ", entry.kind, entry.name, entry.id)))
+        for entry in revocations(state)
     ]
     contents = f"only these revocations:{''.join(known)}" if known else "no revocations."
     return (
@@ -31,14 +32,18 @@ def restore_warning(client: Client, contents: archive.Contents) -> str:
     with contents.state:
         try:
             servers = client.get("/v1/operator/raft/configuration")["Servers"]
-            if {one["ID"] for one in servers}.isdisjoint(one.id for one in meta.servers):
+            if {server["ID"] for server in servers}.isdisjoint(
+                server.id for server in meta.servers
+            ):
                 return new_cluster_warning(archive.state_of(contents), meta.created)
-            found = client.get("/v1/cluster/revocations")
+            revoked = client.get("/v1/cluster/revocations")
         except ApiError:
             # An older release has no revocations, and any other error stops the restore too.
             return ""
     names = [
-        one["Name"] for one in found if one["Kind"] == "server" and one["CreateIndex"] > meta.index
+        entry["Name"]
+        for entry in revoked
+        if entry["Kind"] == "server" and entry["CreateIndex"] > meta.index
     ]
     if not names:
         return ""

@@ -55,23 +55,23 @@ def info(call: Call) -> int:
     if len(rows) > 1:
         say(f"Prefix matched multiple scaling policies\n\n{_table(rows, 36)}")
         return 1
-    found = call.client.get(f"/v1/scaling/policy/{rows[0]['ID']}", doing="querying scaling policy")
-    if call.formatted(found):
+    policy = call.client.get(f"/v1/scaling/policy/{rows[0]['ID']}", doing="querying scaling policy")
+    if call.formatted(policy):
         return 0
     say(
         pairs(
             [
-                ("ID", short(found["ID"], call.id_length)),
-                ("Enabled", found["Enabled"]),
-                ("Target", _target(found)),
-                ("Min", found["Min"]),
-                ("Max", found["Max"]),
+                ("ID", short(policy["ID"], call.id_length)),
+                ("Enabled", policy["Enabled"]),
+                ("Target", _target(policy)),
+                ("Min", policy["Min"]),
+                ("Max", policy["Max"]),
             ]
         )
     )
-    section("Policy", json.dumps(found["Policy"] or {}, indent=4))
-    if latest := found.get("LastEvaluation"):
-        _say_evaluation(latest)
+    section("Policy", json.dumps(policy["Policy"] or {}, indent=4))
+    if latest := policy.get("LastEvaluation"):
+        _print_evaluation(latest)
     return 0
 
 
@@ -85,8 +85,8 @@ def events(call: Call) -> int:
     """List a job's scaling events."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/scale"
-    answer = call.client.get(path, in_namespace(stub), doing="querying scaling events")
-    groups = answer["TaskGroups"]
+    response = call.client.get(path, in_namespace(stub), doing="querying scaling events")
+    groups = response["TaskGroups"]
     if call.formatted({name: status["Events"] or [] for name, status in (groups or {}).items()}):
         return 0
     rows = [
@@ -117,7 +117,7 @@ def events(call: Call) -> int:
     return 0
 
 
-def _say_evaluation(latest: Row) -> None:
+def _print_evaluation(latest: Row) -> None:
     until = f" until at least {stamp(latest['Until'])}" if latest["Until"] else ""
     rows = [
         ("Time", stamp(latest["Time"])),
@@ -128,7 +128,7 @@ def _say_evaluation(latest: Row) -> None:
     ]
     section("Last Evaluation", pairs(rows))
     if checks := latest["Checks"]:
-        found = [
+        check_rows = [
             [
                 one_line(check["Name"]),
                 check["Source"],
@@ -138,7 +138,7 @@ def _say_evaluation(latest: Row) -> None:
             ]
             for check in checks
         ]
-        section("Checks", table("Check|Source|Query|Value|Strategy", found))
+        section("Checks", table("Check|Source|Query|Value|Strategy", check_rows))
 
 
 def _value(value: float | None) -> str:

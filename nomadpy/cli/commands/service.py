@@ -25,12 +25,12 @@ def list_(call: Call) -> int:
     """List services."""
     name = call.options.text("name")
     query = {"filter": f"ServiceName == {json.dumps(name)}"} if name else None
-    found = call.client.get("/v1/services", query, doing="listing service registrations")
-    if call.formatted(found):
+    listing = call.client.get("/v1/services", query, doing="listing service registrations")
+    if call.formatted(listing):
         return 0
     rows = [
         (service["ServiceName"], space["Namespace"], _tags(service["Tags"]))
-        for space in found
+        for space in listing
         for service in space["Services"]
     ]
     if not rows:
@@ -63,10 +63,10 @@ def info(call: Call) -> int:
         "next_token": options.text("page-token") or None,
         "per_page": options.number("per-page"),
     }
-    answer = call.client.raw("GET", f"/v1/service/{escaped(name)}", query=query)
-    if answer.status != 200:
-        raise call.client.failed(answer, "listing service registrations")
-    rows = json.loads(answer.body)
+    response = call.client.raw("GET", f"/v1/service/{escaped(name)}", query=query)
+    if response.status != 200:
+        raise call.client.failed(response, "listing service registrations")
+    rows = json.loads(response.body)
     if call.formatted(rows):
         return 0
     if not rows:
@@ -75,11 +75,11 @@ def info(call: Call) -> int:
         say("\n\n".join(_whole(row) for row in rows))
     else:
         say(table("Job ID|Address|Tags|Node ID|Alloc ID|Status", [_line(row) for row in rows]))
-    token = answer.headers.get("x-nomad-nexttoken", "")
+    token = response.headers.get("x-nomad-nexttoken", "")
     if token:
         words = [f"-per-page={options.number('per-page')}", "-page-token", token, name]
-        again = proposed(call.client.settings, "service info", words)
-        warn(f"More results are available. To see the next page, run:\n\n{again}")
+        next_page = proposed(call.client.settings, "service info", words)
+        warn(f"More results are available. To see the next page, run:\n\n{next_page}")
     return 0
 
 
@@ -109,14 +109,18 @@ def delete(call: Call) -> int:
 def checks(call: Call) -> int:
     """Show an allocation's health checks."""
     alloc = find_alloc(call.client, call.operand())
-    found = call.client.get(f"/v1/client/allocation/{alloc['ID']}/checks", doing="querying checks")
-    if call.formatted(found):
+    results = call.client.get(
+        f"/v1/client/allocation/{alloc['ID']}/checks", doing="querying checks"
+    )
+    if call.formatted(results):
         return 0
-    if not found:
+    if not results:
         say("No checks found for this allocation")
         return 0
-    say(f"Status of {len(found)} Nomad Service Checks")
-    for _, check in sorted(found.items(), key=lambda item: (item[1]["Service"], item[1]["Check"])):
+    say(f"Status of {len(results)} Nomad Service Checks")
+    for _, check in sorted(
+        results.items(), key=lambda item: (item[1]["Service"], item[1]["Check"])
+    ):
         say()
         say(
             pairs(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 AUTH_PATH = "jwt-nomad"
 NAME = "nomad-workloads"
-"""Of both the role and the policy."""
+"""The name of both the role and the policy."""
 AUDIENCE = "vault.io"
 
 _ROLE: dict[str, Any] = {
@@ -164,11 +164,13 @@ def _auth_config(call: Call) -> dict[str, Any]:
 
 def _policy(kv_path: str, accessor: str) -> str:
     claims = ("nomad_namespace", "nomad_job_id")
-    own = "/".join(f"{{{{identity.entity.aliases.{accessor}.metadata.{one}}}}}" for one in claims)
+    job_path = "/".join(
+        f"{{{{identity.entity.aliases.{accessor}.metadata.{claim}}}}}" for claim in claims
+    )
     rules = {
-        f"data/{own}": '"read"',
-        f"data/{own}/*": '"read"',
-        f"metadata/{own}/*": '"list"',
+        f"data/{job_path}": '"read"',
+        f"data/{job_path}/*": '"read"',
+        f"metadata/{job_path}/*": '"list"',
     }
     return "\n".join(
         f'path "{kv_path}/{path}" {{\n  capabilities = [{allowed}]\n}}\n'
@@ -202,12 +204,12 @@ def _is_confirmed(call: Call, question: str) -> bool:
 
 
 def _check(call: Call) -> int:
-    found = call.client.get(
+    report = call.client.get(
         "/v1/operator/upgrade-check/vault-workload-identity", doing="checking the jobs"
     )
-    if call.formatted(found):
+    if call.formatted(report):
         return 0
-    jobs = found["JobsWithoutVaultIdentity"]
+    jobs = report["JobsWithoutVaultIdentity"]
     if not jobs:
         say("No jobs are missing a Vault workload identity")
         return 0

@@ -46,30 +46,30 @@ def change(call: Call) -> int:
         raise UsageError(
             "Specify a change to simulate: -node-down, -node-drain, -node-add, -job, or -job-stop"
         )
-    found = call.client.put("/v1/simulate", body, doing="simulating")
-    if not call.formatted(found):
-        say(_summary(found))
-        _show(call.client, found)
-    return 2 if found["Unplaced"] else 0
+    result = call.client.put("/v1/simulate", body, doing="simulating")
+    if not call.formatted(result):
+        say(_summary(result))
+        _show(call.client, result)
+    return 2 if result["Unplaced"] else 0
 
 
-def _summary(found: Row) -> str:
+def _summary(result: Row) -> str:
     parts = [
-        f"{len(found[key] or [])} {word}"
+        f"{len(result[key] or [])} {word}"
         for key, word in (
             ("Moved", "would move"),
             ("Placed", "would be added"),
             ("Stopped", "would stop"),
             ("Evicted", "would be evicted"),
         )
-        if found[key]
+        if result[key]
     ]
-    missing = sum(one["Count"] for one in found["Unplaced"] or [])
+    missing = sum(group["Count"] for group in result["Unplaced"] or [])
     if missing:
         parts.append(f"{missing} would not be placed")
     if not parts:
         return "Nothing would move."
-    rest = "" if found["Settled"] else " The simulation ended before the cluster stabilized."
+    rest = "" if result["Settled"] else " The simulation ended before the cluster stabilized."
     return f"Allocations: {', '.join(parts)}.{rest}"
 
 
@@ -81,26 +81,26 @@ def _show(client: Client, found: Row) -> None:
         ("Evicted", "Evicted"),
     ):
         rows = [
-            [one["Name"], one["Namespace"], one["FromNode"] or "-", one["ToNode"] or "-"]
-            for one in found[key] or []
+            [alloc["Name"], alloc["Namespace"], alloc["FromNode"] or "-", alloc["ToNode"] or "-"]
+            for alloc in found[key] or []
         ]
         if rows:
             section(title, table("Name|Namespace|From|To", rows))
     unplaced = found["Unplaced"] or []
     if unplaced:
         missing: list[str] = []
-        for one in unplaced:
-            missing.append(f'Job "{one["JobID"]}":')
-            missing += failures(client, {one["TaskGroup"]: one["Metrics"]}, "  ")
+        for group in unplaced:
+            missing.append(f'Job "{group["JobID"]}":')
+            missing += failures(client, {group["TaskGroup"]: group["Metrics"]}, "  ")
         section("Unplaced", each_line(missing))
     loads = [
         [
-            one["Node"],
-            f"{one['CPUBefore']} -> {one['CPUAfter']} of {one['CPUTotal']}",
-            f"{one['MemoryBeforeMB']} -> {one['MemoryAfterMB']} of {one['MemoryTotalMB']}",
-            f"{one['AllocsBefore']} -> {one['AllocsAfter']}",
+            node["Node"],
+            f"{node['CPUBefore']} -> {node['CPUAfter']} of {node['CPUTotal']}",
+            f"{node['MemoryBeforeMB']} -> {node['MemoryAfterMB']} of {node['MemoryTotalMB']}",
+            f"{node['AllocsBefore']} -> {node['AllocsAfter']}",
         ]
-        for one in found["Nodes"] or []
+        for node in found["Nodes"] or []
     ]
     if loads:
         section("Nodes", table("Node|CPU MHz|Memory MiB|Allocs", loads))

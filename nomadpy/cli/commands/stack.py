@@ -44,7 +44,7 @@ def deploy(call: Call) -> int:
     name, paths = call.operand(), [*call.options.many("c"), *call.options.many("compose-file")]
     if name.lower().endswith((".yaml", ".yml", ".json")):
         name, paths = "", [*paths, name]
-    paths = paths or [one for one in COMPOSE_FILES if os.path.exists(one)][:1]
+    paths = paths or [path for path in COMPOSE_FILES if os.path.exists(path)][:1]
     if not paths:
         raise UsageError("No compose.yaml in the current directory. Specify a file with -c.")
     return apply(call, converted(call, "compose", paths, name, live=True))
@@ -62,10 +62,10 @@ def list_(call: Call) -> int:
     ]
     columns = ("Name", "Namespace", "Jobs", "Health")
     if not call.formatted([dict(zip(columns, row, strict=True)) for row in rows]):
-        shown = [
+        cells = [
             (name, namespace, ", ".join(jobs), health) for name, namespace, jobs, health in rows
         ]
-        say(table("|".join(columns), shown) if rows else "No stacks")
+        say(table("|".join(columns), cells) if rows else "No stacks")
     return 0
 
 
@@ -77,7 +77,7 @@ def list_(call: Call) -> int:
 )
 def ps(call: Call) -> int:
     """List a stack's allocations, including a row for each job that has none."""
-    found: list[Row] = []
+    all_allocs: list[Row] = []
     rows: list[tuple[object, ...]] = []
     jobs = _jobs_of(call, call.operand())
     for job in jobs:
@@ -86,17 +86,17 @@ def ps(call: Call) -> int:
             call.client.get(path, {"namespace": job["Namespace"]}, doing="listing allocations")
             or []
         )
-        found += allocs
-        for one in sorted(allocs, key=lambda one: (one["Name"], -one["CreateIndex"])):
+        all_allocs += allocs
+        for alloc in sorted(allocs, key=lambda alloc: (alloc["Name"], -alloc["CreateIndex"])):
             cells = [
-                one[key]
+                alloc[key]
                 for key in ("Name", "NodeName", "JobVersion", "DesiredStatus", "ClientStatus")
             ]
-            rows.append((short(one["ID"], call.id_length), *cells, age(one["CreateTime"])))
+            rows.append((short(alloc["ID"], call.id_length), *cells, age(alloc["CreateTime"])))
         if not allocs:
             status = "periodic" if job["Periodic"] else "not placed"
             rows.append(("-", job["ID"], "-", "-", "-", status, age(job["SubmitTime"])))
-    if not call.formatted(found):
+    if not call.formatted(all_allocs):
         say(table("ID|Name|Node|Version|Desired|Status|Created", rows))
         for state in _states(call, jobs):
             section(
@@ -143,10 +143,10 @@ def _states(call: Call, jobs: list[Row]) -> list[StackState]:
 
 
 def _jobs_of(call: Call, name: str) -> list[Row]:
-    found = [job for job in listed_jobs(call.client) if stack_name(job) == slug(name)]
-    if not found:
+    jobs = [job for job in listed_jobs(call.client) if stack_name(job) == slug(name)]
+    if not jobs:
         raise CliError(
             f'Stack "{name}" not found in this namespace. To list all stacks, run: '
             "nomadpy stack ls -namespace='*'"
         )
-    return found
+    return jobs

@@ -150,17 +150,17 @@ def _read(call: Call) -> tuple[StackState, History]:
 
 def _target(call: Call, state: StackState, known: History) -> Release:
     if len(call.operands) == 1:
-        target, what = known.rollback_target(), "earlier good release"
+        target, description = known.rollback_target(), "earlier good release"
     elif not call.operands[1].isdecimal():
         raise UsageError(f'The release must be a number, not "{call.operands[1]}"')
     else:
         target = next(
             (entry for entry in known.releases if str(entry.number) == call.operands[1]), None
         )
-        what = f"release {call.operands[1]}"
+        description = f"release {call.operands[1]}"
     if target is None:
         raise CliError(
-            f'Stack "{state.name}" has no {what}. To list its releases, run: {_history_hint(call, state)}'
+            f'Stack "{state.name}" has no {description}. To list its releases, run: {_history_hint(call, state)}'
         )
     return target
 

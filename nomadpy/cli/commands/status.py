@@ -50,12 +50,12 @@ def status(call: Call) -> int:
         return job_status.status.run([*flags, name])
     kinds = {"jobs"} if jobs else set()
     if len(name) >= 2 and not set(name.lower()) - set("0123456789abcdef-"):
-        found = call.client.put(
+        results = call.client.put(
             "/v1/search", {"Prefix": name, "Context": "all"}, {"namespace": "*"}, doing="searching"
         )
         kinds |= {
             kind
-            for kind, ids in (found.get("Matches") or {}).items()
+            for kind, ids in (results.get("Matches") or {}).items()
             if kind in _KINDS and any(i.startswith(name.lower()) for i in ids or [])
         }
     if not kinds:
@@ -90,14 +90,14 @@ def version(call: Call) -> int:
 )
 def members(call: Call) -> int:
     """List servers."""
-    found = call.client.get("/v1/agent/members", doing="querying servers")
-    rows = sorted(found.get("Members") or [], key=lambda m: str(m["Name"]))
+    response = call.client.get("/v1/agent/members", doing="querying servers")
+    rows = sorted(response.get("Members") or [], key=lambda m: str(m["Name"]))
     open_page(call, "servers")
     if call.formatted(rows):
         return 0
     leader = _leader(call, None)
     regions = {(m["Tags"] or {}).get("region") for m in rows if m["Status"] == "alive"}
-    leaders = {leader, *(_leader(call, name) for name in regions - {found.get("ServerRegion")})}
+    leaders = {leader, *(_leader(call, name) for name in regions - {response.get("ServerRegion")})}
     if call.options.on("detailed"):
         say(
             "\n\n".join(
@@ -152,10 +152,10 @@ def join(call: Call) -> int:
     from urllib.parse import urlencode
 
     path = "/v1/agent/join?" + urlencode([("address", a) for a in call.operands])
-    found = call.client.put(path, doing="joining")
-    if found.get("error"):
-        raise CliError(f"Error joining: {found['error']}")
-    say(f"Joined {found['num_joined']} servers successfully")
+    response = call.client.put(path, doing="joining")
+    if response.get("error"):
+        raise CliError(f"Error joining: {response['error']}")
+    say(f"Joined {response['num_joined']} servers successfully")
     return 0
 
 
@@ -229,9 +229,9 @@ def monitor(call: Call) -> int:
 )
 def agent_info(call: Call) -> int:
     """Show the local agent's status."""
-    found = call.client.get("/v1/agent/self", doing="querying agent info")
-    if call.formatted(found):
+    agent = call.client.get("/v1/agent/self", doing="querying agent info")
+    if call.formatted(agent):
         return 0
-    for name, figures in sorted((found.get("stats") or {}).items()):
-        section(name, pairs((f"  {key}", value) for key, value in sorted((figures or {}).items())))
+    for name, stats in sorted((agent.get("stats") or {}).items()):
+        section(name, pairs((f"  {key}", value) for key, value in sorted((stats or {}).items())))
     return 0

@@ -123,7 +123,7 @@ def cert_create(call: Call) -> int:
     general=False,
 )
 def ca_info(call: Call) -> int:
-    """Show."""
+    """Show a CA certificate."""
     return _show(call)
 
 
@@ -135,7 +135,7 @@ def ca_info(call: Call) -> int:
     general=False,
 )
 def cert_info(call: Call) -> int:
-    """Show."""
+    """Show a certificate."""
     return _show(call)
 
 

@@ -58,20 +58,20 @@ def revoke_certificate(call: Call) -> int:
     if serial:
         return _revoke(call, {"Serial": serial})
     # The file may hold the private key too, which must not be sent.
-    found = _certificates(Path(path))
-    if not found:
+    certificates = _certificates(Path(path))
+    if not certificates:
         raise CliError(f"{path} does not contain a PEM certificate.")
-    return _revoke(call, {"Certificate": found[0].decode(errors="replace")})
+    return _revoke(call, {"Certificate": certificates[0].decode(errors="replace")})
 
 
 def _revoke(call: Call, body: Row) -> int:
     response = call.client.put("/v1/cluster/revoke", body, doing="revoking")
     if not call.formatted(response):
-        for one in response["Revoked"]:
-            if one["Kind"] == "certificate":
-                say(f"Revoked certificate {one['Serial']}")
+        for entry in response["Revoked"]:
+            if entry["Kind"] == "certificate":
+                say(f"Revoked certificate {entry['Serial']}")
             else:
-                say(f"Revoked {one['Kind']} {one['Name']} ({short(one['ID'])})")
+                say(f"Revoked {entry['Kind']} {entry['Name']} ({short(entry['ID'])})")
     for warning in response["Warnings"]:
         warn(f"Warning: {warning}")
     return 0
@@ -84,10 +84,11 @@ def _revoke(call: Call, body: Row) -> int:
 )
 def revocations(call: Call) -> int:
     """List revocations."""
-    found = call.client.get("/v1/cluster/revocations", doing="listing revocations")
-    if not call.formatted(found):
+    entries = call.client.get("/v1/cluster/revocations", doing="listing revocations")
+    if not call.formatted(entries):
         rows = [
-            [one["Kind"], one["Name"], one["ID"], stamp_text(one["RevokeTime"])] for one in found
+            [entry["Kind"], entry["Name"], entry["ID"], stamp_text(entry["RevokeTime"])]
+            for entry in entries
         ]
         say(table("Type|Name|ID or Serial|Revoked", rows) if rows else "No revocations")
     return 0
@@ -135,10 +136,10 @@ def rotate_ca(call: Call) -> int:
 
 
 def _follow(client: Client, status: Row, *, quiet: bool) -> Row:
-    shown, failures = "", 0
+    last_printed, failures = "", 0
     while status["Phase"]:
-        if not quiet and (line := _progress(status)) != shown:
-            say(shown := line)
+        if not quiet and (line := _progress(status)) != last_printed:
+            say(last_printed := line)
         time.sleep(POLL_S)  # noqa: TID251
         try:
             status, failures = client.get(ROTATION, doing="querying the CA rotation"), 0
@@ -155,14 +156,14 @@ def _follow(client: Client, status: Row, *, quiet: bool) -> Row:
 
 def _progress(status: Row) -> str:
     lines = [_PHASES.get(status["Phase"], "In progress")]
-    stuck = [one for one in status["Waiting"] if one["Reason"] != "in progress"]
+    stuck = [agent for agent in status["Waiting"] if agent["Reason"] != "in progress"]
     lines += [
-        f"  Waiting for {one['Role']} {one['Name']}: {one['Reason']}"
-        for one in stuck[:NAMED_AGENTS]
+        f"  Waiting for {agent['Role']} {agent['Name']}: {agent['Reason']}"
+        for agent in stuck[:NAMED_AGENTS]
     ]
     if len(stuck) > NAMED_AGENTS:
         lines.append(f"  Waiting for {len(stuck) - NAMED_AGENTS} more; see -status")
-    if any(one["Reason"] == "offline" for one in stuck):
+    if any(agent["Reason"] == "offline" for agent in stuck):
         lines.append(
             "  Start offline agents or revoke them. To skip offline clients, run this again with -force."
         )
@@ -201,7 +202,7 @@ def _show_leftovers(status: Row) -> None:
 
 
 def _agents(agents: list[Row]) -> str:
-    rows = [[short(one["ID"]), one["Name"], one["Role"], one["Reason"]] for one in agents]
+    rows = [[short(agent["ID"]), agent["Name"], agent["Role"], agent["Reason"]] for agent in agents]
     return table("ID|Name|Role|Reason", rows)
 
 
@@ -220,8 +221,8 @@ def ca(call: Call) -> int:
     name = call.client.settings.ca_cert
     if call.options.on("update") and not (name or call.client.settings.ca_pem):
         raise UsageError("-update requires -ca-cert or NOMAD_CACERT, or a context with a CA")
-    found = call.client.get("/v1/cluster/authority", doing="querying the CA")
-    trusted = found.get("Trusted") or [found["Certificate"]]
+    response = call.client.get("/v1/cluster/authority", doing="querying the CA")
+    trusted = response.get("Trusted") or [response["Certificate"]]
     if not call.options.on("update"):
         say("".join(trusted).rstrip())
         return 0
@@ -229,7 +230,7 @@ def ca(call: Call) -> int:
     from nomadpy.cli.commands.cluster.files import write
 
     path, current = Path(name).resolve(), [pem.encode() for pem in trusted]
-    managed = [*current, *(pem.encode() for pem in found.get("Retired") or ())]
+    managed = [*current, *(pem.encode() for pem in response.get("Retired") or ())]
     context = None if name else get_context(call.client.settings.context)
     before = _CERTIFICATE.findall(context.ca_pem.encode()) if context else _certificates(path)
     after = [*current, *(pem for pem in before if pem not in managed)]

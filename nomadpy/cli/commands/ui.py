@@ -59,19 +59,19 @@ def _page(client: Client, name: str) -> str:
         doing="querying jobs",
     )
     exact = [job for job in jobs if job["ID"] == name]
-    found = [f"jobs/{escaped(job['ID'])}@{job['Namespace']}" for job in exact or jobs]
+    pages = [f"jobs/{escaped(job['ID'])}@{job['Namespace']}" for job in exact or jobs]
     if not exact and len(name) >= 2 and not set(name.lower()) - set("0123456789abcdef-"):
-        asked = {"Prefix": name.lower(), "Context": "all"}
-        matches = client.put("/v1/search", asked, {"namespace": "*"}, doing="searching")["Matches"]
-        found += [
-            f"{page}/{one}"
+        search = {"Prefix": name.lower(), "Context": "all"}
+        matches = client.put("/v1/search", search, {"namespace": "*"}, doing="searching")["Matches"]
+        pages += [
+            f"{page}/{object_id}"
             for kind, page in _PAGES.items()
-            for one in (matches or {}).get(kind) or []
+            for object_id in (matches or {}).get(kind) or []
         ]
-    if not found:
+    if not pages:
         raise CliError(f'No job, allocation, or node matches the prefix or ID "{name}"')
-    if len(found) > 1:
+    if len(pages) > 1:
         raise CliError(
-            f'"{name}" matches multiple objects. Use a longer prefix.\n\n' + "\n".join(found[:20])
+            f'"{name}" matches multiple objects. Use a longer prefix.\n\n' + "\n".join(pages[:20])
         )
-    return found[0]
+    return pages[0]

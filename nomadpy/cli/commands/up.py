@@ -128,8 +128,10 @@ def _deploy(call: Call, stack: Stack, defined: set[str]) -> int:
     release.conclude(status)
     hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
     if status:
-        what = f" release {release.number}" if release.number else ""
-        warn(f'\nStack "{stack.name}" did not deploy{what}. To list its allocations, run: {hint}')
+        release_label = f" release {release.number}" if release.number else ""
+        warn(
+            f'\nStack "{stack.name}" did not deploy{release_label}. To list its allocations, run: {hint}'
+        )
         return status
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
     if addresses := addresses_of(call.client, stack):
@@ -158,7 +160,9 @@ def down(call: Call) -> int:
         return _remove_preview(call, preview)
     with_volumes = call.options.on("v") or call.options.on("volumes")
     name, namespaces, active = _identify(call, with_volumes=with_volumes)
-    listed = (job for one in sorted(namespaces) for job in listed_jobs(call.client, one))
+    listed = (
+        job for namespace in sorted(namespaces) for job in listed_jobs(call.client, namespace)
+    )
     jobs = [job for job in listed if stack_name(job) == name]
     if not jobs and not with_volumes:
         say(f'Stack "{name}" is not running in this namespace.')
@@ -228,30 +232,30 @@ def _build_compose(call: Call, paths: list[str], preview: str = "") -> tuple[Sta
     inputs.compose_semantics, inputs.services = True, call.operands
     inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
     conversion, sources = Conversion(call, inputs), _ImageSources()
-    whole, report = conversion.draft(sources.collect)
-    draft = _selected(call, whole)
+    full_stack, report = conversion.draft(sources.collect)
+    draft = _selected(call, full_stack)
     if not call.options.on("prune") and conversion.state.jobs.keys() - {
-        job.id for job in whole.jobs
+        job.id for job in full_stack.jobs
     }:
         # Running services of other profiles are left alone, but must stay in their peers' network policies.
         inputs.services = [*call.operands, *conversion.state.deployed().mounts]
         try:
-            whole, _ = conversion.draft(sources.collect)
+            full_stack, _ = conversion.draft(sources.collect)
         except CliError as error:
             inputs.services = call.operands
             warn(f"{error}\nRunning services of other profiles may be cut off from the rest.")
     show_report(call, report)
-    return conversion.finish(draft, sources.build(call, draft)), {job.id for job in whole.jobs}
+    return conversion.finish(draft, sources.build(call, draft)), {job.id for job in full_stack.jobs}
 
 
 def _build_jobs(call: Call, paths: list[str]) -> tuple[Stack, set[str]]:
-    """The same for job files."""
+    """Like `_build_compose`, for job files."""
     if given := [name for name in _COMPOSE_FLAGS if call.options.given.get(name)]:
         raise UsageError(f"-{given[0]} applies only to Compose files.")
     sources = _ImageSources()
-    whole = _job_stack(call, paths, sources.collect)
-    provide = sources.build(call, _selected(call, whole))
-    return _selected(call, _job_stack(call, paths, provide)), {job.id for job in whole.jobs}
+    full_stack = _job_stack(call, paths, sources.collect)
+    provide = sources.build(call, _selected(call, full_stack))
+    return _selected(call, _job_stack(call, paths, provide)), {job.id for job in full_stack.jobs}
 
 
 def _selected(call: Call, stack: Stack) -> Stack:
@@ -288,8 +292,8 @@ class _ImageSources:
 
 
 def _job_stack(call: Call, paths: list[str], provide: _Provide) -> Stack:
-    folder = os.path.dirname(os.path.abspath(paths[0]))
-    stack = Stack(slug(call.options.text("name") or os.path.basename(folder)), [], [], [])
+    directory = os.path.dirname(os.path.abspath(paths[0]))
+    stack = Stack(slug(call.options.text("name") or os.path.basename(directory)), [], [], [])
     for path in paths:
         file = job_file.read(path, variables(call.options))
         job = stack_job(
@@ -300,7 +304,7 @@ def _job_stack(call: Call, paths: list[str], provide: _Provide) -> Stack:
             folder=os.path.dirname(path),
             provide=provide,
         )
-        if any((one.namespace, one.id) == (job.namespace, job.id) for one in stack.jobs):
+        if any((other.namespace, other.id) == (job.namespace, job.id) for other in stack.jobs):
             raise CliError(
                 f'Two files define the job "{job.id}". Choose one with -f {shlex.quote(path)}.'
             )

@@ -79,8 +79,8 @@ def job_usage(call: Call) -> int:
         tasks = _get(call, {**query, "by": "task", "points": 1})["Series"]
         for series in history["Series"]:
             _heading(history, series, ("Job", series["JobID"]), ("Namespace", series["Namespace"]))
-            own = [task for task in tasks if task["Namespace"] == series["Namespace"]]
-            section("Per Task (average while running)", _task_table(own))
+            namespace_tasks = [task for task in tasks if task["Namespace"] == series["Namespace"]]
+            section("Per Task (average while running)", _task_table(namespace_tasks))
             section("History", _history_table(history, series, _RESOURCES))
     return 0
 
@@ -161,8 +161,8 @@ def say_empty(call: Call, text_: str, unreachable: list[Json]) -> None:
 
 def _get(call: Call, query: Json) -> Json:
     period = {name: call.options.text(name) or None for name in ("since", "until")}
-    found: Json = call.client.get("/v1/usage", {**period, **query}, doing="querying usage")
-    return found
+    usage: Json = call.client.get("/v1/usage", {**period, **query}, doing="querying usage")
+    return usage
 
 
 def _history(call: Call, query: Json) -> Json:
@@ -214,7 +214,7 @@ def _history_table(history: Json, series: Json, columns: Columns) -> str:
         (
             [
                 stamp(history["Timestamps"][row] * SECOND),
-                *(shown(metrics[metric][row]) for metric, shown in columns.values()),
+                *(render(metrics[metric][row]) for metric, render in columns.values()),
             ]
             for row in _rows_with_data(series)
         ),

@@ -68,14 +68,14 @@ def init(call: Call) -> int:
 )
 def get(call: Call) -> int:
     """Show a variable."""
-    form = _form(call, ("table", "json", "hcl", "none", "go-template"), _usual("table"))
+    form = _form(call, ("table", "json", "hcl", "none", "go-template"), _default_format("table"))
     try:
         variable = call.client.get(path_of(call.operand()), doing="retrieving variable")
     except ApiError as error:
         if error.code == 404 and error.body == "variable not found":
-            see = proposed(call.client.settings, "var list")
+            hint = proposed(call.client.settings, "var list")
             raise CliError(
-                f'Variable "{call.operand()}" not found. To list variables, run: {see}'
+                f'Variable "{call.operand()}" not found. To list variables, run: {hint}'
             ) from error
         raise
     open_page(call, _page(variable))
@@ -119,7 +119,7 @@ def get(call: Call) -> int:
 def put(call: Call) -> int:
     """Write a variable, using check-and-set unless forced."""
     options = call.options
-    form = _form(call, ("none", "json", "hcl", "table", "go-template"), _usual("none"))
+    form = _form(call, ("none", "json", "hcl", "table", "go-template"), _default_format("none"))
     if options.on("force") and "check-index" in options.given:
         raise UsageError("-force and -check-index are mutually exclusive")
     variable = described(call, call.operands)
@@ -127,16 +127,16 @@ def put(call: Call) -> int:
         raise UsageError("Specify a path, either as the first argument or in the specification")
     query: dict[str, Any] = {}
     if not options.on("force"):
-        given = options.number("check-index")
-        query["cas"] = variable.get("ModifyIndex", 0) if given is None else given
+        check_index = options.number("check-index")
+        query["cas"] = variable.get("ModifyIndex", 0) if check_index is None else check_index
     if options.on("verbose"):
         warn(f'Writing to path "{variable["Path"]}"')
     path = path_of(variable["Path"])
     before = _item_names(call, variable) if query.get("cas") != 0 else set()
-    answer = _send(call, "PUT", path, variable, query)
-    if answer.status == 409:
-        _explain_conflict(answer, query.get("cas"), force=True)
-    written = decoded(call.client, answer, "storing variable")
+    response = _send(call, "PUT", path, variable, query)
+    if response.status == 409:
+        _explain_conflict(response, query.get("cas"), force=True)
+    written = decoded(call.client, response, "storing variable")
     open_page(call, _page(written))
     new = written["CreateIndex"] == written["ModifyIndex"]
     if not new and before is None:
@@ -170,17 +170,17 @@ def put(call: Call) -> int:
 def list_(call: Call) -> int:
     """List variables."""
     options = call.options
-    form = _form(call, ("table", "terse", "json", "go-template"), _usual("table"))
+    form = _form(call, ("table", "terse", "json", "go-template"), _default_format("table"))
     query = {
         "prefix": call.operand() or None,
         "filter": options.text("filter") or None,
         "per_page": options.number("per-page"),
         "next_token": options.text("page-token") or None,
     }
-    answer = call.client.raw("GET", "/v1/vars", query=query)
-    rows = decoded(call.client, answer, "listing variables")
+    response = call.client.raw("GET", "/v1/vars", query=query)
+    rows = decoded(call.client, response, "listing variables")
     open_page(call, "variables")
-    token = answer.headers.get("x-nomad-nexttoken", "")
+    token = response.headers.get("x-nomad-nexttoken", "")
     if form == "go-template":
         say(by_template(options.text("template"), rows, "-template"))
     elif form == "json":
@@ -191,15 +191,17 @@ def list_(call: Call) -> int:
     elif not rows:
         say_none(call.client, "No variables found")
     else:
-        shown = [[r["Namespace"], r["Path"], stamp(r["ModifyTime"])] for r in rows]
-        say(table("Namespace|Path|Last Updated", shown))
+        cells = [[r["Namespace"], r["Path"], stamp(r["ModifyTime"])] for r in rows]
+        say(table("Namespace|Path|Last Updated", cells))
     if token:
-        flags = [f"-{one}={options.text(one)}" for one in ("filter", "out") if options.text(one)]
+        flags = [
+            f"-{flag}={options.text(flag)}" for flag in ("filter", "out") if options.text(flag)
+        ]
         if size := options.number("per-page"):
             flags.append(f"-per-page={size}")
         words = [*flags, "-page-token", token, *call.operands]
-        again = proposed(call.client.settings, "var list", words)
-        warn(f"More results are available. To see the next page, run:\n\n{again}")
+        next_page = proposed(call.client.settings, "var list", words)
+        warn(f"More results are available. To see the next page, run:\n\n{next_page}")
     return 0
 
 
@@ -212,11 +214,11 @@ def list_(call: Call) -> int:
 )
 def purge(call: Call) -> int:
     """Permanently delete a variable."""
-    given = call.options.number("check-index")
-    answer = call.client.raw("DELETE", path_of(call.operand()), query={"cas": given})
-    if answer.status == 409:
-        _explain_conflict(answer, given, force=False)
-    decoded(call.client, answer, "purging variable")
+    check_index = call.options.number("check-index")
+    response = call.client.raw("DELETE", path_of(call.operand()), query={"cas": check_index})
+    if response.status == 409:
+        _explain_conflict(response, check_index, force=False)
+    decoded(call.client, response, "purging variable")
     say(f'Successfully purged variable "{call.operand()}"!')
     return 0
 
@@ -231,14 +233,14 @@ def path_of(path: str) -> str:
 
 def described(call: Call, words: list[str]) -> dict[str, Any]:
     """Build a variable from the command line: a path or specification, an optional specification, and items."""
-    taken = _Standard()
+    stdin = _Stdin()
     first, *rest = words
     variable: dict[str, Any] = {}
     if first == "-" or first.startswith("@"):
-        variable = _spec(call, first, taken)
+        variable = _spec(call, first, stdin)
     else:
         if rest and (rest[0] == "-" or (rest[0].startswith("@") and "=" not in rest[0])):
-            variable = _spec(call, rest.pop(0), taken)
+            variable = _spec(call, rest.pop(0), stdin)
         # The path on the command line wins, so a modify index from a different path does not apply.
         if variable.get("Path") not in (None, first):
             variable.pop("ModifyIndex", None)
@@ -248,7 +250,7 @@ def described(call: Call, words: list[str]) -> dict[str, Any]:
         key, equals, value = word.partition("=")
         if not equals or not key:
             raise UsageError(f'Expected key=value, got "{word}"')
-        items[key] = _value(value, taken)
+        items[key] = _value(value, stdin)
     if items or "Items" in variable:
         variable["Items"] = items
     if variable.get("Namespace") and call.client.settings.namespace:
@@ -291,16 +293,16 @@ def show(call: Call, variable: dict[str, Any], form: str) -> None:
         say(as_table(variable))
 
 
-class _Standard:
+class _Stdin:
     """Stdin, which can be read only once."""
 
     def __init__(self) -> None:
-        self._taken = False
+        self._consumed = False
 
     def read(self) -> str:
-        if self._taken:
+        if self._consumed:
             raise UsageError("stdin (-) can be used only once")
-        self._taken = True
+        self._consumed = True
         return sys.stdin.buffer.read().decode("utf-8", "surrogateescape")
 
     def specification(self) -> str:
@@ -311,19 +313,19 @@ class _Standard:
             raise CliError(f"standard input {problem}") from problem
 
 
-def _spec(call: Call, word: str, standard: _Standard) -> dict[str, Any]:
+def _spec(call: Call, word: str, stdin: _Stdin) -> dict[str, Any]:
     default = call.options.text("in") or "json"
     if default not in ("json", "hcl"):
         raise UsageError(f'-in must be json or hcl, not "{default}"')
     if word == "-":
-        return read_spec(standard.specification(), default, name="standard input")
+        return read_spec(stdin.specification(), default, name="standard input")
     path = word.removeprefix("@")
     return read_spec(read_file(path), form_of(path, default), name=path)
 
 
-def _value(value: str, standard: _Standard) -> str:
+def _value(value: str, stdin: _Stdin) -> str:
     if value == "-":
-        return standard.read()
+        return stdin.read()
     if value.startswith("@"):
         return _file(value.removeprefix("@"))
     return value[1:] if value.startswith(("\\@", "\\-")) else value
@@ -352,28 +354,28 @@ def _send(
     return call.client.raw(method, path, data=data, query=query)
 
 
-def _explain_conflict(answer: Answered, check: int | None, *, force: bool) -> NoReturn:
+def _explain_conflict(response: Answered, check: int | None, *, force: bool) -> NoReturn:
     import json
 
-    other = json.loads(answer.body)
-    there = other["ModifyIndex"]
-    if check is None or (not there and not check):
+    other = json.loads(response.body)
+    current_index = other["ModifyIndex"]
+    if check is None or (not current_index and not check):
         raise CliError(f'Variable "{other["Path"]}" is locked. Only the lock holder can modify it.')
-    if not there:
+    if not current_index:
         # A lock hides the current contents.
         raise CliError(
             f"Check index {check} does not match: the variable does not exist or is locked"
         )
-    advice = f"To proceed anyway, add -check-index={there}."
+    advice = f"To proceed anyway, add -check-index={current_index}."
     if force:
         advice = (
             "To change some items and keep the others, use `var set` instead of `var put`.\n"
-            f"To replace all of its items, add -check-index={there} or -force."
+            f"To replace all of its items, add -check-index={current_index} or -force."
         )
     problem = "already exists" if check == 0 else f"does not match check index {check}"
     raise CliError(
         f'Variable "{other["Path"]}" {problem} '
-        f"(modify index {there}, last updated {stamp(other['ModifyTime'])}).\n{advice}"
+        f"(modify index {current_index}, last updated {stamp(other['ModifyTime'])}).\n{advice}"
     )
 
 
@@ -389,6 +391,6 @@ def _form(call: Call, forms: tuple[str, ...], default: str) -> str:
     return form
 
 
-def _usual(on_a_terminal: str) -> str:
+def _default_format(on_a_terminal: str) -> str:
     """Return the default format: human-readable on a terminal, and JSON otherwise."""
     return on_a_terminal if sys.stdout.isatty() else "json"

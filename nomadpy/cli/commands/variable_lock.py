@@ -127,17 +127,17 @@ def lock(call: Call) -> int:
 def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClock) -> _Held:
     warned = False
     while True:
-        began = clock.monotonic()
-        answer = _put(call.client, target, "lock-acquire", variable)
-        if answer.status != 409:
-            given = decoded(call.client, answer, "acquiring the lock")
-            ttl_s = _seconds(given["Lock"]["TTL"])
+        started = clock.monotonic()
+        response = _put(call.client, target, "lock-acquire", variable)
+        if response.status != 409:
+            acquired = decoded(call.client, response, "acquiring the lock")
+            ttl_s = _seconds(acquired["Lock"]["TTL"])
             return _Held(
-                given["Lock"]["ID"],
-                given["ModifyIndex"],
+                acquired["Lock"]["ID"],
+                acquired["ModifyIndex"],
                 ttl_s,
-                _seconds(given["Lock"]["LockDelay"]),
-                began + ttl_s,
+                _seconds(acquired["Lock"]["LockDelay"]),
+                started + ttl_s,
             )
         if call.options.on("early-return"):
             raise CliError(f'The lock on "{variable["Path"]}" is held by another process')
@@ -149,9 +149,9 @@ def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClo
 
 def _wait_for_change(client: Client, target: str) -> None:
     """Wait until the variable changes, the lock is free, or it is time to retry."""
-    found = client.raw("GET", target)
-    if found.status == 200 and json.loads(found.body).get("Lock"):
-        client.raw("GET", target, query={"index": found.nomad_index, "wait": f"{WAIT_S}s"})
+    response = client.raw("GET", target)
+    if response.status == 200 and json.loads(response.body).get("Lock"):
+        client.raw("GET", target, query={"index": response.nomad_index, "wait": f"{WAIT_S}s"})
 
 
 def _run(
@@ -176,21 +176,21 @@ def _run(
     retries = call.options.number("max-retry")
     retries = DEFAULT_RETRIES if retries is None else retries
     failed = 0
-    ends = held.ends
+    expires = held.ends
     pause = held.ttl_s / 3
     with _passing_signals_to(child):
         while True:
             try:
                 # Retry well before the lease expires, and do not wait past its expiration.
-                left = max(0.0, min(pause, ends - clock.monotonic()))
+                left = max(0.0, min(pause, expires - clock.monotonic()))
                 return _exit_code(child.wait(left))
             except subprocess.TimeoutExpired:
-                began = clock.monotonic()
+                started = clock.monotonic()
             try:
-                if began >= ends:
+                if started >= expires:
                     raise _LostError("it could not be renewed before it expired")
                 if _renew(client, target, body):
-                    failed, ends, pause = 0, began + held.ttl_s, held.ttl_s / 3
+                    failed, expires, pause = 0, started + held.ttl_s, held.ttl_s / 3
                     continue
                 failed += 1
                 if failed > retries:
@@ -199,27 +199,27 @@ def _run(
                 if call.options.on("verbose"):
                     warn("Lock renewal failed; retrying")
             except _LostError:
-                _end(child)
+                _terminate(child)
                 raise
 
 
 def _renew(client: Callable[[], Client], target: str, body: dict[str, Any]) -> bool:
     """Return whether the renewal was confirmed. Raises _LostError if it was rejected."""
     try:
-        answer = _put(client(), target, "lock-renew", body)
+        response = _put(client(), target, "lock-renew", body)
     except CliError:
         return False
-    if answer.status in (404, 409):
+    if response.status in (404, 409):
         raise _LostError("the servers released it")
-    return answer.status == 200
+    return response.status == 200
 
 
 def _release(client: Callable[[], Client], target: str, body: dict[str, Any]) -> None:
     """Release the lock. If the request fails, the lock expires on its own."""
     try:
-        answer = _put(client(), target, "lock-release", body)
-        if answer.status >= 500:
-            raise ApiError(answer.status, answer.body.decode("utf-8", "replace"), "releasing")
+        response = _put(client(), target, "lock-release", body)
+        if response.status >= 500:
+            raise ApiError(response.status, response.body.decode("utf-8", "replace"), "releasing")
     except CliError as error:
         warn(f"Could not release the lock, so it will expire after its TTL: {error}")
 
@@ -228,7 +228,7 @@ def _put(client: Client, target: str, operation: str, body: dict[str, Any]) -> A
     return client.raw("PUT", target, data=json.dumps(body).encode(), query={operation: ""})
 
 
-def _end(child: subprocess.Popen[bytes]) -> None:
+def _terminate(child: subprocess.Popen[bytes]) -> None:
     """Send SIGTERM to the command and its descendants, then SIGKILL to any that remain."""
     _signal(child, signal.SIGTERM)
     try:

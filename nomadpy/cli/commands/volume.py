@@ -105,8 +105,8 @@ def status(call: Call) -> int:
     """List volumes or show a volume's status."""
     _check_type(call)
     if call.operand():
-        if found := _as_csi(call):
-            return csi_volume.show(call, found)
+        if csi_row := _as_csi(call):
+            return csi_volume.show(call, csi_row)
         volume = read_volume(call.client, find_volume(call.client, call.operand()))
         if not call.formatted(volume):
             _show(volume, call.id_length, allocations=not call.options.on("short"))
@@ -114,8 +114,8 @@ def status(call: Call) -> int:
     kind, query = call.options.text("type"), _list_query(call)
     if kind == "csi":
         return csi_volume.show_list(call, csi_volume.list_volumes(call.client, query))
-    both = not kind and not query["node_pool"]
-    csi_rows = csi_volume.visible_volumes(call.client, query) if both else []
+    all_types = not kind and not query["node_pool"]
+    csi_rows = csi_volume.visible_volumes(call.client, query) if all_types else []
     list_hosts = csi_volume.visible_volumes if csi_rows else csi_volume.list_volumes
     rows = list_hosts(call.client, {"type": "host", **query})
     if call.formatted(rows + csi_rows):
@@ -149,8 +149,8 @@ def status(call: Call) -> int:
 def delete(call: Call) -> int:
     """Delete a volume."""
     _check_type(call)
-    if found := _as_csi(call):
-        return csi_volume.delete(call, found)
+    if csi_row := _as_csi(call):
+        return csi_volume.delete(call, csi_row)
     if call.options.many("secret"):
         raise UsageError("-secret applies only to CSI volumes.")
     volume = find_volume(call.client, call.operand())
@@ -242,15 +242,15 @@ def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
     rows: list[Row] = client.get(
         "/v1/volumes", {"type": "host", **(query or {})}, doing="querying volumes"
     )
-    for found in (
+    for matches in (
         [row for row in rows if row["ID"] == wanted],
         [row for row in rows if row["Name"] == wanted],
         [row for row in rows if row["ID"].startswith(wanted)],
     ):
-        if len(found) == 1:
-            return found[0]
-        if found:
-            lines = table(_COLUMNS, [_row(row, 36) for row in found])
+        if len(matches) == 1:
+            return matches[0]
+        if matches:
+            lines = table(_COLUMNS, [_row(row, 36) for row in matches])
             raise CliError(
                 f"{wanted!r} matches multiple volumes. Specify the volume ID.\n\n{lines}"
             )
@@ -266,27 +266,27 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
         return csi_volume.write(call, volume, create=verb == "create")
     query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
     if wanted := call.options.text("id") or volume.get("ID"):
-        whole = len(wanted) == UUID_LENGTH
-        volume["ID"] = wanted if whole else find_volume(call.client, wanted, query)["ID"]
+        is_full_id = len(wanted) == UUID_LENGTH
+        volume["ID"] = wanted if is_full_id else find_volume(call.client, wanted, query)["ID"]
     if volume.get("NodeID"):
         volume["NodeID"] = full_node_id(call.client, volume["NodeID"])
-    answer = call.client.put(f"/v1/volume/host/{verb}", {"Volume": volume}, query, doing=doing)
-    made: Row = answer["Volume"]
-    for warning in (answer.get("Warnings") or "").splitlines():
+    response = call.client.put(f"/v1/volume/host/{verb}", {"Volume": volume}, query, doing=doing)
+    created: Row = response["Volume"]
+    for warning in (response.get("Warnings") or "").splitlines():
         say(f"Warning: {warning}")
-    say(f"==> {done} host volume {made['Name']} with ID {made['ID']}")
+    say(f"==> {done} host volume {created['Name']} with ID {created['ID']}")
     if call.options.on("detach"):
         return 0
-    if not wait_until_offered(call.client, made):
-        shown = proposed(
-            call.client.settings, "volume status", [made["ID"]], namespace=made["Namespace"]
+    if not wait_until_offered(call.client, created):
+        hint = proposed(
+            call.client.settings, "volume status", [created["ID"]], namespace=created["Namespace"]
         )
         raise CliError(
-            f"Volume {made['ID']} was created, but node {made['NodeID']} has not reported it. "
-            f"Check that the client is running. To see the volume, run: {shown}"
+            f"Volume {created['ID']} was created, but node {created['NodeID']} has not reported it. "
+            f"Check that the client is running. To see the volume, run: {hint}"
         )
-    say(f'  ✓ Host volume "{short(made["ID"])}" ready\n')
-    _show(read_volume(call.client, made), call.id_length, allocations=False, indent="    ")
+    say(f'  ✓ Host volume "{short(created["ID"])}" ready\n')
+    _show(read_volume(call.client, created), call.id_length, allocations=False, indent="    ")
     return 0
 
 
@@ -381,8 +381,8 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
         table(
             "Access Mode|Attachment Mode",
             [
-                [one["AccessMode"], one["AttachmentMode"]]
-                for one in volume.get("RequestedCapabilities") or []
+                [capability["AccessMode"], capability["AttachmentMode"]]
+                for capability in volume.get("RequestedCapabilities") or []
             ],
         ),
     )
@@ -393,7 +393,10 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
             "Constraints",
             table(
                 "Attribute|Operator|Value",
-                [[one["LTarget"], one["Operand"], one["RTarget"]] for one in volume["Constraints"]],
+                [
+                    [rule["LTarget"], rule["Operand"], rule["RTarget"]]
+                    for rule in volume["Constraints"]
+                ],
             ),
         )
     if volume.get("Parameters"):

@@ -136,7 +136,7 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
     """Print an operation's steps, and return the volume once it has succeeded. Raises CliError."""
     kind = "recovery" if started["Kind"] == "recover" else started["Kind"]
     namespace, source_id = in_namespace(volume), volume["NodeID"]
-    index, shown = 0, ""
+    index, last_printed = 0, ""
     while True:
         volume, index = client.get_indexed(
             f"/v1/volume/host/{volume['ID']}",
@@ -156,6 +156,6 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
             return volume
         line = _STEPS[operation["Step"]].format(**names)
         line += f": {operation['Waiting']}" if operation["Waiting"] else ""
-        if line != shown:
+        if line != last_printed:
             say(f"==> {line}")
-            shown = line
+            last_printed = line

@@ -155,15 +155,15 @@ class Command(NamedTuple):
             return 0
         try:
             options, operands = parse(self.all_flags, line, flags_end_after=self.flags_end_after)
-            least, most = self.operands
-            if len(operands) < least or (most is not None and len(operands) > most):
-                raise UsageError(f"This command takes {_count(least, most)}: {self.usage}")
+            minimum, maximum = self.operands
+            if len(operands) < minimum or (maximum is not None and len(operands) > maximum):
+                raise UsageError(f"This command takes {_count(minimum, maximum)}: {self.usage}")
             return self.function(Call(options, operands))
         except UnknownFlagError as error:
             from nomadpy.cli.core.unsupported import flag_reason
 
-            if why := flag_reason(self.name, error.flag):
-                text_ = f"`nomadpy {self.name}` does not support -{error.flag}. {why}"
+            if reason := flag_reason(self.name, error.flag):
+                text_ = f"`nomadpy {self.name}` does not support -{error.flag}. {reason}"
                 raise CliError(text_, status=self.error_status) from error
             raise CliError(f"{error}\n{self._hint}", status=self.error_status) from error
         except UsageError as error:
@@ -194,8 +194,8 @@ class Command(NamedTuple):
         if self.examples:
             lines += ["Examples:", "", *(f"  {example}" for example in self.examples), ""]
         if self.flags:
-            shown = (*self.flags, TEMPLATE) if JSON in self.flags else self.flags
-            lines += ["Options:", "", *help_lines(shown)]
+            visible = (*self.flags, TEMPLATE) if JSON in self.flags else self.flags
+            lines += ["Options:", "", *help_lines(visible)]
         if self.general:
             lines += ["General Options:", "", *help_lines(GENERAL)]
         return "\n".join(lines).rstrip()
@@ -243,12 +243,14 @@ def _indented(text_: str) -> list[str]:
     return lines[:-1]
 
 
-def _count(least: int, most: int | None) -> str:
+def _count(minimum: int, maximum: int | None) -> str:
     words = {0: "no arguments", 1: "one argument", 2: "two arguments"}
-    if most is None:
-        return f"at least {words.get(least, str(least))}" if least else "any number of arguments"
-    if least == most:
-        return words.get(least, f"{least} arguments")
-    if (least, most) == (0, 1):
+    if maximum is None:
+        return (
+            f"at least {words.get(minimum, str(minimum))}" if minimum else "any number of arguments"
+        )
+    if minimum == maximum:
+        return words.get(minimum, f"{minimum} arguments")
+    if (minimum, maximum) == (0, 1):
         return "either no arguments or one"
-    return f"{least} to {most} arguments"
+    return f"{minimum} to {maximum} arguments"

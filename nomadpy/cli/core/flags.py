@@ -110,7 +110,7 @@ def parse(
             if _NUMBER.fullmatch(word):
                 operands.append(word)
                 continue
-            raise UnknownFlagError(name, _near(name, known))
+            raise UnknownFlagError(name, _suggestion(name, known))
         if flag.kind == "switch":
             given[name] = _switch(name, value) if equals else True
             continue
@@ -156,7 +156,7 @@ def _switch(name: str, value: str) -> bool:
     raise UsageError(f'invalid boolean value "{value}" for -{name}: use true or false')
 
 
-def _near(name: str, known: dict[str, Flag]) -> str:
+def _suggestion(name: str, known: dict[str, Flag]) -> str:
     import difflib  # imported only on the error path
 
     close = difflib.get_close_matches(name, known, n=1)

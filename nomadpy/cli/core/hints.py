@@ -37,7 +37,9 @@ def proposed(
         context_namespace = namespaces.get(settings.context, "")
         if settings.context != default.context:
             flags += ["-context", settings.context]
-    elif default.context or _place(settings.address) != _place(default.address):
+    elif default.context or _normalize_address(settings.address) != _normalize_address(
+        default.address
+    ):
         flags += ["-address", settings.address]
     wanted = settings.namespace if namespace is None else namespace
     others = {wanted, usual, context_namespace, os.environ.get("NOMAD_NAMESPACE", "")} - {
@@ -59,6 +61,6 @@ def _default_settings() -> Settings:
         return Settings(address="")
 
 
-def _place(address: str) -> str:
+def _normalize_address(address: str) -> str:
     """Normalize an address for comparison. The http:// prefix is optional."""
     return address.removeprefix("http://").rstrip("/")

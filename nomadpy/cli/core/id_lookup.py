@@ -39,21 +39,21 @@ def find_by_prefix(
         {"prefix": sent, "namespace": client.settings.namespace or "*"},
         doing=f"querying {what.lower()}",
     )
-    found = [row for row in rows if row[keys[0]].startswith(typed)]
-    exact = [row for row in found if row[keys[0]] == typed]
+    matches = [row for row in rows if row[keys[0]].startswith(typed)]
+    exact = [row for row in matches if row[keys[0]] == typed]
     if exact:
         return exact[0]
-    if not found:
+    if not matches:
         raise CliError(
             f'No {what.lower()}(s) with prefix or ID "{prefix}" found.\n{known_ids(client, path, prefix)}'
         )
-    if len(found) > 1:
+    if len(matches) > 1:
         length = max(8, len(typed) + 4)
         lines = table(
-            columns, [[short(str(row.get(k, "")), length) for k in keys] for row in found]
+            columns, [[short(str(row.get(k, "")), length) for k in keys] for row in matches]
         )
         raise CliError(f"Prefix matched multiple {what.lower()}s. Use a longer prefix.\n\n{lines}")
-    return found[0]
+    return matches[0]
 
 
 def find_alloc(client: Client, prefix: str) -> Row:
@@ -74,9 +74,9 @@ def find_node(client: Client, prefix: str) -> Row:
     """Return a node's stub by ID prefix or full name. The caller handles `self`."""
     if set(prefix.lower()) - set("0123456789abcdef-"):
         rows = client.get("/v1/nodes", doing="querying node")
-        named: list[Row] = [row for row in rows if row["Name"] == prefix]
-        if len(named) == 1:
-            return named[0]
+        by_name: list[Row] = [row for row in rows if row["Name"] == prefix]
+        if len(by_name) == 1:
+            return by_name[0]
     return find_by_prefix(
         client,
         "/v1/nodes",
@@ -147,20 +147,20 @@ def find_job(client: Client, prefix: str) -> Row:
     """Return a job's stub by exact name, or else by unique prefix."""
     rows: list[Row] = client.get("/v1/jobs", {"prefix": prefix}, doing="querying jobs")
     exact = [row for row in rows if row["ID"] == prefix]
-    found = exact or rows
-    if not found:
+    matches = exact or rows
+    if not matches:
         check_namespace(client)
         raise CliError(
-            f'No job(s) with prefix or ID "{prefix}" found{_where(client)}.\n'
+            f'No job(s) with prefix or ID "{prefix}" found{_namespace_note(client)}.\n'
             f"To list jobs, run: {proposed(client.settings, 'job status')}"
         )
-    if len(found) > 1:
+    if len(matches) > 1:
         lines = table(
             "ID|Namespace|Type|Status",
-            [[r["ID"], r["Namespace"], r["Type"], r["Status"]] for r in found],
+            [[r["ID"], r["Namespace"], r["Type"], r["Status"]] for r in matches],
         )
         raise CliError(f"Prefix matched multiple jobs\n\n{lines}")
-    return found[0]
+    return matches[0]
 
 
 def in_namespace(row: Row) -> dict[str, str]:
@@ -168,6 +168,6 @@ def in_namespace(row: Row) -> dict[str, str]:
     return {"namespace": row.get("Namespace", "default")}
 
 
-def _where(client: Client) -> str:
+def _namespace_note(client: Client) -> str:
     name = client.settings.namespace or "default"
     return "" if name == "*" else f" in namespace {name}"

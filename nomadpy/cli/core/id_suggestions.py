@@ -40,17 +40,17 @@ _SOURCES = {
 def known_ids(client: Client, path: str, typed: str) -> str:
     """Return a line with the most recent IDs and the command that lists them all. `typed` is the user's input."""
     source = _SOURCES[path]
-    see = f"To list them, run: {proposed(client.settings, source.command)}"
+    hint = f"To list them, run: {proposed(client.settings, source.command)}"
     if path == "/v1/allocations" and re.fullmatch(r"[\w./-]+", typed):
         # A job name in place of an allocation ID probably means one of that job's allocations.
-        own = source._replace(chosen=f'JobID == "{typed}" and {_RUNNING}')
-        if rows := _few(client, path, own):
-            return f'Running allocations of job "{typed}": {_named(rows, source)}'
-    rows = _few(client, path, source)
-    return f"{source.kind}: {_named(rows, source)}. {see}" if rows else see
+        job_source = source._replace(chosen=f'JobID == "{typed}" and {_RUNNING}')
+        if rows := _recent_rows(client, path, job_source):
+            return f'Running allocations of job "{typed}": {_format_ids(rows, source)}'
+    rows = _recent_rows(client, path, source)
+    return f"{source.kind}: {_format_ids(rows, source)}. {hint}" if rows else hint
 
 
-def _few(client: Client, path: str, source: _Source) -> list[dict[str, Any]]:
+def _recent_rows(client: Client, path: str, source: _Source) -> list[dict[str, Any]]:
     query = {
         "namespace": client.settings.namespace or "*",
         "per_page": _NAMED,
@@ -64,7 +64,7 @@ def _few(client: Client, path: str, source: _Source) -> list[dict[str, Any]]:
     return rows or []
 
 
-def _named(rows: list[dict[str, Any]], source: _Source) -> str:
+def _format_ids(rows: list[dict[str, Any]], source: _Source) -> str:
     return ", ".join(
         f"{short(row.get('ID') or row['AccessorID'])} ({one_line(str(row[source.name]))})"
         for row in rows

@@ -77,8 +77,8 @@ def stamp(ns: int | None = None) -> str:
     """Format a time as RFC 3339 in UTC, to the second. Defaults to now, and returns N/A for 0."""
     if ns == 0:
         return "N/A"
-    moment = (now_ns() if ns is None else ns) / 1e9
-    return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    seconds = (now_ns() if ns is None else ns) / 1e9
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def stamp_text(text: str | None) -> str:
@@ -169,5 +169,5 @@ def _shown(text: str, stream: TextIO) -> str:
     try:
         text.encode(encoding)
     except UnicodeEncodeError:
-        return "".join(one if one.isascii() else json.dumps(one)[1:-1] for one in text)
+        return "".join(char if char.isascii() else json.dumps(char)[1:-1] for char in text)
     return text

@@ -64,10 +64,10 @@ def main(line: list[str]) -> int:
     if shell == "bash":
         words = split(typed)[1:]
     try:
-        found = complete(words, _searched)
+        candidates = complete(words, _search_servers)
     except (CliError, OSError, ValueError):
         return 0
-    for text, description in found:
+    for text, description in candidates:
         if not text.isprintable():
             continue
         if shell == "bash":
@@ -91,19 +91,19 @@ def for_bash(text: str, typed: str) -> str:
 
 def split(text: str) -> list[str]:
     """Split a partial command line into words, including the unfinished last word."""
-    words, word, quote, begun = [], "", "", False
+    words, word, quote, in_word = [], "", "", False
     letters = iter(text)
     for letter in letters:
         if quote:
             quote, word = ("", word) if letter == quote else (quote, word + letter)
         elif letter in "'\"":
-            quote, begun = letter, True
+            quote, in_word = letter, True
         elif letter == "\\":
             word += next(letters, "")
         elif letter.isspace():
-            if word or begun:
+            if word or in_word:
                 words.append(word)
-            word, begun = "", False
+            word, in_word = "", False
         else:
             word += letter
     return [*words, word]
@@ -115,15 +115,15 @@ def _commands(before: Sequence[str], current: str) -> list[Candidate]:
         return []
     group = " ".join(before)
     prefix = f"{group} " if group else ""
-    found: dict[str, str] = {}
+    candidates: dict[str, str] = {}
     for name in (*COMMANDS, *ALIASES):
         if not name.startswith(prefix):
             continue
-        word, _, more = name.removeprefix(prefix).partition(" ")
-        if word.startswith(current) and (word not in found or not more):
+        word, _, rest = name.removeprefix(prefix).partition(" ")
+        if word.startswith(current) and (word not in candidates or not rest):
             entry = COMMANDS[ALIASES.get(name, name)]
-            found[word] = f"{word} commands" if more else entry.summary
-    return sorted(found.items())
+            candidates[word] = f"{word} commands" if rest else entry.summary
+    return sorted(candidates.items())
 
 
 def _of_command(
@@ -145,9 +145,12 @@ def _of_command(
         if equals:
             if name not in flags:
                 return []
-            found = _values(name, flags[name].value or "true|false", options, value, search)
+            candidates = _values(name, flags[name].value or "true|false", options, value, search)
             head = current[: len(current) - len(value)]
-            return [(text if text == FILES else head + text, what) for text, what in found]
+            return [
+                (text if text == FILES else head + text, description)
+                for text, description in candidates
+            ]
         return [(f"-{n}", flag.help) for n, flag in sorted(flags.items()) if n.startswith(name)]
     place = _placeholder(command.usage, len(operands))
     return _values("", place, options, current, search, command=command.name)
@@ -160,37 +163,43 @@ def _pending(flags: dict[str, Flag], before: list[str]) -> Flag | None:
     return flag if flag is not None and flag.kind != "switch" else None
 
 
-def _placeholder(usage: str, place: int) -> str:
+def _placeholder(usage: str, position: int) -> str:
     """Return the usage placeholder for an operand position. The last placeholder may repeat."""
     words = [
         w for w in usage.split() if w.startswith(("<", "[")) and w not in ("[options]", "[flags]")
     ]
-    if place >= len(words):
+    if position >= len(words):
         if not (words and words[-1].rstrip("]").endswith("...")):
             return ""
-        place = -1
-    return re.sub(r"[\[\]<>]|\.\.\.", "", words[place])
+        position = -1
+    return re.sub(r"[\[\]<>]|\.\.\.", "", words[position])
 
 
 def _values(
-    flag: str, what: str, options: Options, current: str, search: Search, *, command: str = ""
+    flag: str,
+    placeholder: str,
+    options: Options,
+    current: str,
+    search: Search,
+    *,
+    command: str = "",
 ) -> list[Candidate]:
-    """Return candidates for the placeholder `what`."""
-    if command.startswith("var ") and what == "path":
+    """Return the candidates for a usage placeholder."""
+    if command.startswith("var ") and placeholder == "path":
         return [(text, "") for text in search(options, "vars", current)]
-    if what.partition("|")[0] in _FILE_WORDS and flag != "job":
+    if placeholder.partition("|")[0] in _FILE_WORDS and flag != "job":
         return [(FILES, "")]
-    if "|" in what and re.fullmatch(r"[a-z|]+", what):
-        return [(one, "") for one in what.split("|") if one.startswith(current)]
-    context = _CONTEXTS.get(what) or _CONTEXTS.get(flag)
+    if "|" in placeholder and re.fullmatch(r"[a-z|]+", placeholder):
+        return [(choice, "") for choice in placeholder.split("|") if choice.startswith(current)]
+    context = _CONTEXTS.get(placeholder) or _CONTEXTS.get(flag)
     if context is None:
         return []
     if context == "allocs" and options.on("job"):
         context = "jobs"  # `alloc logs -job web`
-    found = [text for text in search(options, context, current) if text.startswith(current)]
+    matches = [text for text in search(options, context, current) if text.startswith(current)]
     if context in _LONG_IDS and len(current) <= _SHORT:
-        found = [_shortened(text, found) for text in found]
-    return [(text, "") for text in found]
+        matches = [_shortened(text, matches) for text in matches]
+    return [(text, "") for text in matches]
 
 
 def _shortened(identity: str, others: list[str]) -> str:
@@ -201,7 +210,7 @@ def _shortened(identity: str, others: list[str]) -> str:
     return head if sum(other.startswith(head) for other in others) == 1 else identity
 
 
-def _searched(options: Options, context: str, prefix: str) -> list[str]:
+def _search_servers(options: Options, context: str, prefix: str) -> list[str]:
     """Query the servers, returning nothing on timeout."""
     found: list[str] = []
 
@@ -218,7 +227,7 @@ def _searched(options: Options, context: str, prefix: str) -> list[str]:
         except (CliError, KeyError, TypeError, AttributeError):
             return
 
-    asking = threading.Thread(target=ask, daemon=True)
-    asking.start()
-    asking.join(ANSWER_S)
+    thread = threading.Thread(target=ask, daemon=True)
+    thread.start()
+    thread.join(ANSWER_S)
     return list(found)

@@ -53,7 +53,7 @@ def painted(line: Line, width: int, *, color: bool) -> str:
     parts: list[str] = []
     left = width
     for span in line:
-        text = _cut(printable(span.text), left)
+        text = _truncate(printable(span.text), left)
         left -= columns_of(text)
         code = _CODES.get(span.color) if color and text else None
         parts.append(f"\x1b[{code}m{text}\x1b[0m" if code else text)
@@ -70,10 +70,10 @@ def columns_of(text: str) -> int:
 def size_of(stream: TextIO) -> tuple[int, int]:
     """Return the terminal's current columns and lines, or 80 by 24 if unknown."""
     try:
-        found = os.get_terminal_size(stream.fileno())
+        size = os.get_terminal_size(stream.fileno())
     except (OSError, ValueError):
         return 80, 24
-    return found.columns or 80, found.lines or 24
+    return size.columns or 80, size.lines or 24
 
 
 class LiveBlock:
@@ -90,7 +90,7 @@ class LiveBlock:
         self._stream = stream or sys.stdout
         self._lock = threading.Lock()
         self._ended = threading.Event()
-        self._shown: list[int] = []
+        self._drawn_widths: list[int] = []
         """The width of each line currently on screen."""
         self._thread = threading.Thread(target=self._run, name="live-block", daemon=True)
         self._thread.start()
@@ -123,12 +123,14 @@ class LiveBlock:
         width = max(columns - 1, 1)
         lines = self._lines(width)[: max(rows - 1, 1)]
         # If the terminal got narrower, it has rewrapped the existing lines.
-        up = sum(-(-shown // columns) or 1 for shown in self._shown)
+        up = sum(-(-drawn // columns) or 1 for drawn in self._drawn_widths)
         parts = [f"\x1b[{up}A" if up else "", "\r\x1b[J"]
         if before:
             parts.append(printable(before) + "\n")
         parts += [painted(line, width, color=self._color) + "\n" for line in lines]
-        self._shown = [min(columns_of("".join(s.text for s in line)), width) for line in lines]
+        self._drawn_widths = [
+            min(columns_of("".join(s.text for s in line)), width) for line in lines
+        ]
         text = "".join(parts)
         encoding = self._stream.encoding or "utf-8"
         self._stream.write(text.encode(encoding, "replace").decode(encoding))
@@ -141,7 +143,7 @@ def _columns(character: str) -> int:
     return 2 if unicodedata.east_asian_width(character) in "WF" else 1
 
 
-def _cut(text: str, width: int) -> str:
+def _truncate(text: str, width: int) -> str:
     if columns_of(text) <= width:
         return text
     kept, used = "", 0

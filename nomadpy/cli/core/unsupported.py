@@ -77,14 +77,14 @@ FLAGS = {
 def reason(words: list[str]) -> str:
     """Return why a Nomad command is unsupported, or "" if it is not a Nomad command."""
     for length in (1, 2, 3):
-        if found := REASONS.get(" ".join(words[:length])):
-            return found
+        if explanation := REASONS.get(" ".join(words[:length])):
+            return explanation
     return ""
 
 
 def flag_reason(command: str, flag: str) -> str:
     """Return why a Nomad flag is unsupported, or "" if it is not a Nomad flag."""
-    for name, why in FLAGS.get(command, {}).items():
+    for name, explanation in FLAGS.get(command, {}).items():
         if name == flag or (name.endswith("*") and flag.startswith(name[:-1])):
-            return why
+            return explanation
     return ""

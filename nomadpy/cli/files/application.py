@@ -22,7 +22,9 @@ def application_files(named: list[str]) -> list[str]:
     if listed := os.environ.get("COMPOSE_FILE"):
         return listed.split(os.pathsep)
     for path in filter(os.path.exists, COMPOSE_FILES):
-        overrides = (f"{path.partition('.')[0]}.override.{one}" for one in ("yaml", "yml"))
+        overrides = (
+            f"{path.partition('.')[0]}.override.{extension}" for extension in ("yaml", "yml")
+        )
         return [path, *list(filter(os.path.exists, overrides))[:1]]
     if jobs := sorted([*glob.glob("*.nomad.hcl"), *glob.glob("*.nomad")]):
         return jobs

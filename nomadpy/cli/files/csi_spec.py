@@ -68,23 +68,23 @@ EXAMPLE_JSON: Spec = {
 
 def csi_volume(raw: Spec, name: str) -> Spec:
     """Convert a parsed file without its `type` to a volume in wire case. Raises CliError."""
-    found: Spec = {}
+    volume: Spec = {}
     legacy = {key: raw.pop(key) for key in _CAPABILITY if key in raw}
     for key, value in raw.items():
         if key in _WORDS:
-            found[_WORDS[key]] = as_text(value, name, key)
+            volume[_WORDS[key]] = as_text(value, name, key)
         elif key in _SIZES:
-            found[_SIZES[key]] = as_bytes(value, name, key)
+            volume[_SIZES[key]] = as_bytes(value, name, key)
         elif key in _MAPS:
-            found[_MAPS[key]] = _strings(value, name, key)
+            volume[_MAPS[key]] = _strings(value, name, key)
         elif key == "capability":
-            found["RequestedCapabilities"] = [
-                named(one, _CAPABILITY, name, key) for one in as_blocks(value, name, key)
+            volume["RequestedCapabilities"] = [
+                named(block, _CAPABILITY, name, key) for block in as_blocks(value, name, key)
             ]
         elif key == "mount_options":
-            found["MountOptions"] = _mount_options(_merged(value, name, key), name)
+            volume["MountOptions"] = _mount_options(_merged(value, name, key), name)
         elif key == "topology_request":
-            found["RequestedTopologies"] = _topology_request(_merged(value, name, key), name)
+            volume["RequestedTopologies"] = _topology_request(_merged(value, name, key), name)
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
@@ -92,26 +92,26 @@ def csi_volume(raw: Spec, name: str) -> Spec:
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown CSI volume field {key!r}. {hint.strip()}")
     # Files for Nomad 1.0 give their only capability at the top level.
-    capabilities = found.setdefault("RequestedCapabilities", [])
+    capabilities = volume.setdefault("RequestedCapabilities", [])
     if legacy and (capability := named(legacy, _CAPABILITY, name, "the file")) not in capabilities:
         capabilities.append(capability)
-    return found
+    return volume
 
 
-def _merged(value: Any, name: str, what: str) -> Spec:
-    blocks = as_blocks(value, name, what)
-    return {key: item for block in blocks for key, item in as_map(block, name, what).items()}
+def _merged(value: Any, name: str, label: str) -> Spec:
+    blocks = as_blocks(value, name, label)
+    return {key: item for block in blocks for key, item in as_map(block, name, label).items()}
 
 
-def _strings(value: Any, name: str, what: str) -> dict[str, str]:
-    return {k: as_text(v, name, f"{what}.{k}") for k, v in _merged(value, name, what).items()}
+def _strings(value: Any, name: str, label: str) -> dict[str, str]:
+    return {k: as_text(v, name, f"{label}.{k}") for k, v in _merged(value, name, label).items()}
 
 
-def _only(block: Spec, fields: tuple[str, ...], name: str, what: str) -> Spec:
+def _only(block: Spec, fields: tuple[str, ...], name: str, label: str) -> Spec:
     for key in block:
         if key not in fields:
             raise CliError(
-                f"{name}: unknown field {key!r} in {what}. Valid fields: {', '.join(fields)}"
+                f"{name}: unknown field {key!r} in {label}. Valid fields: {', '.join(fields)}"
             )
     return block
 
@@ -127,14 +127,15 @@ def _mount_options(block: Spec, name: str) -> Spec:
 
 
 def _topology_request(block: Spec, name: str) -> Spec:
-    found: Spec = {}
+    request: Spec = {}
     for kind, value in _only(block, ("required", "preferred"), name, "topology_request").items():
         listed = _only(_merged(value, name, kind), ("topology",), name, kind).get("topology", [])
         topologies = [
-            _only(as_map(one, name, "topology"), ("segments",), name, "topology")
-            for one in as_blocks(listed, name, "topology")
+            _only(as_map(topology, name, "topology"), ("segments",), name, "topology")
+            for topology in as_blocks(listed, name, "topology")
         ]
-        found[kind.title()] = [
-            {"Segments": _strings(one.get("segments", {}), name, "segments")} for one in topologies
+        request[kind.title()] = [
+            {"Segments": _strings(topology.get("segments", {}), name, "segments")}
+            for topology in topologies
         ]
-    return found
+    return request

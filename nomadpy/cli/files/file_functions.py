@@ -50,7 +50,7 @@ def file_functions(folder: str) -> list[Function]:
             raise FunctionError("the pattern must not match paths outside the directory")
         try:
             return set_of(
-                [str(one.relative_to(root)) for one in root.glob(pattern) if one.is_file()]
+                [str(match.relative_to(root)) for match in root.glob(pattern) if match.is_file()]
             )
         except (OSError, ValueError) as cause:
             raise FunctionError(f"cannot list {root}: {cause}") from cause

@@ -99,9 +99,9 @@ def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[
         for key, value in os.environ.items()
         if key.startswith(_ENVIRONMENT)
     }
-    chance = SystemEntropy()
-    folder = "" if path == "-" else os.path.dirname(path)
-    functions = library(chance.uuid, chance.token_bytes, file_functions(folder))
+    entropy = SystemEntropy()
+    directory = "" if path == "-" else os.path.dirname(path)
+    functions = library(entropy.uuid, entropy.token_bytes, file_functions(directory))
     try:
         job = parse_job(
             NamedText(name, text),
@@ -132,8 +132,8 @@ def _declared(text: str) -> set[str]:
         values = [e.value for e in read_json(text).body.entries if e.name.startswith("variable")]
         return {entry.name for part in values if isinstance(part, Part) for entry in part.entries}
     blocks = parse_body(text).blocks
-    named = {block.labels[0].text for block in blocks if block.type == "variable"}
-    return named.union(*(block.body.attributes for block in blocks if block.type == "variables"))
+    names = {block.labels[0].text for block in blocks if block.type == "variable"}
+    return names.union(*(block.body.attributes for block in blocks if block.type == "variables"))
 
 
 def run_with(submission: dict[str, Any]) -> list[str]:
@@ -141,7 +141,9 @@ def run_with(submission: dict[str, Any]) -> list[str]:
     flags: dict[str, str] = submission.get("VariableFlags") or {}
     files = str(submission.get("Variables") or "").splitlines()
     lines = [f"-var {shlex.quote(f'{name}={value}')}" for name, value in sorted(flags.items())]
-    found = ["", "# Submitted with these flags:", *(f"#   {one}" for one in lines)] if lines else []
+    comments = (
+        ["", "# Submitted with these flags:", *(f"#   {line}" for line in lines)] if lines else []
+    )
     if files:
-        found += ["", "# Submitted with this variable file:", *(f"#   {one}" for one in files)]
-    return found
+        comments += ["", "# Submitted with this variable file:", *(f"#   {line}" for line in files)]
+    return comments

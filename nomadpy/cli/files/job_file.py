@@ -95,8 +95,8 @@ def place(job: dict[str, Any], namespace: str, region: str) -> dict[str, str]:
 
 def ask_its_region(client: Client, job: dict[str, Any], answer: dict[str, Any]) -> None:
     """Send subsequent requests to the region that handled the job write."""
-    named = "" if job.get("Region") == "global" else job.get("Region")
-    region = answer.get("Region") or client.settings.region or named or ""
+    job_region = "" if job.get("Region") == "global" else job.get("Region")
+    region = answer.get("Region") or client.settings.region or job_region or ""
     client.settings = client.settings._replace(region=region)
 
 

@@ -83,21 +83,21 @@ class JobLines:
         section = self._root
         for kind, label in steps:
             section = self._child(section, kind, label, word)
-        if (inside := _TEMPLATE_LINE.match(message)) and section.text_line:
-            return min(section.text_line + int(inside[1]) * section.is_inline, section.last)
+        if (template_line := _TEMPLATE_LINE.match(message)) and section.text_line:
+            return min(section.text_line + int(template_line[1]) * section.is_inline, section.last)
         if section is self._root:
             return self._search(section, word) if quoted else 0
         # A value may come from a variable or a local, and a vault block from the group or the job.
-        elsewhere = self._search(self._root, word) if quoted or word == "vault" else 0
-        return self._search(section, word) or elsewhere or section.first
+        fallback = self._search(self._root, word) if quoted or word == "vault" else 0
+        return self._search(section, word) or fallback or section.first
 
     def _child(self, parent: _Section, kind: str, label: str, word: str) -> _Section:
         """Labels may be computed, so the only block of its kind, or one that contains the word, also counts."""
         candidates = list(parent.below(kind))
-        named = [one for one in candidates if one.label == label]
-        with_word = (one for one in named or candidates if self._search(one, word))
-        if found := next(with_word, None) or next(iter(named), None):
-            return found
+        labeled = [section for section in candidates if section.label == label]
+        with_word = (section for section in labeled or candidates if self._search(section, word))
+        if match := next(with_word, None) or next(iter(labeled), None):
+            return match
         return candidates[0] if len(candidates) == 1 else parent
 
     def _search(self, section: _Section, word: str) -> int:
@@ -121,9 +121,13 @@ class JobLines:
             label = block.labels[0].text if block.labels else ""
             if kind == "dynamic":
                 kind, label = label, ""
-                inner = next((one.body for one in inner.blocks if one.type == "content"), inner)
-            if named := inner.attributes.get(_LABEL_ATTRIBUTES.get(kind, "")):
-                label = self._source.text[named.value.start : named.value.end].strip('"')
+                inner = next(
+                    (child.body for child in inner.blocks if child.type == "content"), inner
+                )
+            if label_attribute := inner.attributes.get(_LABEL_ATTRIBUTES.get(kind, "")):
+                label = self._source.text[
+                    label_attribute.value.start : label_attribute.value.end
+                ].strip('"')
             first, last = (self._source.place(at)[0] for at in (block.start, block.body.closed))
             section = _Section(kind, label, first, last, self._hcl_sections(inner))
             if data := inner.attributes.get("data"):
@@ -156,7 +160,9 @@ def _items(node: document.Node, label_key: str) -> Iterator[tuple[str, int, docu
         yield from ((entry.key, entry.place.line, entry.node) for entry in node.entries)
     for item in node.items if isinstance(node, document.Items) else ():
         entries = item.entries if isinstance(item, document.Fields) else ()
-        labels = (str(document.plain(one.node)) for one in entries if one.key.lower() == label_key)
+        labels = (
+            str(document.plain(field.node)) for field in entries if field.key.lower() == label_key
+        )
         yield next(labels, ""), item.place.line, item
 
 

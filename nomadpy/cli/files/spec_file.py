@@ -83,7 +83,7 @@ def truth(value: Any) -> bool:
 
 def texts(value: Any) -> list[str]:
     """Read a list of strings."""
-    if isinstance(value, list) and all(isinstance(one, str) for one in value):
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):
         return value
     raise ValueError('a list of strings, such as ["one", "two"]')
 
@@ -91,9 +91,9 @@ def texts(value: Any) -> list[str]:
 def pairs(value: Any) -> dict[str, str]:
     """Read a map of strings. Numbers and booleans are kept as written."""
     if isinstance(value, dict) and all(
-        isinstance(one, str | int | float) for one in value.values()
+        isinstance(item, str | int | float) for item in value.values()
     ):
-        return {key: _written(one) for key, one in value.items()}
+        return {key: _written(item) for key, item in value.items()}
     raise ValueError("a block of string values")
 
 
@@ -119,21 +119,23 @@ def _json_object(raw: Spec, part: Part, name: str) -> Spec:
     """Normalize known keys to the API's capitalization, and warn about unknown keys that have a value."""
     fields = [*part.fields.values(), *([Field(part.label, text)] if part.label else [])]
     by_key = {field.wire.lower(): field for field in fields}
-    found: Spec = {}
+    spec: Spec = {}
     for key, value in raw.items():
         known = by_key.get(key.lower())
         if known is None and value and key.lower() not in _API_ONLY:
             names = ", ".join(field.wire for field in fields)
             warn(one_line(f'{name}: ignoring unknown key "{key}". Valid keys: {names}.'))
-        found[known.wire if known else key] = _json_value(value, known, name)
-    return found
+        spec[known.wire if known else key] = _json_value(value, known, name)
+    return spec
 
 
 def _json_value(value: Any, known: Field | Part | None, name: str) -> Any:
     if isinstance(known, Part) and isinstance(value, dict):
         return _json_object(value, known, name)
     if isinstance(known, Part) and isinstance(value, list):
-        return [_json_object(one, known, name) if isinstance(one, dict) else one for one in value]
+        return [
+            _json_object(item, known, name) if isinstance(item, dict) else item for item in value
+        ]
     return value
 
 
@@ -145,36 +147,36 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
     from nomadpy.hcl.config_parser import Part as Braces
     from nomadpy.hcl.suggest import did_you_mean
 
-    found: Spec = {}
+    spec: Spec = {}
     for entry in braces.entries:
         known = schema.get(entry.name)
         if known is None:
             hint = did_you_mean(entry.name, schema) or f"Valid keys: {', '.join(schema)}."
             raise document.error(entry, f'unknown key "{entry.name}"', hint)
-        many = isinstance(known, Part) and known.many
-        if known.wire in found and not many:
+        repeats = isinstance(known, Part) and known.many
+        if known.wire in spec and not repeats:
             raise document.error(entry, f"{entry.name} is set more than once; remove the duplicate")
         if isinstance(known, Field):
             try:
-                found[known.wire] = known.read(_value(entry.value))
+                spec[known.wire] = known.read(_value(entry.value))
             except ValueError as problem:
                 raise document.error(entry.value, f"{entry.name} must be {problem}") from None
             continue
         if not (isinstance(entry.value, Braces) and entry.value.is_block):
             raise document.error(entry, f"{entry.name} must be a block: {entry.name} {{ ... }}")
-        made = _labelled(entry, known, _body(entry.value, known.fields, document), document)
-        if many:
-            found.setdefault(known.wire, []).append(made)
+        block = _with_label(entry, known, _body(entry.value, known.fields, document), document)
+        if repeats:
+            spec.setdefault(known.wire, []).append(block)
         else:
-            found[known.wire] = made
-    return found
+            spec[known.wire] = block
+    return spec
 
 
-def _labelled(entry: Entry, known: Part, made: Spec, document: Document) -> Spec:
+def _with_label(entry: Entry, known: Part, block: Spec, document: Document) -> Spec:
     if len(entry.labels) != bool(known.label):
         wanted = f'{entry.name} "name" {{ ... }}' if known.label else f"{entry.name} {{ ... }}"
         raise document.error(entry, f"a {entry.name} block must have the form {wanted}")
-    return {known.label: entry.labels[0], **made} if known.label else made
+    return {known.label: entry.labels[0], **block} if known.label else block
 
 
 def _value(node: Any) -> Any:
@@ -185,7 +187,7 @@ def _value(node: Any) -> Any:
     if isinstance(node, Literal):
         return node.value
     if isinstance(node, Items):
-        return [_value(one) for one in node.items]
+        return [_value(item) for item in node.items]
     if isinstance(node, Braces):
         return {entry.name: _value(entry.value) for entry in node.entries}
     raise ValueError("a literal value")

@@ -17,14 +17,14 @@ _POWER = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 
 def named(block: Any, fields: dict[str, str], name: str, what: str) -> Spec:
     """Return a block's strings under their wire names, which `fields` gives."""
-    found = {}
+    values = {}
     for key, value in as_map(block, name, what).items():
         if key not in fields:
             raise CliError(
                 f"{name}: unknown field {key!r} in {what}. Valid fields: {', '.join(fields)}"
             )
-        found[fields[key]] = as_text(value, name, f"{what}.{key}")
-    return found
+        values[fields[key]] = as_text(value, name, f"{what}.{key}")
+    return values
 
 
 def as_blocks(value: Any, name: str, what: str) -> list[Any]:

@@ -48,12 +48,12 @@ def read_json(text: str, name: str) -> dict[str, Any]:
     import json
 
     def once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        found = dict(pairs)
-        if len(found) < len(pairs):
+        mapping = dict(pairs)
+        if len(mapping) < len(pairs):
             keys = [key for key, _ in pairs]
-            again = next(key for key in keys if keys.count(key) > 1)
-            raise CliError(f'{name}: "{again}" is set more than once; remove the duplicate')
-        return found
+            duplicate = next(key for key in keys if keys.count(key) > 1)
+            raise CliError(f'{name}: "{duplicate}" is set more than once; remove the duplicate')
+        return mapping
 
     try:
         raw = json.loads(text, object_pairs_hook=once, parse_int=Number, parse_float=Number)

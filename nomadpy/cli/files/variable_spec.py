@@ -33,13 +33,13 @@ EXAMPLE = {
 
 def read_spec(text: str, form: str, *, name: str) -> dict[str, Any]:
     """Parse a specification into a variable in wire case. `form` is hcl or json, and `name` is used in errors."""
-    found = _from_json(text, name) if form == "json" else _from_hcl(text, name)
-    items = found.get("Items")
+    variable = _from_json(text, name) if form == "json" else _from_hcl(text, name)
+    items = variable.get("Items")
     if items is not None and not (
         isinstance(items, dict) and all(isinstance(v, str) for v in items.values())
     ):
         raise CliError(f"{name}: Items must be a map of strings")
-    return found
+    return variable
 
 
 def form_of(path: str, default: str) -> str:
@@ -57,52 +57,52 @@ def _from_json(text: str, name: str) -> dict[str, Any]:
 
             hint = did_you_mean(key, wanted) or f"Valid fields: {', '.join(wanted.values())}."
             raise CliError(f'{name}: unknown variable field "{key}". {hint}')
-    found = {wanted[k.lower()]: v for k, v in raw.items() if k.lower() in wanted}
-    items = found.pop("Items", None)
-    found = {key: with_numbers(value) for key, value in found.items()}
+    variable = {wanted[k.lower()]: v for k, v in raw.items() if k.lower() in wanted}
+    items = variable.pop("Items", None)
+    variable = {key: with_numbers(value) for key, value in variable.items()}
     if isinstance(items, dict):
         # Values are strings, so keep numbers exactly as written.
         items = {
             key: str(value).lower() if isinstance(value, bool) else value
             for key, value in items.items()
         }
-    return found if items is None else {**found, "Items": items}
+    return variable if items is None else {**variable, "Items": items}
 
 
 def _from_hcl(text: str, name: str) -> dict[str, Any]:
     from nomadpy.hcl.config_parser import Part, read
     from nomadpy.hcl.diagnostics import HclError
 
-    found: dict[str, Any] = {}
+    variable: dict[str, Any] = {}
     try:
         document = read(text, name=name)
         for entry in document.body.entries:
             if entry.name == "items" and not entry.labels:
                 if not isinstance(entry.value, Part):
                     raise CliError(f"{name}: items must be a map")
-                found["Items"] = _items(document, entry.value)
+                variable["Items"] = _items(document, entry.value)
             elif entry.name in _FIELDS and not isinstance(entry.value, Part):
-                found[_FIELDS[entry.name]] = _scalar(document, entry)
+                variable[_FIELDS[entry.name]] = _scalar(document, entry)
             elif entry.name != "lock":
                 raise CliError(
                     f"{name}: unknown variable field {entry.name!r}. Valid fields: {', '.join(_FIELDS)}, items"
                 )
     except HclError as error:
         raise CliError(error.message) from error
-    return found
+    return variable
 
 
 def _items(document: Document, part: Part) -> dict[str, str]:
     """Return a variable's items, keeping numbers as written."""
-    found: dict[str, str] = {}
+    items: dict[str, str] = {}
     for entry in part.entries:
-        if entry.name in found:
+        if entry.name in items:
             raise CliError(
                 f'{document.text.name}: "{entry.name}" is set more than once; remove the duplicate'
             )
         value = _scalar(document, entry)
-        found[entry.name] = value if isinstance(value, str) else document.typed(entry.value)
-    return found
+        items[entry.name] = value if isinstance(value, str) else document.typed(entry.value)
+    return items
 
 
 def _scalar(document: Document, entry: Entry) -> Any:
@@ -132,8 +132,10 @@ def as_table(variable: dict[str, Any]) -> str:
         return text
     width = max(map(len, items))
     # Keep multiline values, such as certificates, intact.
-    shown = [f"{one_line(key).ljust(width)} = {items[key] or '<none>'}" for key in sorted(items)]
-    return "\n".join([text, "", "Items", *shown])
+    item_lines = [
+        f"{one_line(key).ljust(width)} = {items[key] or '<none>'}" for key in sorted(items)
+    ]
+    return "\n".join([text, "", "Items", *item_lines])
 
 
 def as_json(variable: dict[str, Any]) -> str:
@@ -147,10 +149,10 @@ def as_hcl(variable: dict[str, Any]) -> str:
     width = max((len(name) for name in known), default=0)
     lines = [f"{name.ljust(width)} = {_quoted(value)}" for name, value in known.items()]
     items = variable.get("Items") or {}
-    plain = all(_IDENTIFIER.fullmatch(key) for key in items)
-    keys = {key: key if plain else _quoted(key) for key in sorted(items)}
+    bare_keys = all(_IDENTIFIER.fullmatch(key) for key in items)
+    keys = {key: key if bare_keys else _quoted(key) for key in sorted(items)}
     width = max(map(len, keys.values()), default=0)
-    lines += ["", "items {" if plain else "items = {"]
+    lines += ["", "items {" if bare_keys else "items = {"]
     lines += [f"  {keys[key].ljust(width)} = {_quoted(items[key])}" for key in keys]
     return "\n".join([*lines, "}"])
 

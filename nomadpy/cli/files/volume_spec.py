@@ -92,46 +92,48 @@ def read_spec(text: str, *, name: str) -> Spec:
         return {"Type": "csi", **csi_volume(raw, name)}
     if kind != "host":
         raise CliError(f'{name}: unsupported type "{kind}". Use "host" or "csi".')
-    found: Spec = {}
+    volume: Spec = {}
     for key, value in raw.items():
         if key in _WORDS:
-            found[_WORDS[key]] = as_text(value, name, key)
+            volume[_WORDS[key]] = as_text(value, name, key)
         elif key in _SIZES:
-            found[_SIZES[key]] = as_bytes(value, name, key)
+            volume[_SIZES[key]] = as_bytes(value, name, key)
         elif key == "parameters":
-            found["Parameters"] = {
+            volume["Parameters"] = {
                 k: as_text(v, name, f"parameters.{k}") for k, v in as_map(value, name, key).items()
             }
         elif key == "capability":
-            found["RequestedCapabilities"] = [
-                named(one, _CAPABILITY, name, key) for one in as_blocks(value, name, key)
+            volume["RequestedCapabilities"] = [
+                named(block, _CAPABILITY, name, key) for block in as_blocks(value, name, key)
             ]
         elif key == "backup":
-            found["Backup"] = _backup(value, name)
+            volume["Backup"] = _backup(value, name)
         elif key == "constraint":
-            found["Constraints"] = [_constraint(one, name) for one in as_blocks(value, name, key)]
+            volume["Constraints"] = [
+                _constraint(block, name) for block in as_blocks(value, name, key)
+            ]
         else:
             from nomadpy.hcl.suggest import did_you_mean
 
             known = (*_WORDS, *_SIZES, "type", "capability", "constraint", "parameters", "backup")
             hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
             raise CliError(f"{name}: unknown host volume field {key!r}. {hint.strip()}")
-    return found
+    return volume
 
 
 def _backup(value: Any, name: str) -> Spec:
     blocks = as_blocks(value, name, "backup")
     if len(blocks) != 1:
         raise CliError(f"{name}: a volume can have only one backup block")
-    made = named(blocks[0], _BACKUP, name, "backup")
-    if "Keep" in made and not re.fullmatch(r"[0-9]{1,9}", made["Keep"]):
+    backup = named(blocks[0], _BACKUP, name, "backup")
+    if "Keep" in backup and not re.fullmatch(r"[0-9]{1,9}", backup["Keep"]):
         raise CliError(f"{name}: backup.keep must be a number of backups")
-    return made | {"Keep": int(made["Keep"])} if "Keep" in made else made
+    return backup | {"Keep": int(backup["Keep"])} if "Keep" in backup else backup
 
 
 def _constraint(block: Any, name: str) -> Spec:
-    made = named(block, _CONSTRAINT, name, "constraint")
-    return {"Operand": "=", **made}
+    constraint = named(block, _CONSTRAINT, name, "constraint")
+    return {"Operand": "=", **constraint}
 
 
 def _hcl(text: str, name: str) -> Spec:
@@ -151,19 +153,19 @@ def _fields(
     """Blocks are collected in lists, except for `maps`."""
     from nomadpy.hcl.config_parser import Part
 
-    found: Spec = {}
+    fields: Spec = {}
     blocks: dict[str, list[Any]] = {}
     for entry in entries:
         key, value = entry.name, _value(document, entry.value, name)
         is_listed = isinstance(entry.value, Part) and entry.value.is_block and key not in maps
-        if key in found and is_listed != (key in blocks):
+        if key in fields and is_listed != (key in blocks):
             raise CliError(f"{name}: {key!r} is both an attribute and a block; remove one")
         if is_listed:
-            found[key] = blocks.setdefault(key, [])
-            found[key].append(value)
+            fields[key] = blocks.setdefault(key, [])
+            fields[key].append(value)
         else:
-            found[key] = value
-    return found
+            fields[key] = value
+    return fields
 
 
 def _value(document: Document, node: Node, name: str) -> Any:

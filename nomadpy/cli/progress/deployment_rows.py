@@ -17,7 +17,7 @@ def deployed_table(deployment: dict[str, Any], indent: str = "") -> str:
     rows = []
     for name, group in groups:
         deadline = group.get("RequireProgressBy") or ""
-        shown = "N/A" if deadline.startswith("0001") else deadline[:19] + "Z"
+        deadline_text = "N/A" if deadline.startswith("0001") else deadline[:19] + "Z"
         counts = [group["PlacedAllocs"], group["HealthyAllocs"], group["UnhealthyAllocs"]]
         if canaries:
             row = [
@@ -26,10 +26,10 @@ def deployed_table(deployment: dict[str, Any], indent: str = "") -> str:
                 group["DesiredTotal"],
                 group["DesiredCanaries"],
                 *counts,
-                shown,
+                deadline_text,
             ]
         else:
-            row = [name, group["DesiredTotal"], *counts, shown]
+            row = [name, group["DesiredTotal"], *counts, deadline_text]
         rows.append(row)
     return "\n".join(indent + line for line in table(header, rows).splitlines())
 

@@ -88,7 +88,7 @@ class Follower:
             yield
         except KeyboardInterrupt as cause:
             self._close()
-            raise CliError(self._what_goes_on(), status=INTERRUPTED) from cause
+            raise CliError(self._interrupt_message(), status=INTERRUPTED) from cause
         finally:
             self._close()
 
@@ -96,23 +96,23 @@ class Follower:
         if self._view is not None:
             self._view.close()
 
-    def _what_goes_on(self) -> str:
+    def _interrupt_message(self) -> str:
         lines = ["Stopped monitoring. The job is not affected."]
         if self._job:
             lines[0] += f" To check on it, run: {self._for_job('job status')}"
         if self._deployment:
-            again = proposed(
+            resume_command = proposed(
                 self._client.settings,
                 "deployment status",
                 ["-monitor", self._short(self._deployment)],
                 namespace=self._namespace,
             )
-            lines.append(f"To resume monitoring the deployment, run: {again}")
+            lines.append(f"To resume monitoring the deployment, run: {resume_command}")
         return "\n".join(lines)
 
     def _evaluation(self, identity: str) -> int:
         self._headline(f'Monitoring evaluation "{self._short(identity)}"')
-        last = self._until_decided(identity)
+        last = self._wait_for_evaluation(identity)
         failed_groups = last.get("FailedTGAllocs")
         self._headline(
             f'Evaluation "{self._short(identity)}" finished with status "{last["Status"]}"'
@@ -149,44 +149,47 @@ class Follower:
 
     def _follow_deployment(self, identity: str) -> int:
         self._headline(f'Monitoring deployment "{self._short(identity)}"')
-        index, shown = 0, ""
+        index, last_printed = 0, ""
         while True:
-            found, index = self._reader.get_indexed(
+            deployment, index = self._reader.get_indexed(
                 f"/v1/deployment/{identity}",
                 {"index": index, "wait": _WAIT if self._view is None else _WAIT_LIVE}
                 if index
                 else None,
                 doing="querying deployment",
             )
-            self._job, self._namespace = found["JobID"], found["Namespace"]
-            text = _progress(found)
-            if text != shown:
+            self._job, self._namespace = deployment["JobID"], deployment["Namespace"]
+            text = _progress(deployment)
+            if text != last_printed:
                 self._event(text)
-                shown = text
-            self._look_at_allocations(identity, found)
-            if found["Status"] in DEPLOYED:
-                return self._deployed(found)
+                last_printed = text
+            self._report_task_failures(identity, deployment)
+            if deployment["Status"] in DEPLOYED:
+                return self._deployed(deployment)
 
-    def _deployed(self, found: dict[str, Any]) -> int:
+    def _deployed(self, deployment: dict[str, Any]) -> int:
         """Report a deployment's result."""
-        identity = self._short(found["ID"])
+        identity = self._short(deployment["ID"])
         self._close()
-        self._headline(f'Deployment "{identity}" finished with status "{found["Status"]}"')
-        successful = found["Status"] == "successful"
+        self._headline(f'Deployment "{identity}" finished with status "{deployment["Status"]}"')
+        successful = deployment["Status"] == "successful"
         if self._view is None or not successful:
-            say(deployed_table(found, "    "))
+            say(deployed_table(deployment, "    "))
         if self._view is not None:
-            say(self._view.deployed(found))
+            say(self._view.deployed(deployment))
         if not successful:
-            why = proposed(
-                self._client.settings, "deployment status", [identity], namespace=found["Namespace"]
+            hint = proposed(
+                self._client.settings,
+                "deployment status",
+                [identity],
+                namespace=deployment["Namespace"],
             )
-            self._event(f"Reason: {found['StatusDescription']}", keep=True)
-            self._event(f"For details, run: {why}", keep=True)
-        if ROLLED_BACK in found["StatusDescription"]:
-            self._rollback(found)
-        elif found["Status"] == "failed":
-            self._suggest_rollback(found["JobID"], found["Namespace"])
+            self._event(f"Reason: {deployment['StatusDescription']}", keep=True)
+            self._event(f"For details, run: {hint}", keep=True)
+        if ROLLED_BACK in deployment["StatusDescription"]:
+            self._rollback(deployment)
+        elif deployment["Status"] == "failed":
+            self._suggest_rollback(deployment["JobID"], deployment["Namespace"])
         return 0 if successful else 1
 
     def _suggest_rollback(self, job_id: str, namespace: str) -> None:
@@ -205,21 +208,21 @@ class Follower:
         query = {"namespace": failed["Namespace"]}
         index = 0
         for _ in range(_ROLLBACK_TRIES):
-            more = {"index": index, "wait": _WAIT} if index else {}
-            found, index = self._reader.get_indexed(
-                path, {**query, **more}, doing="querying deployment"
+            blocking = {"index": index, "wait": _WAIT} if index else {}
+            latest, index = self._reader.get_indexed(
+                path, {**query, **blocking}, doing="querying deployment"
             )
-            if found and found["JobVersion"] > failed["JobVersion"]:
+            if latest and latest["JobVersion"] > failed["JobVersion"]:
                 self._event("Rolling back to the last stable version:", keep=True)
-                self._deployment = found["ID"]
-                self._follow_deployment(found["ID"])
+                self._deployment = latest["ID"]
+                self._follow_deployment(latest["ID"])
                 return
 
-    def _until_decided(self, identity: str) -> dict[str, Any]:
+    def _wait_for_evaluation(self, identity: str) -> dict[str, Any]:
         index, missing = 0, 0
         while True:
             try:
-                found, index = self._reader.get_indexed(
+                evaluation, index = self._reader.get_indexed(
                     f"/v1/evaluation/{identity}",
                     {"index": index, "wait": "1s"} if index else None,
                     doing="reading evaluation",
@@ -230,19 +233,21 @@ class Follower:
                     raise
                 continue
             if not self._status:
-                self._job, self._namespace = found["JobID"], found["Namespace"]
-                self._event(_trigger(found))
-            if (deployment := found.get("DeploymentID")) and deployment != self._deployment:
+                self._job, self._namespace = evaluation["JobID"], evaluation["Namespace"]
+                self._event(_trigger(evaluation))
+            if (deployment := evaluation.get("DeploymentID")) and deployment != self._deployment:
                 self._deployment = deployment
                 self._event(f'Evaluation within deployment: "{self._short(deployment)}"')
-            self._allocations(identity, found)
-            if self._status and self._status != found["Status"]:
-                self._event(f'Evaluation status changed: "{self._status}" -> "{found["Status"]}"')
-            self._status = found["Status"]
+            self._allocations(identity, evaluation)
+            if self._status and self._status != evaluation["Status"]:
+                self._event(
+                    f'Evaluation status changed: "{self._status}" -> "{evaluation["Status"]}"'
+                )
+            self._status = evaluation["Status"]
             if self._status in EVAL_TERMINAL or (self._status == "blocked"):
-                return found  # type: ignore[no-any-return]
+                return evaluation  # type: ignore[no-any-return]
 
-    def _look_at_allocations(self, identity: str, deployment: dict[str, Any]) -> None:
+    def _report_task_failures(self, identity: str, deployment: dict[str, Any]) -> None:
         """Report each task's failure reason once. The deployment itself has only counts."""
         # Keep monitoring the deployment even if this query fails.
         rows: list[dict[str, Any]] = []
@@ -251,18 +256,18 @@ class Follower:
             rows = self._client.get(path, doing="reading allocations") or []
         if self._view is not None:
             self._view.deployment(deployment, rows)
-        unwell = [row for row in rows if not _is_well(row)]
+        unwell = [row for row in rows if not _has_recovered(row)]
         for failure in task_failures(unwell):
-            self._once(failure.line)
+            self._report_once(failure.line)
             # Replicas that fail the same way usually print the same output.
             if failure.ran and (failure.task, failure.text) not in self._tailed:
                 self._tailed.add((failure.task, failure.text))
                 for line in stderr_tail(self._client, failure.alloc_id, failure.task):
                     self._event(line, keep=True)
         for line in health_notes(unwell):
-            self._once(line)
+            self._report_once(line)
 
-    def _once(self, line: str) -> None:
+    def _report_once(self, line: str) -> None:
         if line not in self._printed:
             self._printed.add(line)
             self._event(line, keep=True)
@@ -279,9 +284,9 @@ class Follower:
             self._seen[row["ID"]] = row["ClientStatus"]
             name = self._short(row["ID"])
             if before is None:
-                made = "created" if row["CreateIndex"] > evaluation["CreateIndex"] else "modified"
+                action = "created" if row["CreateIndex"] > evaluation["CreateIndex"] else "modified"
                 self._event(
-                    f'Allocation "{name}" {made}: node "{self._short(row["NodeID"])}", group "{row["TaskGroup"]}"'
+                    f'Allocation "{name}" {action}: node "{self._short(row["NodeID"])}", group "{row["TaskGroup"]}"'
                 )
             elif before != row["ClientStatus"]:
                 self._event(
@@ -308,7 +313,7 @@ class Follower:
             self._view.say(one_line(text))
 
 
-def _is_well(alloc: dict[str, Any]) -> bool:
+def _has_recovered(alloc: dict[str, Any]) -> bool:
     """Return whether an allocation has become healthy after failing at startup."""
     states = (alloc.get("TaskStates") or {}).values()
     healthy = (alloc.get("DeploymentStatus") or {}).get("Healthy")

@@ -15,7 +15,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
-_ASKED = 4
+_MAX_QUERIED = 4
 """The number of allocations to query for health checks. Each takes one request to its client."""
 
 
@@ -55,7 +55,7 @@ class LiveView:
         self._rollout.deployment(found, now)
         self._begin()
         if checked := [group for group in groups if _checks_of(group)]:
-            self._look_at_checks(found, allocs, checked)
+            self._poll_checks(found, allocs, checked)
 
     def say(self, text: str) -> None:
         """Print a permanent line above the display."""
@@ -76,19 +76,19 @@ class LiveView:
         name = f'Job "{found["JobID"]}"'
         if found["TriggeredBy"] == "job-deregister":
             return one_line(f"{name} stopped")
-        return one_line(f"{name} evaluated{self._took()}")
+        return one_line(f"{name} evaluated{self._elapsed()}")
 
     def deployed(self, found: Row) -> str:
         """Return the summary of a finished deployment. Another deployment may follow."""
         healthy = sum(group["HealthyAllocs"] for group in (found["TaskGroups"] or {}).values())
         name = f'Job "{found["JobID"]}" version {found["JobVersion"]}'
-        took, total = self._took(), wanted(found)
+        elapsed, total = self._elapsed(), wanted(found)
         self._rollout, self._groups = Rollout(self._now()), None
         if found["Status"] == "successful":
-            return one_line(f"{name} deployed: {healthy} of {total} healthy{took}")
-        return one_line(f"{name} did not deploy: {healthy} of {total} healthy{took}")
+            return one_line(f"{name} deployed: {healthy} of {total} healthy{elapsed}")
+        return one_line(f"{name} did not deploy: {healthy} of {total} healthy{elapsed}")
 
-    def _took(self) -> str:
+    def _elapsed(self) -> str:
         return f" after {clock_text(self._now() - self._rollout.began_s)}"
 
     def _begin(self) -> None:
@@ -107,10 +107,12 @@ class LiveView:
                 path = f"/v1/job/{escaped(deployment['JobID'])}"
                 job = self._client.get(path, {"namespace": deployment["Namespace"]})
                 deployed = deployment.get("TaskGroups") or {}
-                self._groups = [one for one in job["TaskGroups"] or [] if one["Name"] in deployed]
+                self._groups = [
+                    group for group in job["TaskGroups"] or [] if group["Name"] in deployed
+                ]
         return self._groups
 
-    def _look_at_checks(self, deployment: Row, allocs: list[Row], groups: list[Row]) -> None:
+    def _poll_checks(self, deployment: Row, allocs: list[Row], groups: list[Row]) -> None:
         """Show the checks of these groups, by querying a sample of the allocations that have not proven to pass them."""
         names = {group["Name"] for group in groups}
         gated = {group["Name"] for group in groups if _health_requires_checks(group)}
@@ -132,13 +134,15 @@ class LiveView:
         if all_running and not unproven:
             self._rollout.checks_passed(self._now())
             return
-        answers: list[Row] = []
-        for row in unproven[:_ASKED]:
+        responses: list[Row] = []
+        for row in unproven[:_MAX_QUERIED]:
             with contextlib.suppress(CliError):
-                answers.append(self._client.get(f"/v1/client/allocation/{row['ID']}/checks") or {})
-        results = [result for answer in answers for result in answer.values()]
+                responses.append(
+                    self._client.get(f"/v1/client/allocation/{row['ID']}/checks") or {}
+                )
+        results = [result for response in responses for result in response.values()]
         passing = sum(result["Status"] == "success" for result in results)
-        of_all = all_running and sum(map(bool, answers)) == len(unproven)
+        of_all = all_running and sum(map(bool, responses)) == len(unproven)
         self._rollout.checks(passing, len(results), self._now(), of_all=of_all)
 
 

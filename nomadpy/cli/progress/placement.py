@@ -30,11 +30,11 @@ def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -
     limits = metrics.get("QuotaExhausted") or []
     lines += [f'* Quota limit hit "{limit}"' for limit in limits]
     for quota in dict.fromkeys(limit.partition(": ")[0] for limit in limits if ": " in limit):
-        lines.append(f"  {_about_quota(client, quota)}")
+        lines.append(f"  {_quota_hint(client, quota)}")
     return [indent + line for line in lines]
 
 
-def _about_quota(client: Client, quota: str) -> str:
+def _quota_hint(client: Client, quota: str) -> str:
     try:
         refused = client.raw("GET", f"/v1/quota/{escaped(quota)}").status == 403
     except CliError:
@@ -58,12 +58,12 @@ def advice(
     path = f"/v1/job/{escaped(job_id)}/explain"
     try:
         if job is None:
-            found = client.get(path, {**query, "nodes": 0})
+            explanation = client.get(path, {**query, "nodes": 0})
         else:
-            found = client.put(path, {"Job": job}, {**query, "nodes": "0"})
+            explanation = client.put(path, {"Job": job}, {**query, "nodes": "0"})
     except CliError:
         return []
-    groups = (found or {}).get("Groups") or []
+    groups = (explanation or {}).get("Groups") or []
     several = len(groups) > 1
     return [
         f'{f"""group "{group["Name"]}": """ if several else ""}{text}'

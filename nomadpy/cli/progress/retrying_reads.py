@@ -29,7 +29,7 @@ class SteadyReader:
         since_s: float | None = None
         while True:
             try:
-                found = self._client.get_indexed(path, query, doing=doing)
+                result = self._client.get_indexed(path, query, doing=doing)
             except CliError as error:
                 if not passes(error):
                     raise
@@ -45,7 +45,7 @@ class SteadyReader:
                 continue
             if since_s is not None:
                 self._report("Reconnected to the agent")
-            return found
+            return result
 
     def get(self, path: str, *, doing: str) -> Any:
         """Like `get_indexed`, without the index."""

@@ -76,8 +76,8 @@ class Rollout:
             self._count("placed", len(live), total, now_s)
         fetching = [text for row in live if (text := fetch_text(row))]
         if fetching:
-            more = f" (and {len(fetching) - 1} more)" if len(fetching) > 1 else ""
-            self._set("fetched", fetching[0] + more, now_s)
+            suffix = f" (and {len(fetching) - 1} more)" if len(fetching) > 1 else ""
+            self._set("fetched", fetching[0] + suffix, now_s)
         started = sum(map(self._has_started, live))
         failed = sum(map(_failed_to_start, live))
         if not fetching and "fetched" in self.phases:
@@ -130,7 +130,7 @@ class Rollout:
         good, bad, open_ = ("✓", "✗", "•") if symbols else ("+", "x", "*")
         if not self.phases:
             return []
-        found: list[Line] = [[Span(one_line(self.title), "bold")]]
+        output: list[Line] = [[Span(one_line(self.title), "bold")]]
         width = max(min(_TEXT_COLUMNS, columns - 24), 8)
         for name in _PHASES:
             phase = self.phases.get(name)
@@ -143,12 +143,12 @@ class Rollout:
                 mark = Span(f"  {good} ", "green")
             clock = clock_text((now_s if phase.ended_s is None else phase.ended_s) - phase.began_s)
             text = one_line(phase.text)
-            room = width if len(text) <= width else columns - 24
-            found.append(
-                [mark, Span(name.ljust(10)), Span(_fit(text, room)), Span(f"  {clock}", "dim")]
+            available = width if len(text) <= width else columns - 24
+            output.append(
+                [mark, Span(name.ljust(10)), Span(_fit(text, available)), Span(f"  {clock}", "dim")]
             )
-        found += [[Span(f"    {one_line(text)}", "dim")] for text in self.waits]
-        return found
+        output += [[Span(f"    {one_line(text)}", "dim")] for text in self.waits]
+        return output
 
     def _has_started(self, alloc: Row) -> bool:
         states = alloc.get("TaskStates") or {}

@@ -26,11 +26,11 @@ SETTLE_S = 3
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
     """Return the exit code of `job run` for the first job that does not come up, because later ones may wait for it."""
     awaited = {
-        one.get("Job")
+        dependency.get("Job")
         for job, _ in registered
         for holder in (job.job, *job.job["TaskGroups"])
-        for one in holder.get("DependsOn") or ()
-        if one.get("Condition") == "complete"
+        for dependency in holder.get("DependsOn") or ()
+        if dependency.get("Condition") == "complete"
     }
     try:
         for job, response in registered:
@@ -51,7 +51,7 @@ def stop_jobs(call: Call, jobs: list[Row]) -> None:
     deadline_ns = now_ns() + STOP_TIMEOUT_S * 10**9
     for job in jobs:
         for rows in _watch(call, job["Namespace"], job["ID"], "allocations"):
-            if not any(one["ClientStatus"] in ("pending", "running") for one in rows):
+            if not any(alloc["ClientStatus"] in ("pending", "running") for alloc in rows):
                 break
             if now_ns() > deadline_ns:
                 warn(one_line(f'The tasks of job "{job["ID"]}" are still stopping.'))
@@ -77,18 +77,21 @@ def _watch(call: Call, namespace: str, job_id: str, part: str) -> Iterator[list[
 
 def _deciding_evaluation(call: Call, job: JobText, response: Row) -> str:
     """Return the first evaluation since the registration that did not just wait for dependencies."""
-    shown: list[str] = []
+    last_printed: list[str] = []
     for rows in _watch(call, job.namespace, job.id, "evaluations"):
-        for one in sorted(rows, key=lambda one: one["CreateIndex"]):
-            if one["CreateIndex"] < response["EvalCreateIndex"] and one["ID"] != response["EvalID"]:
+        for evaluation in sorted(rows, key=lambda row: row["CreateIndex"]):
+            if (
+                evaluation["CreateIndex"] < response["EvalCreateIndex"]
+                and evaluation["ID"] != response["EvalID"]
+            ):
                 continue
-            if one["Status"] not in EVAL_TERMINAL or one["Status"] == "canceled":
+            if evaluation["Status"] not in EVAL_TERMINAL or evaluation["Status"] == "canceled":
                 continue
-            if not one.get("WaitsFor"):
-                return str(one["ID"])
-            if not shown:
-                shown = [f"{job.id} is waiting for:", *waits(one["WaitsFor"], "  ")]
-                say(each_line(shown))
+            if not evaluation.get("WaitsFor"):
+                return str(evaluation["ID"])
+            if not last_printed:
+                last_printed = [f"{job.id} is waiting for:", *waits(evaluation["WaitsFor"], "  ")]
+                say(each_line(last_printed))
     raise AssertionError
 
 
@@ -98,19 +101,21 @@ def _started(call: Call, job: JobText, response: Row, *, to_end: bool) -> int:
     settled_ns = 0
     for rows in _watch(call, job.namespace, job.id, "allocations"):
         current = [
-            one for one in rows if one["DesiredStatus"] == "run" and not one.get("NextAllocation")
+            alloc
+            for alloc in rows
+            if alloc["DesiredStatus"] == "run" and not alloc.get("NextAllocation")
         ]
-        newest = max((one["JobVersion"] for one in current), default=0)
-        current = [one for one in current if one["JobVersion"] == newest]
-        if any(one["ClientStatus"] == "failed" or _is_unhealthy(one) for one in current):
+        newest = max((alloc["JobVersion"] for alloc in current), default=0)
+        current = [alloc for alloc in current if alloc["JobVersion"] == newest]
+        if any(alloc["ClientStatus"] == "failed" or _is_unhealthy(alloc) for alloc in current):
             hint = proposed(call.client.settings, "job status", [job.id], namespace=job.namespace)
             warn(one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}'))
             return 1
-        if any(one["ClientStatus"] in unfinished for one in current):
+        if any(alloc["ClientStatus"] in unfinished for alloc in current):
             continue
         settled_ns = settled_ns or now_ns() + SETTLE_S * 10**9
-        new = [one for one in current if one["CreateIndex"] >= response["EvalCreateIndex"]]
-        if now_ns() >= settled_ns or all(one["ClientStatus"] != "running" for one in new):
+        new = [alloc for alloc in current if alloc["CreateIndex"] >= response["EvalCreateIndex"]]
+        if now_ns() >= settled_ns or all(alloc["ClientStatus"] != "running" for alloc in new):
             break
     return 0
 

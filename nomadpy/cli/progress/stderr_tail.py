@@ -53,7 +53,7 @@ def _tail(client: Client, alloc_id: str, task: str, stream: str) -> list[str]:
         return []
     return [
         f"Last {stream} lines of {source}:",
-        *(f"  | {_clipped(one)}" for one in lines[-LINES:]),
+        *(f"  | {_clipped(line)}" for line in lines[-LINES:]),
     ]
 
 

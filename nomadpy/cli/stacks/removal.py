@@ -73,8 +73,8 @@ def close_record(client: Client, state: StackState) -> list[str]:
             update_record(client, state.namespace, state.name, change)
         except CliError as error:
             warn(str(error))
-    own = {*attached_volumes(list(state.jobs.values())), *state.record.anonymous}
-    own.update(
+    stack_volumes = {*attached_volumes(list(state.jobs.values())), *state.record.anonymous}
+    stack_volumes.update(
         *state.record.volumes.values(), (backing.source for backing in state.record.paths.values())
     )
-    return sorted(name for name in names if base_name(name) in own)
+    return sorted(name for name in names if base_name(name) in stack_volumes)

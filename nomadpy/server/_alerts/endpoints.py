@@ -80,20 +80,20 @@ class AlertEndpoints:
     async def set_channel(self, context: CallContext, request: ChannelWrite) -> Answer:
         """Add or replace a channel."""
         self._require_format()
-        spec, namespace, rights = request.spec, namespace_of(request), context.principal.rights
-        channel_type, scheme = classify(spec, restricted=not rights.management)
+        spec, namespace, permissions = request.spec, namespace_of(request), context.principal.rights
+        channel_type, scheme = classify(spec, restricted=not permissions.management)
         channel = StoredChannel(
             namespace=namespace,
             name=spec.name,
             type=channel_type,
             scheme=scheme,
             min_severity=spec.min_severity,
-            restricted=not rights.management,
+            restricted=not permissions.management,
             sealed=self._notifier.encrypt((namespace, spec.name), spec.url),
             hidden_kinds=tuple(
                 kind
                 for kind, needed in KINDS.items()
-                if needed.startswith("namespace:") and not rights.allows(needed, namespace)
+                if needed.startswith("namespace:") and not permissions.allows(needed, namespace)
             ),
         )
         if channel_type == "apprise":
@@ -183,14 +183,14 @@ class AlertEndpoints:
         table: TableSpec[Any, Any],
         show: Callable[[list[Any]], Sequence[object]],
     ) -> Answer:
-        rights, wanted = context.principal.rights, namespace_of(request)
+        permissions, wanted = context.principal.rights, namespace_of(request)
 
         def is_visible(row: Any) -> bool:
             namespace = "" if row.namespace == ALL_NAMESPACES else row.namespace
             needed = "namespace:read-job" if namespace else "operator:read"
             if table is ALERTS:
                 needed = capability_for(row.kind, namespace)
-            return (not namespace or wanted in (ALL_NAMESPACES, namespace)) and rights.allows(
+            return (not namespace or wanted in (ALL_NAMESPACES, namespace)) and permissions.allows(
                 needed, namespace
             )
 

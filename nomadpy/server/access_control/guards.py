@@ -65,8 +65,8 @@ def own_policies(snapshot: Snapshot, principal: Principal) -> frozenset[str]:
 
 def digest(written: object) -> str:
     """Return a base64 digest of the operator-supplied fields, excluding secrets."""
-    made = hashlib.blake2b(msgspec.msgpack.encode(written), digest_size=32)
-    return base64.b64encode(made.digest()).decode("ascii")
+    hashed = hashlib.blake2b(msgspec.msgpack.encode(written), digest_size=32)
+    return base64.b64encode(hashed.digest()).decode("ascii")
 
 
 def check_links(what: str, names: Sequence[str]) -> list[str]:

@@ -67,15 +67,17 @@ class Roles:
 
     async def get(self, context: CallContext, request: calls.Read) -> Answer:
         """One role by its ID."""
-        return await self._one(context, request, lambda snapshot: snapshot.acl_role(request.id))
+        return await self._read_role(
+            context, request, lambda snapshot: snapshot.acl_role(request.id)
+        )
 
     async def get_by_name(self, context: CallContext, request: calls.Read) -> Answer:
         """One role by its name."""
-        return await self._one(
+        return await self._read_role(
             context, request, lambda snapshot: snapshot.acl_role_by_name(request.id)
         )
 
-    async def _one(
+    async def _read_role(
         self, context: CallContext, request: calls.Read, find: Callable[[Snapshot], Role | None]
     ) -> Answer:
         principal = context.principal

@@ -40,17 +40,17 @@ def stored_token(
     Raises InvalidRequestError listing all validation errors, or naming a missing role.
     """
     before = snapshot.acl_token(accessor_id)
-    expires_ns = _moment(wanted.expiration_time)
+    expires_ns = _parse_time(wanted.expiration_time)
     if before is None:
         if not expires_ns and wanted.expiration_ttl:
             expires_ns = now_ns + wanted.expiration_ttl
-        problems = _errors_of_times(wanted.expiration_ttl, expires_ns, now_ns, settings)
+        problems = _expiry_errors(wanted.expiration_ttl, expires_ns, now_ns, settings)
     else:
         if wanted.expiration_ttl == before.ttl != 0:
             # Terraform repeats the TTL and omits the time.
             expires_ns = expires_ns or before.expires_ns
-        problems = _errors_of_change(wanted, expires_ns, before)
-    problems = _errors_of_links(wanted) + problems
+        problems = _update_errors(wanted, expires_ns, before)
+    problems = _link_errors(wanted) + problems
     if problems:
         raise InvalidRequestError(f"token 0 invalid: {format_errors(problems)}")
     policies, roles = list(dict.fromkeys(wanted.policies or [])), _role_ids(wanted, snapshot)
@@ -71,17 +71,17 @@ def stored_token(
 
 
 def shown_token(snapshot: Snapshot, token: Token) -> ShownToken:
-    """The whole token, its secret included."""
+    """Return the full token, including its secret."""
     return ShownToken(
-        **_shown(snapshot, token),
+        **_api_fields(snapshot, token),
         secret_id=token.secret_id,
         expiration_ttl=format_duration(token.ttl) if token.ttl else "",
     )
 
 
 def token_stub(snapshot: Snapshot, token: Token) -> ACLTokenListStub:
-    """A row of the list, without the secret."""
-    return ACLTokenListStub(**_shown(snapshot, token))
+    """Return the token's list stub, without the secret."""
+    return ACLTokenListStub(**_api_fields(snapshot, token))
 
 
 def shown_one_time_token(token: OneTimeToken) -> ShownOneTimeToken:
@@ -95,8 +95,8 @@ def shown_one_time_token(token: OneTimeToken) -> ShownOneTimeToken:
     )
 
 
-def _shown(snapshot: Snapshot, token: Token) -> dict[str, Any]:
-    # Roles that were deleted since are left out.
+def _api_fields(snapshot: Snapshot, token: Token) -> dict[str, Any]:
+    # Omit deleted roles.
     roles = [role for role in map(snapshot.acl_role, token.roles) if role is not None]
     return {
         "accessor_id": token.accessor_id,
@@ -113,7 +113,7 @@ def _shown(snapshot: Snapshot, token: Token) -> dict[str, Any]:
     }
 
 
-def _errors_of_links(wanted: ACLToken) -> list[str]:
+def _link_errors(wanted: ACLToken) -> list[str]:
     """Validate the name, and the policies and roles allowed for the token type."""
     problems = ["token name too long"] if len(wanted.name) > MAX_TEXT else []
     policies, roles = wanted.policies or [], wanted.roles or []
@@ -128,7 +128,7 @@ def _errors_of_links(wanted: ACLToken) -> list[str]:
     return problems + check_links("roles", [link.id or link.name for link in roles])
 
 
-def _errors_of_times(
+def _expiry_errors(
     ttl: int, expires_ns: int, created_ns: int, settings: ServerSettings
 ) -> list[str]:
     problems: list[str] = []
@@ -137,26 +137,28 @@ def _errors_of_times(
     if not expires_ns:
         return problems
     life = expires_ns - created_ns
-    least, most = (int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s))
+    min_ttl_ns, max_ttl_ns = (
+        int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s)
+    )
     if life < 0:
         problems.append("expiration time cannot be before create time")
-    if not least <= life <= most:
-        bound = f"more than {format_duration(most)}" if life > most else None
-        bound = bound or f"less than {format_duration(least)}"
+    if not min_ttl_ns <= life <= max_ttl_ns:
+        bound = f"more than {format_duration(max_ttl_ns)}" if life > max_ttl_ns else None
+        bound = bound or f"less than {format_duration(min_ttl_ns)}"
         problems.append(
             f"expiration time cannot be {bound} in the future (was {format_duration(life)})"
         )
     return problems
 
 
-def _errors_of_change(wanted: ACLToken, expires_ns: int, before: Token) -> list[str]:
+def _update_errors(wanted: ACLToken, expires_ns: int, before: Token) -> list[str]:
     """Validate that an update leaves the immutable fields unchanged."""
-    same = {
+    unchanged = {
         "cannot toggle global mode": wanted.is_global == before.is_global,
         "cannot update expiration TTL": wanted.expiration_ttl == before.ttl,
         "cannot update expiration time": expires_ns == before.expires_ns,
     }
-    return [problem for problem, holds in same.items() if not holds]
+    return [problem for problem, holds in unchanged.items() if not holds]
 
 
 def _role_ids(wanted: ACLToken, snapshot: Snapshot) -> list[str]:
@@ -169,7 +171,7 @@ def _role_ids(wanted: ACLToken, snapshot: Snapshot) -> list[str]:
     return list(dict.fromkeys(ids))
 
 
-def _moment(text: str | None) -> int:
+def _parse_time(text: str | None) -> int:
     try:
         return to_ns(text or "")
     except (ValueError, TypeError, OverflowError) as cause:

@@ -81,7 +81,7 @@ class Tokens:
     # -- reads ----------------------------------------------------------------------------------------------
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Tokens without their secrets, the oldest first; with a prefix by accessor."""
+        """List tokens without their secrets, oldest first, or by accessor ID if there is a prefix."""
         prefix, only_global = request.options.prefix, truth(request.flags, "global")
         if prefix:
             check_uuid_prefix(prefix, "acl token")
@@ -98,12 +98,12 @@ class Tokens:
                 shown=lambda token: token_stub(snapshot, token),
             )
 
-        # Rows have the names of roles.
+        # Rows include role names.
         tables = ("acl_tokens", "acl_roles")
         return await self._queries.page(context, acl.LIST_TOKENS, request, tables, read)
 
     async def get(self, context: CallContext, request: calls.Read) -> Answer:
-        """One token by its accessor, for management and the token itself."""
+        """Read a token by accessor ID. Requires a management token or the token itself."""
         principal = context.principal
         if not principal.rights.management and request.id != principal.accessor_id:
             raise refusal(("management",))
@@ -178,7 +178,7 @@ class Tokens:
         if not accessor_id:
             accessor_id, secret_id = core.entropy.uuid(), core.entropy.uuid()
         elif core.snapshot().acl_token(accessor_id) is None:
-            _check_brought(wanted)
+            _check_uploaded(wanted)
         token = stored_token(
             wanted,
             core.snapshot(),
@@ -211,12 +211,12 @@ class Tokens:
         applied = await core.propose(
             commands.OneTimeTokenUpsert(token=token), request_id=request.options.request_id
         )
-        made = _made_at(core.snapshot().one_time_tokens(), applied.index)
-        shown = shown_one_time_token(made)
-        return written({"OneTimeToken": shown, "Index": applied.index}, applied.index)
+        created = _created_at(core.snapshot().one_time_tokens(), applied.index)
+        api_token = shown_one_time_token(created)
+        return written({"OneTimeToken": api_token, "Index": applied.index}, applied.index)
 
     async def exchange_one_time(self, _: CallContext, request: OneTimeTokenExchange) -> Answer:
-        """Exchange such a secret for the token."""
+        """Exchange a one-time secret for its token."""
         core, secret_id = self._core, request.request.one_time_secret_id
         if not secret_id:
             raise PermissionDeniedError()
@@ -238,21 +238,21 @@ class Tokens:
     def _written(self, accessor_id: str, index: int) -> Answer:
         """Return the token as an entry wrote it. `accessor_id` is from this attempt."""
         snapshot = self._core.snapshot()
-        token = snapshot.acl_token(accessor_id) or _made_at(
+        token = snapshot.acl_token(accessor_id) or _created_at(
             created_at(snapshot.acl_tokens_by_age(), index), index
         )
         return written(shown_token(snapshot, token), index)
 
 
-def _made_at(tokens: Iterable[_Made], index: int) -> _Made:
+def _created_at(tokens: Iterable[_Made], index: int) -> _Made:
     """Return the token that an entry created. Raises NotFoundError if it has been deleted."""
-    made = next((token for token in tokens if token.create_index == index), None)
-    if made is None:
+    created = next((token for token in tokens if token.create_index == index), None)
+    if created is None:
         raise NotFoundError("ACL token not found")
-    return made
+    return created
 
 
-def _check_brought(wanted: ACLToken) -> None:
+def _check_uploaded(wanted: ACLToken) -> None:
     """Raise InvalidRequestError unless an uploaded token has every field needed to recreate it with
     its original IDs.
     """

@@ -57,7 +57,7 @@ class Allocs:
         register(allocs.SIGN_IDENTITIES, self.sign_identities)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of allocations, oldest first; with a prefix by ID."""
+        """List allocations, oldest first, or by ID if there is a prefix."""
         options = request.options
         visible = visible_to(context, options)
         if options.prefix:
@@ -131,17 +131,19 @@ class Allocs:
             commands.AllocTransition(transitions={alloc.id: transition}, evaluations=[evaluation]),
             request_id=request.options.request_id,
         )
-        made = evaluation_of(core.snapshot(), evaluation, applied.index)
-        return written(AllocStopResponse(eval_id=made, index=applied.index), applied.index)
+        created = evaluation_of(core.snapshot(), evaluation, applied.index)
+        return written(AllocStopResponse(eval_id=created, index=applied.index), applied.index)
 
-    # -- for the agent that holds it --------------------------------------------------------------------
+    # -- called by the allocation's client --
 
     async def sign_certificate(
         self, _: CallContext, request: calls.TaskCertificateRequest
     ) -> calls.TaskCertificateReply:
         """A short-lived certificate for one task's key, signed by the cluster's workload CA."""
         core = self._core
-        _node, alloc, group = self._held(request.node_id, request.secret_id, request.alloc_id)
+        _node, alloc, group = self._authorize_alloc(
+            request.node_id, request.secret_id, request.alloc_id
+        )
         task = _task(alloc, group, request.task)
         now_ns = core.clock.now_ns()
         key = self._authority(now_ns)
@@ -171,7 +173,9 @@ class Allocs:
         """Sign the task's workload identities. This happens on first request, never during
         placement.
         """
-        node, alloc, group = self._held(request.node_id, request.secret_id, request.alloc_id)
+        node, alloc, group = self._authorize_alloc(
+            request.node_id, request.secret_id, request.alloc_id
+        )
         subject = Subject(
             region=self._core.settings.region,
             alloc=alloc,
@@ -183,7 +187,7 @@ class Allocs:
             identities=sign_requested(self._core, self._key(), subject, group, request)
         )
 
-    def _held(
+    def _authorize_alloc(
         self, node_id: str, secret_id: str, alloc_id: str
     ) -> tuple[Node, Allocation, TaskGroup]:
         snapshot = self._core.snapshot()

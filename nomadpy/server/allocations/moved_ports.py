@@ -23,10 +23,10 @@ def stranded_allocs(
     An address that is missing without a successor on the same host network may come back, so its allocations stay.
     """
     successors = {
-        (one.alias, ":" in one.address)
-        for one in host_addresses(node)
-        if one.address in local_addresses and not one.address.startswith("127.")
-        if one.address != "::1"
+        (address.alias, ":" in address.address)
+        for address in host_addresses(node)
+        if address.address in local_addresses and not address.address.startswith("127.")
+        if address.address != "::1"
     }
 
     def is_stranded(alloc: Allocation) -> bool:

@@ -112,18 +112,18 @@ def evaluations_after(
     This includes a completed service, which happens after restoring a snapshot from before it
     was stopped.
     """
-    made: dict[tuple[str, str], Evaluation] = {}
+    evaluations: dict[tuple[str, str], Evaluation] = {}
     for update in updates:
         alloc = snapshot.alloc(update.id)
         if alloc is None or alloc.client_status == update.client_status:
             continue
         key = (alloc.namespace, alloc.job_id)
         job = snapshot.job(*key)
-        if job is None or key in made:
+        if job is None or key in evaluations:
             continue
-        ends = ("failed", "complete") if job.type in _ENDLESS else ("failed",)
-        failed = update.client_status in ends and alloc.desired_status == "run"
+        unexpected_statuses = ("failed", "complete") if job.type in _ENDLESS else ("failed",)
+        failed = update.client_status in unexpected_statuses and alloc.desired_status == "run"
         if failed or alloc.client_status == "unknown":
             trigger = "alloc-failure" if failed else "reconnect"
-            made[key] = new_evaluations.for_job(job, trigger, entropy=entropy, now_ns=now_ns)
-    return list(made.values())
+            evaluations[key] = new_evaluations.for_job(job, trigger, entropy=entropy, now_ns=now_ns)
+    return list(evaluations.values())

@@ -103,7 +103,7 @@ class Autoscaler(Duty):
         traffic: ProxyTraffic,
         sources: Mapping[str, Source],
     ) -> None:
-        """sources: by the name that checks call them."""
+        """sources: the metric sources, by name."""
         self._core = core
         self._traffic = traffic
         self._sources = sources
@@ -117,7 +117,7 @@ class Autoscaler(Duty):
         self._since_s = 0.0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Note the jobs with policies; `run` takes them up in steps."""
+        """Queue the jobs that have policies. `run` loads them in batches."""
         self.stop()
         self._traffic.began()
         self._since_s = self._core.clock.monotonic()
@@ -130,7 +130,7 @@ class Autoscaler(Duty):
         self._busy = 0
 
     def changed(self, changes: ChangeSet) -> None:
-        """Follow the jobs."""
+        """Track job changes."""
         for change in changes.changes:
             if change.table != "jobs":
                 continue
@@ -163,7 +163,7 @@ class Autoscaler(Duty):
                 self._plan(key, watched, 0.0)
 
     def latest(self, namespace: str, job_id: str, group: str) -> ScalingEvaluation | None:
-        """The last evaluation of a group's policy in this leadership."""
+        """Return the current leader's latest evaluation of a group's policy."""
         watched = self._groups.get((namespace, job_id, group))
         return None if watched is None else watched.latest
 
@@ -248,7 +248,7 @@ class Autoscaler(Duty):
         policy = watched.policy
         bounds = Bounds(group.scaling.min, group.scaling.max)
         use = self._traffic.use(job.namespace, group)
-        woken = wake(
+        wake_verdict = wake(
             policy,
             count=group.count,
             bounds=bounds,
@@ -257,8 +257,8 @@ class Autoscaler(Duty):
             now_ns=self._core.clock.now_ns(),
         )
         results: list[Result] = []
-        if woken is not None:
-            verdict, watched.seen = woken
+        if wake_verdict is not None:
+            verdict, watched.seen = wake_verdict
         elif watched.problems:
             self._show(watched, group, Verdict(count=0, wanted=0, why="", held=watched.problems[0]))
             return True
@@ -282,28 +282,28 @@ class Autoscaler(Duty):
             verdict = await self._scale(job, group, verdict, results)
         self._show(watched, group, verdict, results)
         await self._report_failures(watched, job, group, results)
-        return woken is None or not verdict.held
+        return wake_verdict is None or not verdict.held
 
     async def _measure(self, group: Group, policy: Policy) -> list[Result]:
         async with asyncio.TaskGroup() as tasks:
-            asked = [
-                tasks.create_task(self._one(group, check), name=f"check-{check.name}")
+            pending = [
+                tasks.create_task(self._measure_check(group, check), name=f"check-{check.name}")
                 for check in policy.checks
             ]
-        return [task.result() for task in asked]
+        return [task.result() for task in pending]
 
-    async def _one(self, group: Group, check: Check) -> Result:
+    async def _measure_check(self, group: Group, check: Check) -> Result:
         if not check.strategy.measures:
             return Result(check=check, found=Measurement(points=(0.0,)))
         query = read_query(self._drivers[check.source], check.query)
         try:
             async with asyncio.timeout(MEASURE_S):
-                found = await self._sources[check.source](group, check, query)
+                measurement = await self._sources[check.source](group, check, query)
         except TimeoutError:
             return Result(check=check, error=f"timed out after {MEASURE_S:g} seconds")
         except NomadError as error:
             return Result(check=check, error=error.message)
-        return Result(check=check, found=found)
+        return Result(check=check, found=measurement)
 
     async def _scale(
         self, job: Job, group: TaskGroup, verdict: Verdict, results: Sequence[Result]
@@ -398,7 +398,7 @@ class Autoscaler(Duty):
                 continue
             watched.reported.add(name)
             if name not in watched.worked and failed_ns:
-                # An earlier leader has said so.
+                # A previous leader already reported this.
                 continue
             assert group.scaling is not None
             follows = _FOLLOWS[result.check.on_error]
@@ -419,7 +419,7 @@ class Autoscaler(Duty):
 
 
 def last_scaled(events: Sequence[ScalingEvent]) -> Scaled | None:
-    """The newest scaling that changed a count, whoever made it."""
+    """Return the latest count change, whether manual or automatic."""
     for event in events:
         if event.count is not None and event.count != event.previous_count:
             return Scaled(event.time, event.count > event.previous_count)
@@ -427,7 +427,7 @@ def last_scaled(events: Sequence[ScalingEvent]) -> Scaled | None:
 
 
 def last_failure(events: Sequence[ScalingEvent], check: str) -> int:
-    """When the newest event of a check was, if it is a failure; else 0."""
+    """Return the time of a check's latest event if it is a failure, or 0."""
     for event in events:
         if (event.meta or {}).get("check") == check:
             return event.time if event.error else 0

@@ -54,7 +54,7 @@ async def _outcome(process: asyncio.subprocess.Process, timeout_s: float) -> str
         return f"the script timed out after {timeout_s:g}s"
     finally:
         if process.returncode is None:
-            # A process of another user cannot be killed, and one that hangs in the kernel does not end.
+            # Another user's process cannot be killed, and one that is stuck in the kernel does not exit.
             with contextlib.suppress(ProcessLookupError, PermissionError, TimeoutError):
                 os.killpg(process.pid, signal.SIGKILL)
                 async with asyncio.timeout(1):

@@ -37,8 +37,8 @@ class Scaling:
         services.router.register(scaling.REPORT_TRAFFIC, self.report_traffic)
 
     async def list(self, context: CallContext, request: Read) -> Answer:
-        """Rows of policies; flags: job, type (a prefix)."""
-        namespace, rights = request.options.namespace, context.principal.rights
+        """List policies. Flags: job, type (a prefix)."""
+        namespace, permissions = request.options.namespace, context.principal.rights
         job_id, kind = request.flags.get("job", ""), request.flags.get("type", "")
 
         listed: set[str] = set()
@@ -50,7 +50,7 @@ class Scaling:
                 and policy.type.startswith(kind)
                 and namespace in (ALL_NAMESPACES, job.namespace)
                 and policy.id not in listed
-                and may_list_scaling(rights, job.namespace)
+                and may_list_scaling(permissions, job.namespace)
             )
 
         def stub(row: OwnedPolicy) -> bytes:
@@ -65,12 +65,12 @@ class Scaling:
         return await self._queries.page(context, scaling.LIST_POLICIES, request, ("jobs",), read)
 
     async def get(self, context: CallContext, request: Read) -> Answer:
-        """One policy, by its ID; from the leader with its last evaluation."""
-        rights = context.principal.rights
+        """Read a policy by ID. The leader adds its latest evaluation."""
+        permissions = context.principal.rights
 
         def read(snapshot: Snapshot) -> Found:
             for row in self._index.by_id(request.id):
-                if may_list_scaling(rights, row.job.namespace):
+                if may_list_scaling(permissions, row.job.namespace):
                     policy = row.shown()
                     return Found(index=policy.modify_index, value=self._shown(row.job, policy))
             return Found(index=snapshot.table_index("jobs"), missing="policy not found")

@@ -59,7 +59,7 @@ class Recommendations:
         services.router.register(recommendations.APPLY, self.apply)
 
     async def list_(self, context: CallContext, request: Read) -> Answer:
-        """By ID; flags: job, group, task."""
+        """List recommendations by ID. Flags: job, group, task."""
         job, group, task = (request.flags.get(name, "") for name in ("job", "group", "task"))
         if (task and not group) or (group and not job):
             raise InvalidRequestError(
@@ -81,7 +81,7 @@ class Recommendations:
         )
 
     async def get(self, context: CallContext, request: Read) -> Answer:
-        """One, by its whole ID."""
+        """Read a recommendation by its full ID."""
 
         def read(snapshot: Snapshot) -> Found:
             try:
@@ -148,17 +148,17 @@ class Recommendations:
             raise InvalidRequestError(
                 f"Apply and Dismiss must list a total of 1 to {MAX_IDS} recommendations"
             )
-        if both := set(apply) & set(dismiss):
+        if conflicting := set(apply) & set(dismiss):
             raise InvalidRequestError(
-                f'recommendation "{min(both)[:80]}" cannot be both applied and dismissed'
+                f'recommendation "{min(conflicting)[:80]}" cannot be both applied and dismissed'
             )
         snapshot = self._core.snapshot()
-        for one in dismiss:
-            _find(snapshot, one, context, recommendations.UPSERT.needs, request)
+        for row_id in dismiss:
+            _find(snapshot, row_id, context, recommendations.UPSERT.needs, request)
         by_job: dict[JobKey, list[str]] = {}
-        for one in dict.fromkeys(apply):
-            row = _find(snapshot, one, context, recommendations.APPLY.needs, request)
-            by_job.setdefault((row.namespace, row.job_id), []).append(one)
+        for row_id in dict.fromkeys(apply):
+            row = _find(snapshot, row_id, context, recommendations.APPLY.needs, request)
+            by_job.setdefault((row.namespace, row.job_id), []).append(row_id)
         return by_job
 
     async def _resize(
@@ -166,7 +166,9 @@ class Recommendations:
     ) -> SingleRecommendationApplyResult:
         """Register one job with the recommended resources; that removes the recommendations."""
         core, snapshot = self._core, self._core.snapshot()
-        rows = [_find(snapshot, one, context, recommendations.APPLY.needs, request) for one in ids]
+        rows = [
+            _find(snapshot, row_id, context, recommendations.APPLY.needs, request) for row_id in ids
+        ]
         present = snapshot.job(rows[0].namespace, rows[0].job_id)
         assert present is not None, "recommendations are removed with their job"
         job = _resized(present, rows)
@@ -208,11 +210,11 @@ def _find(
     snapshot: Snapshot, row_id: str, context: CallContext, needs: Needs, request: msgspec.Struct
 ) -> Recommendation:
     """Find a recommendation, treating an unreadable one as not found (rpc/authorization.py)."""
-    row, rights = snapshot.rows(RECOMMENDATIONS).get(row_id), context.principal.rights
-    if row is not None and granted(recommendations.GET.needs, rights, row.namespace):
-        require(needs, rights, row.namespace)
+    row, permissions = snapshot.rows(RECOMMENDATIONS).get(row_id), context.principal.rights
+    if row is not None and granted(recommendations.GET.needs, permissions, row.namespace):
+        require(needs, permissions, row.namespace)
         return row
-    require(needs, rights, namespace_of(request))
+    require(needs, permissions, namespace_of(request))
     raise NotFoundError(
         f'recommendation "{row_id[:80]}" not found; use its full ID, and check that it has not '
         "been applied or dismissed"
@@ -230,10 +232,10 @@ def _check(wanted: Recommendation) -> None:
         raise InvalidRequestError("a recommendation requires JobID, Group and Task")
     if wanted.resource not in FIELDS:
         raise InvalidRequestError(f'Resource must be "CPU" or "MemoryMB", not "{wanted.resource}"')
-    least = LEAST[wanted.resource]
-    if not least <= wanted.value <= MOST:
+    minimum = LEAST[wanted.resource]
+    if not minimum <= wanted.value <= MOST:
         raise InvalidRequestError(
-            f"Value for {wanted.resource} must be between {least} and {MOST}, not {wanted.value}"
+            f"Value for {wanted.resource} must be between {minimum} and {MOST}, not {wanted.value}"
         )
 
 

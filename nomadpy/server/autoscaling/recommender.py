@@ -38,7 +38,7 @@ ASKED_OF_GROUP = 10
 CALLS_PER_S = 50
 SAVE_S = 3600.0
 _STEP = 1000
-"""Allocations that are read between two turns of the event loop."""
+"""The number of allocations to read before yielding to the event loop."""
 
 
 class _History(msgspec.Struct):
@@ -69,7 +69,7 @@ class Recommender(Duty):
         self._histories.clear()
 
     async def run(self) -> None:
-        """Make one round after another until canceled."""
+        """Run sampling rounds until canceled."""
         while True:
             await asyncio.sleep(self._settings.sample_interval_s)
             keys = self._core.snapshot().rows(JOBS).members("sized", True)
@@ -144,14 +144,14 @@ class Recommender(Duty):
         if len(running) > ASKED_OF_GROUP:
             running = [self._core.entropy.choice(running) for _ in range(ASKED_OF_GROUP)]
         async with asyncio.TaskGroup() as tasks:
-            asked = [
+            pending = [
                 tasks.create_task(task_samples(self._nodes, alloc), name=f"sample-{alloc.id}")
                 for alloc in running
             ]
-            await asyncio.sleep(len(asked) * JOBS_AT_ONCE / CALLS_PER_S)
-        answers = [task.result() for task in asked]
+            await asyncio.sleep(len(pending) * JOBS_AT_ONCE / CALLS_PER_S)
+        results = [task.result() for task in pending]
         for target, usage in history.usages.items():
-            if samples := [answer[target] for answer in answers if target in answer]:
+            if samples := [result[target] for result in results if target in result]:
                 history.usages[target] = with_samples(usage, samples, elapsed_s)
 
     async def _offer(self, target: Target, sizing: Sizing, history: _History) -> bool:

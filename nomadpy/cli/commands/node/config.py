@@ -52,12 +52,12 @@ def config(call: Call) -> int:
 @command("node meta read [options]", "Show a node's metadata.", flags=(_NODE, JSON))
 def read(call: Call) -> int:
     """Show a node's metadata."""
-    found = call.client.get(_META, _query(call.client, call), doing="querying metadata")
-    if call.formatted(found):
+    metadata = call.client.get(_META, _query(call.client, call), doing="querying metadata")
+    if call.formatted(metadata):
         return 0
-    section("All Meta", _pairs(found["Meta"]))
-    section("Dynamic Meta", _pairs(found["Dynamic"]))
-    section("Static Meta", _pairs(found["Static"]))
+    section("All Meta", _pairs(metadata["Meta"]))
+    section("Dynamic Meta", _pairs(metadata["Dynamic"]))
+    section("Static Meta", _pairs(metadata["Static"]))
     return 0
 
 
@@ -91,8 +91,9 @@ def _query(client: Client, call: Call) -> dict[str, Any]:
     return {"node_id": find_node(client, node)["ID"]} if node else {}
 
 
-def _pairs(found: dict[str, str | None] | None) -> str:
+def _pairs(metadata: dict[str, str | None] | None) -> str:
     rows = [
-        (key, "<unset>" if value is None else value) for key, value in sorted((found or {}).items())
+        (key, "<unset>" if value is None else value)
+        for key, value in sorted((metadata or {}).items())
     ]
     return pairs(rows) if rows else "<none>"

@@ -20,7 +20,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
-_LISTED = 8
+_MAX_LISTED = 8
 """The number of remaining allocations that the live display lists."""
 
 
@@ -30,14 +30,14 @@ def follow_drain(call: Call, identity: str) -> int:
     view = _Live(identity, color=wants_color(call.options, sys.stdout)) if live else _Lines()
     view.begin(identity)
     try:
-        node = _until_over(call.client, identity, view)
+        node = _wait_for_drain(call.client, identity, view)
     except KeyboardInterrupt as cause:
         view.close()
-        again = proposed(call.client.settings, "node drain", ["-monitor", short(identity)])
+        resume_command = proposed(call.client.settings, "node drain", ["-monitor", short(identity)])
         end = proposed(call.client.settings, "node drain", ["-disable", short(identity)])
         raise CliError(
             "Stopped monitoring. The drain is still in progress.\n"
-            f"To resume monitoring, run: {again}\n"
+            f"To resume monitoring, run: {resume_command}\n"
             f"To cancel the drain, run: {end}",
             status=INTERRUPTED,
         ) from cause
@@ -53,7 +53,7 @@ def follow_drain(call: Call, identity: str) -> int:
     return 0
 
 
-def _until_over(client: Client, identity: str, view: _Lines | _Live) -> Row:
+def _wait_for_drain(client: Client, identity: str, view: _Lines | _Live) -> Row:
     index, reader = 0, SteadyReader(client, view.say)
     while True:
         node, index = reader.get_indexed(
@@ -74,7 +74,7 @@ def _left(allocs: list[Row], progress: Row) -> int:
     return sum(a["ClientStatus"] not in CLIENT_TERMINAL for a in allocs)
 
 
-def _named(alloc: Row) -> str:
+def _alloc_label(alloc: Row) -> str:
     return f'Alloc "{short(alloc["ID"])}" ({one_line(alloc["JobID"])})'
 
 
@@ -97,7 +97,7 @@ class _Lines:
             known = self._seen.get(alloc["ID"])
             self._seen[alloc["ID"]] = state
             if known not in (None, state):
-                say(f"    {stamp()}: {_named(alloc)}: {known} -> {state}")
+                say(f"    {stamp()}: {_alloc_label(alloc)}: {known} -> {state}")
         left = _left(allocs, progress)
         text = f"{left} allocation{'' if left == 1 else 's'} left"
         if text != self._before and (progress or not self._printed):
@@ -106,7 +106,7 @@ class _Lines:
         for alloc in progress.get("Allocations") or []:
             if self._printed.get(alloc["ID"]) != alloc["Description"]:
                 self._printed[alloc["ID"]] = alloc["Description"]
-                say(f"    {stamp()}: {_named(alloc)}: {why_it_stays(alloc)}")
+                say(f"    {stamp()}: {_alloc_label(alloc)}: {why_it_stays(alloc)}")
 
     def say(self, text: str) -> None:
         say(f"    {stamp()}: {text}")
@@ -123,9 +123,9 @@ class _Live:
 
     def __init__(self, identity: str, *, color: bool) -> None:
         self._now = SystemClock().monotonic
-        self._began_s = self._now()
+        self._started_s = self._now()
         self._title = f'Node "{short(identity)}" drains'
-        self._most = 0
+        self._peak_count = 0
         self._count = ""
         self._waits: list[str] = []
         self._block = LiveBlock(self._lines, color=color)
@@ -135,11 +135,15 @@ class _Live:
 
     def show(self, allocs: list[Row], progress: Row) -> None:
         left = _left(allocs, progress)
-        self._most = max(self._most, left)
-        self._count = f"{self._most - left} of {self._most} allocations moved or stopped"
-        waits = progress.get("Allocations") or []
-        more = [f"and {len(waits) - _LISTED} more"] if len(waits) > _LISTED else []
-        self._waits = [f"{_named(one)}: {why_it_stays(one)}" for one in waits[:_LISTED]] + more
+        self._peak_count = max(self._peak_count, left)
+        self._count = (
+            f"{self._peak_count - left} of {self._peak_count} allocations moved or stopped"
+        )
+        waiting = progress.get("Allocations") or []
+        overflow = [f"and {len(waiting) - _MAX_LISTED} more"] if len(waiting) > _MAX_LISTED else []
+        self._waits = [
+            f"{_alloc_label(alloc)}: {why_it_stays(alloc)}" for alloc in waiting[:_MAX_LISTED]
+        ] + overflow
 
     def say(self, text: str) -> None:
         self._block.above(text)
@@ -149,12 +153,12 @@ class _Live:
         self._block.close()
 
     def over(self, text: str) -> None:
-        say(f"{text} after {clock_text(self._now() - self._began_s)}")
+        say(f"{text} after {clock_text(self._now() - self._started_s)}")
 
     def _lines(self, _columns: int) -> list[Line]:
         head = [
             Span(self._title, "bold"),
-            Span(f"  {clock_text(self._now() - self._began_s)}", "dim"),
+            Span(f"  {clock_text(self._now() - self._started_s)}", "dim"),
         ]
         lines: list[Line] = [head]
         if self._count:

@@ -68,21 +68,21 @@ class FaultApi:
 
     def listed(self) -> Any:
         """Return the active faults and the servers."""
-        return self._anywhere(lambda c: c.get("/v1/agent/faults", doing="listing faults"))
+        return self._try_agents(lambda c: c.get("/v1/agent/faults", doing="listing faults"))
 
     def stop(self, fault_id: str) -> Any:
         """Stop a fault and wait until it is reverted."""
         path = f"/v1/agent/faults/{escaped(fault_id)}"
-        return self._anywhere(lambda c: c.delete(path, doing="stopping the fault"))
+        return self._try_agents(lambda c: c.delete(path, doing="stopping the fault"))
 
     def _put(self, path: str, wanted: Wanted, duration_ns: int) -> Any:
         body = {"Fault": wanted.kind, "Amount": wanted.amount, "Duration": duration_ns}
         if wanted.kind == "kill-task":
             body["Job"] = wanted.target
-        where = self._anywhere(lambda client: _place(client, wanted))
+        where = self._try_agents(lambda client: _target_query(client, wanted))
         return self._clients[0].put(path, body, where, doing="injecting the fault")
 
-    def _anywhere(self, ask: Callable[[Client], T]) -> T:
+    def _try_agents(self, ask: Callable[[Client], T]) -> T:
         for _ in self._clients[1:]:
             try:
                 return ask(self._clients[0])
@@ -93,17 +93,17 @@ class FaultApi:
         return ask(self._clients[0])
 
 
-def _place(client: Client, wanted: Wanted) -> Query:
+def _target_query(client: Client, wanted: Wanted) -> Query:
     if wanted.kind == "kill-task":
         return {"node_id": _node_of_job(client, wanted.target)}
     if not wanted.target:
         client.get("/v1/status/leader", doing="finding the leader")
         return {"server_id": LEADER}
     nodes = client.get("/v1/nodes", doing="listing nodes") or []
-    found = [node for node in nodes if wanted.target in (node["Name"], node["ID"])]
+    matches = [node for node in nodes if wanted.target in (node["Name"], node["ID"])]
     # A reinstalled machine leaves behind a down node with the same name.
-    found.sort(key=lambda node: node["Status"] == "down")
-    return {"node_id": found[0]["ID"]} if found else {"server_id": wanted.target}
+    matches.sort(key=lambda node: node["Status"] == "down")
+    return {"node_id": matches[0]["ID"]} if matches else {"server_id": wanted.target}
 
 
 def _node_of_job(client: Client, job: str) -> str:

@@ -17,12 +17,12 @@ from nomadpy.cli.core.output import pairs, say, stamp
 def get(call: Call) -> int:
     """Show a node's identity claims."""
     node = find_node(call.client, call.operand())
-    found = call.client.get(
+    response = call.client.get(
         "/v1/client/identity", {"node_id": node["ID"]}, doing="reading the node's identity"
     )
-    if call.formatted(found):
+    if call.formatted(response):
         return 0
-    claims = found["Claims"]
+    claims = response["Claims"]
     times = {"exp", "iat", "nbf"}
     say(pairs([(k, stamp(v * 10**9) if k in times else v) for k, v in sorted(claims.items())]))
     return 0
@@ -62,9 +62,9 @@ def introduce(call: Call) -> int:
         "TTL": options.text("ttl") or 0,
     }
     path = "/v1/acl/identity/client-introduction-token"
-    answer = call.client.put(path, body, doing="creating an introduction token")
-    if not call.formatted(answer):
+    response = call.client.put(path, body, doing="creating an introduction token")
+    if not call.formatted(response):
         say(
-            f"Set client.intro_token to this token in the new node's configuration:\n\n{answer['JWT']}"
+            f"Set client.intro_token to this token in the new node's configuration:\n\n{response['JWT']}"
         )
     return 0

@@ -122,11 +122,11 @@ def info(call: Call) -> int:
         )
     )
     section("Metadata", pairs(sorted(pool["Meta"].items())) if pool["Meta"] else "No metadata")
-    own = pool["SchedulerConfiguration"]
-    if own:
-        memory = own["MemoryOversubscriptionEnabled"]
+    scheduler_config = pool["SchedulerConfiguration"]
+    if scheduler_config:
+        memory = scheduler_config["MemoryOversubscriptionEnabled"]
         rows = [
-            ("Scheduler Algorithm", own["SchedulerAlgorithm"] or "cluster default"),
+            ("Scheduler Algorithm", scheduler_config["SchedulerAlgorithm"] or "cluster default"),
             ("Memory Oversubscription", "cluster default" if memory is None else memory),
         ]
         section("Scheduler Configuration", pairs(rows))
@@ -172,8 +172,8 @@ def jobs(call: Call) -> int:
     path = f"/v1/node/pool/{escaped(pool['Name'])}/jobs"
     rows = call.client.get(path, _page(call), doing="querying node pool jobs")
     if not call.formatted(rows):
-        everywhere = call.client.settings.namespace == "*"
-        say(jobs_table(rows, namespaces=everywhere) if rows else "No jobs")
+        all_namespaces = call.client.settings.namespace == "*"
+        say(jobs_table(rows, namespaces=all_namespaces) if rows else "No jobs")
     return 0
 
 
@@ -185,17 +185,19 @@ def jobs(call: Call) -> int:
 )
 def scaling(call: Call) -> int:
     """Show pending requests and recent events."""
-    found = call.client.get(
+    status = call.client.get(
         f"/v1/node/pool/{escaped(call.operand())}/scaling", doing="querying node pool scaling"
     )
-    if call.formatted(found):
+    if call.formatted(status):
         return 0
-    rows = [(name, found[name]) for name in ("Pool", "Nodes", "Min", "Max")]
-    for kind, what in (("Addition", "Count"), ("Removal", "NodeName")):
-        if request := found[kind]:
-            rows.append((kind, f"{request[what]} ({request['Phase']}), request {request['ID']}"))
+    rows = [(name, status[name]) for name in ("Pool", "Nodes", "Min", "Max")]
+    for kind, field in (("Addition", "Count"), ("Removal", "NodeName")):
+        if request := status[kind]:
+            rows.append((kind, f"{request[field]} ({request['Phase']}), request {request['ID']}"))
     say(pairs(rows))
-    if events := [[stamp(one["Time"]), one["Error"], one["Message"]] for one in found["Events"]]:
+    if events := [
+        [stamp(event["Time"]), event["Error"], event["Message"]] for event in status["Events"]
+    ]:
         section("Events", table("Time|Error|Message", events))
     return 0
 
@@ -243,11 +245,11 @@ def _find(client: Client, wanted: str) -> Row:
     rows: list[Row] = client.get(
         "/v1/node/pools", {"prefix": wanted}, doing="retrieving node pools"
     )
-    found = [row for row in rows if row["Name"] == wanted] or rows
-    if not found:
+    matches = [row for row in rows if row["Name"] == wanted] or rows
+    if not matches:
         raise CliError(
             f'Node pool "{wanted}" not found. To list node pools, run: nomadpy node pool list'
         )
-    if len(found) > 1:
-        raise CliError(f"Prefix matched multiple node pools\n\n{_table(found)}")
-    return found[0]
+    if len(matches) > 1:
+        raise CliError(f"Prefix matched multiple node pools\n\n{_table(matches)}")
+    return matches[0]

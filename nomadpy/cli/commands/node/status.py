@@ -67,8 +67,8 @@ def status(call: Call) -> int:
 
 def self_node(call: Call) -> str:
     """Return the agent's own node ID. Raises CliError if the agent is not a client."""
-    found = call.client.get("/v1/agent/self", doing="querying agent")
-    identity = (found.get("stats") or {}).get("client", {}).get("node_id", "")
+    agent = call.client.get("/v1/agent/self", doing="querying agent")
+    identity = (agent.get("stats") or {}).get("client", {}).get("node_id", "")
     if not identity:
         raise CliError("This agent is not a client. Specify a node instead of -self.")
     return str(identity)
@@ -153,14 +153,16 @@ def _show(call: Call, identity: str) -> int:
     allocs = call.client.get(f"/v1/node/{node['ID']}/allocations", doing="querying allocations")
     section("Allocated Resources", _allocated(node, allocs))
     if call.options.on("stats"):
-        found = call.client.get(
+        host_stats = call.client.get(
             "/v1/client/stats", {"node_id": node["ID"]}, doing="querying host stats"
         )
-        section("Host Resource Utilization", _host(found))
-        if found.get("DeviceStats"):
-            section("Device Resource Utilization", pairs(devices.utilization(found["DeviceStats"])))
-            for device, figures in devices.figures(found["DeviceStats"]):
-                section(f"Device Stats for {device}", pairs(figures))
+        section("Host Resource Utilization", _host(host_stats))
+        if host_stats.get("DeviceStats"):
+            section(
+                "Device Resource Utilization", pairs(devices.utilization(host_stats["DeviceStats"]))
+            )
+            for device, device_stats in devices.figures(host_stats["DeviceStats"]):
+                section(f"Device Stats for {device}", pairs(device_stats))
     stubs = [{**a, "JobVersion": (a.get("Job") or {}).get("Version", 0)} for a in allocs]
     section(
         "Allocations", allocs_table(stubs, call.id_length) if stubs else "No allocations placed"
@@ -198,32 +200,32 @@ def drain_progress(client: Client, node: Row) -> Row:
     if not node.get("DrainStrategy"):
         return {}
     try:
-        found = client.get(f"/v1/node/{node['ID']}/drain", doing="querying the drain")
+        progress = client.get(f"/v1/node/{node['ID']}/drain", doing="querying the drain")
     except CliError as error:
         if error.away or (isinstance(error, ApiError) and error.code in (404, 405, 500, 501)):
             return {}
         raise
-    return found if isinstance(found, dict) else {}
+    return progress if isinstance(progress, dict) else {}
 
 
 def why_it_stays(alloc: Row) -> str:
     """Describe why a draining allocation is still on the node and how long it can remain."""
-    text, most = one_line(alloc["Description"]), format_duration(alloc["StopsWithin"])
+    text, limit = one_line(alloc["Description"]), format_duration(alloc["StopsWithin"])
     if alloc["Reason"] == "stopping":
         return text
     by = stamp_text(alloc["ToldBy"])
-    return text if by == "N/A" else f"{text}; deadline {by}, plus up to {most} to stop"
+    return text if by == "N/A" else f"{text}; deadline {by}, plus up to {limit} to stop"
 
 
 def _draining(client: Client, node: Row, id_length: int) -> None:
-    found = drain_progress(client, node)
+    progress = drain_progress(client, node)
     rows = [
         [short(a["ID"], id_length), a["JobID"], a["TaskGroup"], why_it_stays(a)]
-        for a in found.get("Allocations") or []
+        for a in progress.get("Allocations") or []
     ]
     if rows:
         section("Drain Waiting For", table("ID|Job ID|Task Group|Reason", rows))
-    if hidden := found.get("Hidden"):
+    if hidden := progress.get("Hidden"):
         say(f"{hidden} more in namespaces that your token cannot read")
 
 
@@ -237,11 +239,11 @@ def _allocated(node: Row, allocs: list[Row]) -> str:
         for task in (granted["Tasks"] or {}).values():
             cpu += task["Cpu"]["CpuShares"]
             memory += task["Memory"]["MemoryMB"]
-    have, kept = node.get("NodeResources") or {}, node.get("ReservedResources") or {}
+    total, reserved = node.get("NodeResources") or {}, node.get("ReservedResources") or {}
 
     def usable(part: str, field: str) -> int:
-        return int((have.get(part) or {}).get(field) or 0) - int(
-            (kept.get(part) or {}).get(field) or 0
+        return int((total.get(part) or {}).get(field) or 0) - int(
+            (reserved.get(part) or {}).get(field) or 0
         )
 
     mebibyte = 1024 * 1024
@@ -257,13 +259,13 @@ def _allocated(node: Row, allocs: list[Row]) -> str:
     )
 
 
-def _host(found: Row) -> str:
-    memory, disk = found.get("Memory") or {}, found.get("AllocDirStats") or {}
+def _host(stats: Row) -> str:
+    memory, disk = stats.get("Memory") or {}, stats.get("AllocDirStats") or {}
     return table(
         "CPU|Memory|Disk",
         [
             [
-                f"{found.get('CPUTicksConsumed', 0):.0f} MHz",
+                f"{stats.get('CPUTicksConsumed', 0):.0f} MHz",
                 f"{size(memory.get('Used', 0))}/{size(memory.get('Total', 0))}",
                 f"{size(disk.get('Used', 0))}/{size(disk.get('Size', 0))}",
             ]

@@ -31,8 +31,8 @@ _PREEMPTION = {
 def raft_peers(call: Call) -> int:
     """List Raft peers."""
     query = {"stale": "true" if call.options.on("stale") else None}
-    found = call.client.get("/v1/operator/raft/configuration", query, doing="listing peers")
-    if call.formatted(found):
+    configuration = call.client.get("/v1/operator/raft/configuration", query, doing="listing peers")
+    if call.formatted(configuration):
         return 0
     rows = [
         [
@@ -43,7 +43,7 @@ def raft_peers(call: Call) -> int:
             s["Voter"],
             s["RaftProtocol"],
         ]
-        for s in found.get("Servers") or []
+        for s in configuration.get("Servers") or []
     ]
     say(table("Node|ID|Address|State|Voter|RaftProtocol", rows))
     return 0
@@ -54,11 +54,11 @@ def raft_peers(call: Call) -> int:
 )
 def autopilot(call: Call) -> int:
     """Show the autopilot configuration."""
-    found = call.client.get(
+    configuration = call.client.get(
         "/v1/operator/autopilot/configuration", doing="querying autopilot configuration"
     )
-    if not call.formatted(found):
-        say(pairs(found.items()))
+    if not call.formatted(configuration):
+        say(pairs(configuration.items()))
     return 0
 
 
@@ -67,13 +67,13 @@ def health(call: Call) -> int:
     """Show server health. An unhealthy cluster returns a different status code with the same body."""
     import json
 
-    answer = call.client.raw("GET", "/v1/operator/autopilot/health")
-    if answer.status not in (200, 429):
-        raise call.client.failed(answer, "querying autopilot health")
-    found = json.loads(answer.body)
-    if call.formatted(found):
+    response = call.client.raw("GET", "/v1/operator/autopilot/health")
+    if response.status not in (200, 429):
+        raise call.client.failed(response, "querying autopilot health")
+    report = json.loads(response.body)
+    if call.formatted(report):
         return 0
-    say(pairs([("Healthy", found["Healthy"]), ("FailureTolerance", found["FailureTolerance"])]))
+    say(pairs([("Healthy", report["Healthy"]), ("FailureTolerance", report["FailureTolerance"])]))
     rows = [
         [
             s["Name"],
@@ -84,7 +84,7 @@ def health(call: Call) -> int:
             s["LastContact"],
             s["LastIndex"],
         ]
-        for s in found.get("Servers") or []
+        for s in report.get("Servers") or []
     ]
     section("Servers", table("Name|Status|Leader|Voter|Healthy|LastContact|LastIndex", rows))
     return 0
@@ -97,23 +97,23 @@ def health(call: Call) -> int:
 )
 def loops(call: Call) -> int:
     """Show the status of the leader's control loops."""
-    found = call.client.get("/v1/operator/loops", doing="querying the leader's control loops")
-    if call.formatted(found):
+    statuses = call.client.get("/v1/operator/loops", doing="querying the leader's control loops")
+    if call.formatted(statuses):
         return 0
     rows = [
         [
-            one["Name"],
-            "working" if one["Working"] else "waiting",
-            one["Rounds"],
-            stamp_text(one["LastStart"]),
-            duration(one["LastDuration"]),
-            one["Failures"],
-            stamp_text(one["LastErrorTime"]),
+            loop["Name"],
+            "working" if loop["Working"] else "waiting",
+            loop["Rounds"],
+            stamp_text(loop["LastStart"]),
+            duration(loop["LastDuration"]),
+            loop["Failures"],
+            stamp_text(loop["LastErrorTime"]),
         ]
-        for one in found
+        for loop in statuses
     ]
     say(table("Duty|State|Rounds|Last Start|Took|Failures|Last Failure", rows))
-    failed = [(one["Name"], one["LastError"]) for one in found if one["LastError"]]
+    failed = [(loop["Name"], loop["LastError"]) for loop in statuses if loop["LastError"]]
     if failed:
         section("Last Errors", pairs(failed))
     return 0
@@ -126,17 +126,20 @@ def loops(call: Call) -> int:
 )
 def capacity(call: Call) -> int:
     """Show cluster capacity and utilization."""
-    found = call.client.get("/v1/operator/capacity", doing="querying the cluster's capacity")
-    if call.formatted(found):
+    report = call.client.get("/v1/operator/capacity", doing="querying the cluster's capacity")
+    if call.formatted(report):
         return 0
-    ready = f"{found['Ready']} of {found['Nodes']} ready, {found['Eligible']} eligible"
+    ready = f"{report['Ready']} of {report['Nodes']} ready, {report['Eligible']} eligible"
     say(
         pairs(
             [
-                ("Nodes", ready + (f", {found['Draining']} draining" if found["Draining"] else "")),
-                ("Allocations", found["Allocations"]),
-                ("CPU", f"{found['CPUAllocated']:,} of {found['CPU']:,} MHz"),
-                ("Memory", f"{found['MemoryAllocatedMB']:,} of {found['MemoryMB']:,} MiB"),
+                (
+                    "Nodes",
+                    ready + (f", {report['Draining']} draining" if report["Draining"] else ""),
+                ),
+                ("Allocations", report["Allocations"]),
+                ("CPU", f"{report['CPUAllocated']:,} of {report['CPU']:,} MHz"),
+                ("Memory", f"{report['MemoryAllocatedMB']:,} of {report['MemoryMB']:,} MiB"),
             ]
         )
     )
@@ -148,11 +151,11 @@ def capacity(call: Call) -> int:
 )
 def scheduler(call: Call) -> int:
     """Show the scheduler configuration."""
-    found = call.client.get(
+    response = call.client.get(
         "/v1/operator/scheduler/configuration", doing="querying scheduler configuration"
     )
-    config = found["SchedulerConfig"]
-    if call.formatted(found):
+    config = response["SchedulerConfig"]
+    if call.formatted(response):
         return 0
     say(
         pairs(
@@ -220,14 +223,14 @@ def set_scheduler(call: Call) -> int:
         config["NodeLimitForFeasibilityChecks"] = limit
     for flag, key in _SWITCHES.items():
         if flag in options.given:
-            config[key] = _truth(flag, options.text(flag))
+            config[key] = _parse_bool(flag, options.text(flag))
     for flag, key in _PREEMPTION.items():
         if flag in options.given:
-            config["PreemptionConfig"][key] = _truth(flag, options.text(flag))
+            config["PreemptionConfig"][key] = _parse_bool(flag, options.text(flag))
     check = options.number("check-index")
     query = {"cas": config["ModifyIndex"] if check is None else check}
-    answer = call.client.put(path, config, query, doing="updating scheduler configuration")
-    if not answer["Updated"]:
+    response = call.client.put(path, config, query, doing="updating scheduler configuration")
+    if not response["Updated"]:
         raise CliError(
             "The configuration was modified concurrently, so your changes were not applied. Try again."
         )
@@ -248,10 +251,10 @@ def metrics(call: Call) -> int:
     """Print the agent's metrics."""
     kind = call.options.text("format")
     query = {"format": kind or None, "pretty": "1" if call.options.on("pretty") else None}
-    answer = call.client.raw("GET", "/v1/metrics", query=query)
-    if answer.status != 200:
-        raise call.client.failed(answer, "getting metrics")
-    say(answer.body.decode("utf-8", "replace").rstrip())
+    response = call.client.raw("GET", "/v1/metrics", query=query)
+    if response.status != 200:
+        raise call.client.failed(response, "getting metrics")
+    say(response.body.decode("utf-8", "replace").rstrip())
     return 0
 
 
@@ -293,23 +296,23 @@ def api(call: Call) -> int:
         token = ' -H "X-Nomad-Token: $NOMAD_TOKEN"' if call.client.settings.token else ""
         say(shlex.join([*words, url]) + token)
         return 0
-    answer = call.client.raw(method, path, data=data, query=query, headers=headers)
+    response = call.client.raw(method, path, data=data, query=query, headers=headers)
     if options.on("verbose"):
-        head = [f"< HTTP {answer.status}", *(f"< {n}: {v}" for n, v in answer.headers.items())]
+        head = [f"< HTTP {response.status}", *(f"< {n}: {v}" for n, v in response.headers.items())]
         warn("\n".join(head))
-    if answer.status >= 400 and not answer.body:
+    if response.status >= 400 and not response.body:
         warn(
-            f"The agent returned HTTP {answer.status} with an empty body. Check that the path exists."
+            f"The agent returned HTTP {response.status} with an empty body. Check that the path exists."
         )
     if sys.stdout.isatty():
-        say(answer.body.decode("utf-8", "replace"))
-        return 0 if answer.status < 400 else 1
-    sys.stdout.buffer.write(answer.body)
+        say(response.body.decode("utf-8", "replace"))
+        return 0 if response.status < 400 else 1
+    sys.stdout.buffer.write(response.body)
     sys.stdout.buffer.flush()
-    return 0 if answer.status < 400 else 1
+    return 0 if response.status < 400 else 1
 
 
-def _truth(flag: str, word: str) -> bool:
+def _parse_bool(flag: str, word: str) -> bool:
     if word.lower() not in ("true", "false"):
         raise UsageError(f'-{flag} must be true or false, not "{word}"')
     return word.lower() == "true"

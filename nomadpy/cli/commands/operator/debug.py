@@ -152,16 +152,18 @@ class Bundle:
             readers.append(threading.Thread(target=self._events, args=(end_s,), daemon=True))
         for reader in readers:
             reader.start()
-        self._take(self._root / "cluster", ONCE)
+        self._capture(self._root / "cluster", ONCE)
         for target in targets:
-            self._take(target.folder, OF_AGENTS, target.query)
+            self._capture(target.folder, OF_AGENTS, target.query)
             if self._call.options.on("log-file-export"):
                 query = {**target.query, "on_disk": "true", "plain": "true"}
-                self._take(target.folder, {"agent.log": "/v1/agent/monitor/export"}, query)
-        taken = 0
+                self._capture(target.folder, {"agent.log": "/v1/agent/monitor/export"}, query)
+        sample_count = 0
         while True:
-            self._take(self._root / "interval" / f"{taken:04d}", AGAIN, {"namespace": "*"})
-            taken += 1
+            self._capture(
+                self._root / "interval" / f"{sample_count:04d}", AGAIN, {"namespace": "*"}
+            )
+            sample_count += 1
             left_s = end_s - self._clock.monotonic()
             if left_s <= 0:
                 break
@@ -169,7 +171,9 @@ class Bundle:
         for reader in readers:
             reader.join()
         if self.errors:
-            (self._root / "errors.txt").write_text("".join(f"{one}\n" for one in self.errors))
+            (self._root / "errors.txt").write_text(
+                "".join(f"{message}\n" for message in self.errors)
+            )
 
     def _targets(self, members: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> list[Target]:
         options = self._call.options
@@ -178,11 +182,11 @@ class Bundle:
         chosen = [
             node["ID"]
             for node in nodes
-            if (not wanted or any(node["ID"].startswith(one) for one in wanted))
+            if (not wanted or any(node["ID"].startswith(prefix) for prefix in wanted))
             and (not kind or node["NodeClass"] == kind)
             and node["Status"] == "ready"
         ]
-        most = options.number("max-nodes")
+        max_nodes = options.number("max-nodes")
         return [
             *(
                 Target({"server_id": name}, self._root / "server" / _file_name(name))
@@ -191,30 +195,30 @@ class Bundle:
             ),
             *(
                 Target({"node_id": node_id}, self._root / "client" / node_id)
-                for node_id in chosen[: MAX_NODES if most is None else most]
+                for node_id in chosen[: MAX_NODES if max_nodes is None else max_nodes]
             ),
         ]
 
-    def _take(
-        self, folder: Path, paths: dict[str, str], query: dict[str, str] | None = None
+    def _capture(
+        self, directory: Path, paths: dict[str, str], query: dict[str, str] | None = None
     ) -> None:
         """Write each response to its file."""
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         if self._call.options.on("stale"):
             query = {**(query or {}), "stale": "true"}
         for name, path in paths.items():
             if self._call.options.on("verbose"):
                 say(f"  {path} {query or ''}".rstrip())
             try:
-                answer = self._client.raw("GET", path, query=query)
+                response = self._client.raw("GET", path, query=query)
             except CliError as error:
                 self.errors.append(f"{path} {query or ''}: {error}")
                 continue
-            if answer.status in (200, 429):  # autopilot health returns 429 when unhealthy
-                (folder / name).write_bytes(answer.body)
+            if response.status in (200, 429):  # autopilot health returns 429 when unhealthy
+                (directory / name).write_bytes(response.body)
             else:
-                reason = answer.body.decode("utf-8", "replace")
-                self.errors.append(f"{path} {query or ''}: {answer.status} {reason}")
+                reason = response.body.decode("utf-8", "replace")
+                self.errors.append(f"{path} {query or ''}: {response.status} {reason}")
 
     def _follow(self, target: Target, end_s: float) -> None:
         """Capture a log to its file for the duration, using a dedicated thread and connection."""
@@ -262,14 +266,14 @@ def _seconds(call: Call, flag: str, default: float) -> float:
     given = call.options.text(flag)
     if not given:
         return default
-    found = parse_duration(given)
-    if found is None or found < 0:
+    duration_ns = parse_duration(given)
+    if duration_ns is None or duration_ns < 0:
         raise UsageError(f'-{flag} must be a duration such as 30s, not "{given}"')
-    return found / 1e9
+    return duration_ns / 1e9
 
 
 def _list(given: str) -> list[str]:
-    return [one.strip() for one in given.split(",") if one.strip() not in ("", "all")]
+    return [item.strip() for item in given.split(",") if item.strip() not in ("", "all")]
 
 
 def _file_name(name: str) -> str:

@@ -52,14 +52,14 @@ def fault(call: Call) -> int:
     signals: list[int] = []
     if call.options.on("wait"):
         for number in _STOPS:
-            signal.signal(number, lambda got, _: signals.append(got))
+            signal.signal(number, lambda received, _: signals.append(received))
     settings, fallbacks = call.client.settings, call.options.many("fallback")
     asked_at = SystemClock().monotonic()
-    begun = FaultApi(settings, fallbacks).begin(wanted, duration_ns)
+    injected = FaultApi(settings, fallbacks).begin(wanted, duration_ns)
     # A fault can take effect before the node responds, so `nomadpy chaos` measures from the request.
-    say(_named(begun) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
+    say(_describe(injected) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
     if call.options.on("wait"):
-        _await_end(FaultApi(settings, fallbacks, LOOK_S), begun, duration_ns / 1e9, signals)
+        _await_end(FaultApi(settings, fallbacks, LOOK_S), injected, duration_ns / 1e9, signals)
         if LENGTH in os.environ:
             # Python removes its signal handlers during exit. `nomadpy chaos` would treat death by signal as a fault
             # that is still active.
@@ -68,29 +68,29 @@ def fault(call: Call) -> int:
     return 0
 
 
-def _await_end(api: FaultApi, begun: Any, for_s: float, signals: list[int]) -> None:
+def _await_end(api: FaultApi, injected: Any, for_s: float, signals: list[int]) -> None:
     """Wait until the fault is no longer listed, or for its duration if no server lists it. A signal stops the fault."""
     clock, pause = SystemClock(), threading.Event()
     due = clock.monotonic() + LEAD_S + for_s
     listed_by = ""
     while clock.monotonic() < due + OVERDUE_S:
         try:
-            listed = any(one["ID"] == begun.get("ID") for one in api.listed()["Faults"])
+            listed = any(active["ID"] == injected.get("ID") for active in api.listed()["Faults"])
         except CliError:
             listed, listed_by = False, ""
         if listed:
             listed_by = api.address
         elif listed_by == api.address or clock.monotonic() >= due:
             return
-        if signals and begun["Fault"] == "kill-task":
+        if signals and injected["Fault"] == "kill-task":
             return
         if signals and listed:
             with contextlib.suppress(CliError):
-                api.stop(begun["ID"])
+                api.stop(injected["ID"])
                 return
         pause.wait(LOOK_EVERY_S)
     raise CliError(
-        f"{_named(begun)} is still active {OVERDUE_S:g}s after it should have ended. Check the node's log."
+        f"{_describe(injected)} is still active {OVERDUE_S:g}s after it should have ended. Check the node's log."
     )
 
 
@@ -101,8 +101,8 @@ def _await_end(api: FaultApi, begun: Any, for_s: float, signals: list[int]) -> N
 )
 def list_faults(call: Call) -> int:
     """List active faults."""
-    found = FaultApi(call.client.settings).listed()["Faults"]
-    if not call.formatted(found):
+    active = FaultApi(call.client.settings).listed()["Faults"]
+    if not call.formatted(active):
         rows = [
             [
                 f["ID"][: call.id_length],
@@ -111,7 +111,7 @@ def list_faults(call: Call) -> int:
                 f["Amount"] or "-",
                 duration(f["Remaining"]),
             ]
-            for f in found
+            for f in active
         ]
         say(table("ID|Node|Fault|Amount|Ends in", rows) if rows else "No active faults")
     return 0
@@ -129,24 +129,24 @@ def stop(call: Call) -> int:
     if bool(prefix) == call.options.on("all"):
         raise UsageError("Specify either a fault ID or -all")
     api = FaultApi(call.client.settings)
-    found = [one for one in api.listed()["Faults"] if one["ID"].startswith(prefix)]
-    if prefix and len(found) != 1:
+    matches = [entry for entry in api.listed()["Faults"] if entry["ID"].startswith(prefix)]
+    if prefix and len(matches) != 1:
         raise CliError(
-            f'{len(found)} active faults match the ID prefix "{prefix}". To list faults, run: '
+            f'{len(matches)} active faults match the ID prefix "{prefix}". To list faults, run: '
             "nomadpy operator fault list"
         )
     failures = []
-    for one in found:
+    for entry in matches:
         try:
-            say(f"{_named(api.stop(one['ID']))} was stopped")
+            say(f"{_describe(api.stop(entry['ID']))} was stopped")
         except CliError as error:
             failures.append(str(error))
     if failures:
         raise CliError("\n".join(failures))
-    if not found:
+    if not matches:
         say("No active faults")
     return 0
 
 
-def _named(found: Any) -> str:
-    return one_line(f"{found['Node']}: {found['Fault']}")
+def _describe(entry: Any) -> str:
+    return one_line(f"{entry['Node']}: {entry['Fault']}")

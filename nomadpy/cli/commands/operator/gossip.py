@@ -30,11 +30,11 @@ def generate(_call: Call) -> int:
 )
 def list_(call: Call) -> int:
     """List gossip keys."""
-    answer = call.client.get(f"{_KEYS}/list", doing="listing gossip keys")
-    if call.formatted(answer):
+    response = call.client.get(f"{_KEYS}/list", doing="listing gossip keys")
+    if call.formatted(response):
         return 0
-    rows = sorted((answer.get("Keys") or {}).items())
-    say(table("Key|Servers", [[key, f"{count}/{answer['NumNodes']}"] for key, count in rows]))
+    rows = sorted((response.get("Keys") or {}).items())
+    say(table("Key|Servers", [[key, f"{count}/{response['NumNodes']}"] for key, count in rows]))
     return 0
 
 

@@ -70,16 +70,18 @@ def remove(call: Call) -> int:
     """Remove a root key."""
     wanted = call.operand()
     rows = call.client.get(_KEYS, doing="listing keys")
-    found = [row["KeyID"] for row in rows if row["KeyID"].startswith(wanted)]
-    if len(found) != 1:
+    matches = [row["KeyID"] for row in rows if row["KeyID"].startswith(wanted)]
+    if len(matches) != 1:
         raise CliError(
             f'No root key matches the ID prefix "{wanted}"'
-            if not found
-            else f'Multiple root keys match the ID prefix "{wanted}": {", ".join(found)}'
+            if not matches
+            else f'Multiple root keys match the ID prefix "{wanted}": {", ".join(matches)}'
         )
     query = {"force": "true"} if call.options.on("force") else None
-    call.client.delete(f"/v1/operator/keyring/key/{escaped(found[0])}", query, doing="removing key")
-    say(f"Removed root key {found[0]}")
+    call.client.delete(
+        f"/v1/operator/keyring/key/{escaped(matches[0])}", query, doing="removing key"
+    )
+    say(f"Removed root key {matches[0]}")
     return 0
 
 

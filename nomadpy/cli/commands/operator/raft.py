@@ -31,9 +31,9 @@ _NUMBERS = {"max-trailing-logs": "MaxTrailingLogs", "min-quorum": "MinQuorum"}
 )
 def remove_peer(call: Call) -> int:
     """Remove a server from the Raft configuration."""
-    query, shown = _server(call)
+    query, label = _server(call)
     call.client.delete("/v1/operator/raft/peer", query, doing="removing peer")
-    say(f"Removed peer with {shown}")
+    say(f"Removed peer with {label}")
     return 0
 
 
@@ -44,11 +44,11 @@ def remove_peer(call: Call) -> int:
 )
 def transfer(call: Call) -> int:
     """Transfer leadership to another server."""
-    query, shown = _server(call)
+    query, label = _server(call)
     call.client.put(
         "/v1/operator/raft/transfer-leadership", None, query, doing="transferring leadership"
     )
-    say(f"Leadership transferred to the server with {shown}")
+    say(f"Leadership transferred to the server with {label}")
     return 0
 
 

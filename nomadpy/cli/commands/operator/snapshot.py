@@ -39,31 +39,31 @@ UPLOAD_S = 3600.0
     examples=("nomadpy operator snapshot save monday.snap",),
 )
 def save(call: Call) -> int:
-    """Save atomically."""
+    """Save a snapshot atomically."""
     path = Path(call.operand())
     if path.exists():
         raise CliError(f"{path} already exists. Choose another name.")
     query = {"stale": "true" if call.options.on("stale") else None}
-    answer = call.client.raw("GET", "/v1/operator/snapshot", query=query)
-    if answer.status != 200:
-        raise call.client.failed(answer, "saving snapshot")
-    digest = base64.b64encode(hashlib.sha256(answer.body).digest()).decode()
-    if answer.headers.get("digest") != f"sha-256={digest}":
+    response = call.client.raw("GET", "/v1/operator/snapshot", query=query)
+    if response.status != 200:
+        raise call.client.failed(response, "saving snapshot")
+    digest = base64.b64encode(hashlib.sha256(response.body).digest()).decode()
+    if response.headers.get("digest") != f"sha-256={digest}":
         raise CliError("The downloaded snapshot does not match its checksum. Try again.")
-    aside = path.with_name(path.name + ".unverified")
+    temporary = path.with_name(path.name + ".unverified")
     try:
-        with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            file.write(answer.body)
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(response.body)
             file.flush()
             os.fsync(file.fileno())
         if call.options.on("redact"):
-            _redact(aside)
-        _open(aside).state.close()
-        aside.rename(path)
+            _redact(temporary)
+        _open(temporary).state.close()
+        temporary.rename(path)
     except OSError as error:
         raise CliError(f"Error saving snapshot to {path}: {error.strerror}") from error
     finally:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     say(f"State file written to {path}")
     return 0
 
@@ -76,7 +76,7 @@ def save(call: Call) -> int:
     examples=("nomadpy operator snapshot restore monday.snap",),
 )
 def restore(call: Call) -> int:
-    """Restore."""
+    """Restore a snapshot."""
     source = source_of(call)
     with source.open() as file:
         contents = source.check(file)
@@ -84,9 +84,9 @@ def restore(call: Call) -> int:
     warning = restore_warning(call.client, contents)
     headers = {"Content-Type": "application/octet-stream"}
     uploader = Client(call.client.settings, answer_s=UPLOAD_S)
-    answer = uploader.raw("PUT", "/v1/operator/snapshot", data=data, headers=headers)
-    if answer.status != 200:
-        raise call.client.failed(answer, "restoring snapshot")
+    response = uploader.raw("PUT", "/v1/operator/snapshot", data=data, headers=headers)
+    if response.status != 200:
+        raise call.client.failed(response, "restoring snapshot")
     say("Snapshot Restored")
     if warning:
         warn(warning)
@@ -100,21 +100,21 @@ def restore(call: Call) -> int:
     operands=(1, 1),
 )
 def inspect(call: Call) -> int:
-    """Inspect."""
-    found = source_of(call).read()
-    found.state.close()
-    meta = found.meta
-    rows = [[name, count] for name, count in sorted(found.counts.items()) if count]
+    """Show a snapshot's metadata."""
+    contents = source_of(call).read()
+    contents.state.close()
+    meta = contents.meta
+    rows = [[name, count] for name, count in sorted(contents.counts.items()) if count]
     facts = {
         "ID": meta.id,
-        "Size": found.size,
+        "Size": contents.size,
         "Index": meta.index,
         "Term": meta.term,
         "Version": meta.version,
         "Created": meta.created,
         "By": meta.by,
-        "SHA256": found.sha256,
-        "Tables": {name: count for name, count in found.counts.items() if count},
+        "SHA256": contents.sha256,
+        "Tables": {name: count for name, count in contents.counts.items() if count},
     }
     if call.formatted(facts):
         return 0
@@ -122,13 +122,13 @@ def inspect(call: Call) -> int:
         pairs(
             [
                 ("ID", meta.id),
-                ("Size", found.size),
+                ("Size", contents.size),
                 ("Index", meta.index),
                 ("Term", meta.term),
                 ("Version", meta.version),
                 ("Created", meta.created),
                 ("Taken by", meta.by),
-                ("SHA256", found.sha256),
+                ("SHA256", contents.sha256),
             ]
         )
     )
@@ -146,17 +146,17 @@ def inspect(call: Call) -> int:
     operands=(1, 1),
 )
 def state(call: Call) -> int:
-    """State."""
+    """Print a snapshot's state."""
     expression = call.options.text("filter")
     wanted = _filter(expression) if expression else None
     snapshot = archive.without_secrets(archive.state_of(source_of(call).read()))
-    shown: dict[str, Any] = {"Index": snapshot.index}
+    dump: dict[str, Any] = {"Index": snapshot.index}
     for name, rows in sorted(snapshot.tables.items()):
-        found = [rows.get(key) for key in rows.keys()]  # noqa: SIM118 - in order, by name
+        values = [rows.get(key) for key in rows.keys()]  # noqa: SIM118 - in order, by name
         if wanted is not None:
-            found = [row for row in found if wanted(row)]
-        shown[wire_name(name)] = found
-    say(msgspec.json.format(msgspec.json.encode(shown), indent=4).decode())
+            values = [row for row in values if wanted(row)]
+        dump[wire_name(name)] = values
+    say(msgspec.json.format(msgspec.json.encode(dump), indent=4).decode())
     return 0
 
 
@@ -166,7 +166,7 @@ def state(call: Call) -> int:
     operands=(1, 1),
 )
 def redact(call: Call) -> int:
-    """Redact."""
+    """Remove keys and tokens from a snapshot."""
     path = Path(call.operand())
     _redact(path)
     say(f"Redacted keys and tokens in {path}")
@@ -177,18 +177,18 @@ def _redact(path: Path) -> None:
     """Atomically replace a file with a copy that has no keys or tokens."""
     contents = _open(path)
     meta, snapshot = contents.meta, archive.without_secrets(archive.state_of(contents))
-    aside = path.with_name(path.name + ".redacting")
+    temporary = path.with_name(path.name + ".redacting")
     try:
-        with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
             archive.write(file, meta, persist.write(snapshot))
             file.flush()
             os.fsync(file.fileno())
-        _open(aside).state.close()
-        aside.rename(path)
+        _open(temporary).state.close()
+        temporary.rename(path)
     except OSError as error:
         raise CliError(f"Error redacting {path}: {error.strerror}") from error
     finally:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
 
 
 def _filter(expression: str) -> Callable[[Any], bool]:

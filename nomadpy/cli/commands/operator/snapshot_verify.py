@@ -43,7 +43,7 @@ _CHILD = "import sys; sys.path.insert(0, sys.argv.pop(1)); from nomadpy.simulato
     ),
 )
 def verify(call: Call) -> int:
-    """Verify."""
+    """Verify that a snapshot can be restored."""
     source = source_of(call)
     settings = keyring_settings(source.config)
     keyring_file = call.options.text("keyring-file") or settings.file

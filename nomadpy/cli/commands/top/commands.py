@@ -98,7 +98,7 @@ class _Live:
         reader = threading.Thread(
             target=self._gather, args=(interval_s,), name="top-gather", daemon=True
         )
-        with _whole_screen(), contextlib.suppress(KeyboardInterrupt):
+        with _full_screen(), contextlib.suppress(KeyboardInterrupt):
             reader.start()
             while not self._ended.is_set():
                 self._paint()
@@ -142,16 +142,16 @@ class _Live:
     def _paint(self) -> None:
         columns, rows = size_of(sys.stdout)
         lines = self._lines(rows)[:rows]
-        shown = "\x1b[K\r\n".join(painted(line, columns, color=self._color) for line in lines)
+        screen = "\x1b[K\r\n".join(painted(line, columns, color=self._color) for line in lines)
         encoding = sys.stdout.encoding or "utf-8"
-        sys.stdout.write(f"\x1b[H{shown}\x1b[K\x1b[J".encode(encoding, "replace").decode(encoding))
+        sys.stdout.write(f"\x1b[H{screen}\x1b[K\x1b[J".encode(encoding, "replace").decode(encoding))
         sys.stdout.flush()
 
     def _lines(self, height: int) -> list[Line]:
         sample = self._sample
         assert sample is not None
-        found = chosen(rows_of(sample, self._view), self._order, self._wanted)
-        body = table(header_of(self._view), map(cells, found[: max(height - 4, 1)])).splitlines()
+        matches = chosen(rows_of(sample, self._view), self._order, self._wanted)
+        body = table(header_of(self._view), map(cells, matches[: max(height - 4, 1)])).splitlines()
         last = Span(_KEYS, "dim")
         if self._typing or self._wanted:
             last = Span(
@@ -169,7 +169,7 @@ class _Live:
 
 
 @contextlib.contextmanager
-def _whole_screen() -> Iterator[None]:
+def _full_screen() -> Iterator[None]:
     """Switch to the alternate screen with echo and line editing off, and restore the terminal afterward."""
     import termios
     import tty

@@ -58,7 +58,7 @@ class Gatherer:
         self._tasks: dict[str, dict[str, Use]] = {}
         self._silent: dict[str, str] = {}
         self._health: dict[tuple[str, str], str] = {}
-        self._asked_s: dict[str, float] = {}
+        self._queried_s: dict[str, float] = {}
         self._lists_due_s = 0.0
 
     def round(self) -> Sample:
@@ -69,13 +69,13 @@ class Gatherer:
             took_s = self._clock.monotonic() - began_s
             self._lists_due_s = began_s + took_s / LIST_SHARE
         rows = [node for node in self._nodes if node["Status"] == "ready"] or self._allocs
-        ask = self._ask if self._nodes else self._ask_alloc
+        poll = self._poll_node if self._nodes else self._poll_alloc
         began_s = self._clock.monotonic()
-        for row in sorted(rows, key=lambda one: self._asked_s.get(one["ID"], 0))[:MAX_ASKED]:
+        for row in sorted(rows, key=lambda item: self._queried_s.get(item["ID"], 0))[:MAX_ASKED]:
             if self._clock.monotonic() - began_s > ROUND_S:
                 break
-            self._asked_s[row["ID"]] = self._clock.monotonic()
-            ask(row)
+            self._queried_s[row["ID"]] = self._clock.monotonic()
+            poll(row)
         return Sample(
             self._nodes,
             self._allocs,
@@ -100,9 +100,11 @@ class Gatherer:
             doing="querying allocations",
         )
         self._health = self._read_health()
-        there = {row["ID"] for rows in (self._nodes, self._allocs) for row in rows}
-        self._used = {identity: use for identity, use in self._used.items() if identity in there}
-        self._tasks = {alloc: uses for alloc, uses in self._tasks.items() if alloc in there}
+        current_ids = {row["ID"] for rows in (self._nodes, self._allocs) for row in rows}
+        self._used = {
+            identity: use for identity, use in self._used.items() if identity in current_ids
+        }
+        self._tasks = {alloc: uses for alloc, uses in self._tasks.items() if alloc in current_ids}
 
     def _read_health(self) -> dict[tuple[str, str], str]:
         try:
@@ -117,18 +119,18 @@ class Gatherer:
             if job.get("Health") and not (job["ParentID"] and job["Status"] == "dead")
         }
 
-    def _ask(self, node: Row) -> None:
+    def _poll_node(self, node: Row) -> None:
         query = {"node_id": node["ID"], "allocations": True}
         try:
-            found = self._client.get("/v1/client/stats", query, doing="querying a node")
+            node_stats = self._client.get("/v1/client/stats", query, doing="querying a node")
         except CliError as error:
             self._silent[node["ID"]] = str(error).splitlines()[0]
             self._used.pop(node["ID"], None)
             return
         self._silent.pop(node["ID"], None)
-        memory = found.get("Memory") or {}
-        self._used[node["ID"]] = Use(found.get("CPUTicksConsumed", -1), memory.get("Used", -1))
-        for identity, use in (found.get("Allocations") or {}).items():
+        memory = node_stats.get("Memory") or {}
+        self._used[node["ID"]] = Use(node_stats.get("CPUTicksConsumed", -1), memory.get("Used", -1))
+        for identity, use in (node_stats.get("Allocations") or {}).items():
             self._used[identity] = Use(use["CPUMHz"], use["MemoryBytes"])
             # Earlier releases do not report tasks.
             self._tasks[identity] = {
@@ -136,15 +138,15 @@ class Gatherer:
                 for name, task in (use.get("Tasks") or {}).items()
             }
 
-    def _ask_alloc(self, alloc: Row) -> None:
+    def _poll_alloc(self, alloc: Row) -> None:
         try:
-            found = self._client.get(f"/v1/client/allocation/{alloc['ID']}/stats")
+            stats = self._client.get(f"/v1/client/allocation/{alloc['ID']}/stats")
         except CliError:
             self._used.pop(alloc["ID"], None)
             self._tasks.pop(alloc["ID"], None)
             return
-        self._used[alloc["ID"]] = _use(found)
-        tasks = found.get("Tasks") or {}
+        self._used[alloc["ID"]] = _use(stats)
+        tasks = stats.get("Tasks") or {}
         self._tasks[alloc["ID"]] = {name: _use(task) for name, task in tasks.items()}
 
 
@@ -173,8 +175,8 @@ def given_to_tasks(alloc: Row) -> dict[str, tuple[float, float]]:
 
 def had_by(node: Row) -> tuple[float, float]:
     """Return a node's capacity in MHz and bytes."""
-    has = node.get("NodeResources") or {}
+    resources = node.get("NodeResources") or {}
     return (
-        (has.get("Cpu") or {}).get("CpuShares", 0),
-        (has.get("Memory") or {}).get("MemoryMB", 0) * _MIB,
+        (resources.get("Cpu") or {}).get("CpuShares", 0),
+        (resources.get("Memory") or {}).get("MemoryMB", 0) * _MIB,
     )

@@ -104,13 +104,13 @@ def as_json(row: TopRow, view: str) -> dict[str, Any]:
 
 def summary(sample: Sample) -> str:
     """Summarize the cluster in one line."""
-    whole = _sum([row.use for row in _nodes(sample) if row.use.cpu_mhz >= 0])
+    total = _sum([row.use for row in _nodes(sample) if row.use.cpu_mhz >= 0])
     silent = f"; {len(sample.silent)} not responding" if sample.silent else ""
     return (
         f"{len(sample.nodes)} node{'' if len(sample.nodes) == 1 else 's'}{silent}, {len(sample.allocs)} running "
         f"allocation{'' if len(sample.allocs) == 1 else 's'}"
-        f"  CPU {_share(whole.cpu_mhz, whole.cpu_given)} of {whole.cpu_given / 1000:.1f} GHz"
-        f"  memory {_share(whole.memory, whole.memory_given)} of {size(whole.memory_given)}"
+        f"  CPU {_share(total.cpu_mhz, total.cpu_given)} of {total.cpu_given / 1000:.1f} GHz"
+        f"  memory {_share(total.memory, total.memory_given)} of {size(total.memory_given)}"
     )
 
 
@@ -118,15 +118,15 @@ def _nodes(sample: Sample) -> list[TopRow]:
     counts: dict[str, int] = {}
     for alloc in sample.allocs:
         counts[alloc["NodeID"]] = counts.get(alloc["NodeID"], 0) + 1
-    found = []
+    rows = []
     for node in sample.nodes:
         identity = node["ID"]
         status = "no response" if identity in sample.silent else node["Status"]
         words = (short(identity), node["Name"], str(counts.get(identity, 0)), status)
         cpu, memory = had_by(node)
         use = sample.used.get(identity, Use())
-        found.append(TopRow(identity, words, use._replace(cpu_given=cpu, memory_given=memory)))
-    return found
+        rows.append(TopRow(identity, words, use._replace(cpu_given=cpu, memory_given=memory)))
+    return rows
 
 
 def _alloc(sample: Sample, row: dict[str, Any]) -> TopRow:
