@@ -87,14 +87,14 @@ async def appears(
     """Wait for a row that a new cluster's first leader writes, and return what `look` finds. Raises TimeoutError."""
     changed = asyncio.Event()
     async with asyncio.timeout(timeout_s):
-        while not (found := look(core.snapshot())):
+        while not (row := look(core.snapshot())):
             changed.clear()
             handle = core.store.watch([("table", table)], lambda _: changed.set())
             try:
                 await changed.wait()
             finally:
                 handle.cancel()
-    return found
+    return row
 
 
 def done() -> Answer:

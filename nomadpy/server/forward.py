@@ -69,11 +69,11 @@ class ConnectedNodes:
         self._links: dict[str, NodeLink] = {}
 
     def attach(self, node_id: str, link: NodeLink) -> None:
-        """Calls for the node go over `link` from now on."""
+        """Route the node's calls over `link`."""
         self._links[node_id] = link
 
     def detach(self, link: NodeLink) -> None:
-        """The link has ended; a newer one of the same node stays."""
+        """Remove a closed link, keeping any newer link to the same node."""
         for node_id in [k for k, held in self._links.items() if held is link]:
             del self._links[node_id]
 
@@ -145,13 +145,13 @@ class Router:
             self._dispatcher.register(method, handler)
 
     def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
-        """Serve a streaming method that runs on the server that is asked."""
+        """Serve a streaming method on whichever server receives the call."""
         self._dispatcher.register_stream(method, handler)
 
     # -- Caller ---------------------------------------------------------------------------------------
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
-        """Call as this server itself. Raises DeadlineError when `timeout_s` is over."""
+        """Call with this server's identity. Raises DeadlineError after `timeout_s`."""
         if timeout_s is None:
             return await self._dispatcher.dispatch_local(method, request, self._me)
         try:
@@ -189,14 +189,14 @@ class Router:
         if leader is None or leader.id == self._core.settings.id:
             raise NoLeaderError
         loop = asyncio.get_running_loop()
-        looks: list[asyncio.TimerHandle] = []
+        timers: list[asyncio.TimerHandle] = []
 
         def look() -> None:
             now = self._core.raft.leader
             if now is not None and now.id != leader.id:
                 patience.reschedule(loop.time())
             else:
-                looks[:] = [loop.call_later(LOOK_S, look)]
+                timers[:] = [loop.call_later(LOOK_S, look)]
 
         try:
             async with asyncio.timeout(None) as patience:
@@ -207,7 +207,7 @@ class Router:
                 f"{leader.address}: the leader changed, so the outcome of the request is unknown"
             ) from cause
         finally:
-            looks[0].cancel()
+            timers[0].cancel()
 
     async def call_at(self, address: str, method: Method[Q, R], request: Q) -> R:
         """Call another server. Raises UnreachableError."""
@@ -228,7 +228,7 @@ class Router:
         answer_s = CALL_TIMEOUT_S + ((method.node_wait_s or NODE_TIMEOUT_S) if method.slow else 0.0)
 
         async def routed(context: CallContext, request: Q) -> R:
-            request = self._named(request)
+            request = self._with_request_id(request)
             loop = asyncio.get_running_loop()
             deadline = loop.time() + self._core.settings.leader_wait_s
             from_server = context.connection is not None and context.peer.role == "server"
@@ -263,12 +263,12 @@ class Router:
 
         return routed
 
-    def _named(self, request: Q) -> Q:
+    def _with_request_id(self, request: Q) -> Q:
         options = getattr(request, "options", None)
         if not isinstance(options, WriteOptions) or options.request_id:
             return request
-        named = msgspec.structs.replace(options, request_id=self._core.entropy.uuid())
-        return msgspec.structs.replace(request, options=named)
+        with_id = msgspec.structs.replace(options, request_id=self._core.entropy.uuid())
+        return msgspec.structs.replace(request, options=with_id)
 
     # -- nodes ------------------------------------------------------------------------------------------
 
@@ -279,15 +279,15 @@ class Router:
             raise NotFoundError(
                 "Node lookup failed: this agent is not a client; specify one with node_id"
             )
-        found = self._find_node(node_id, alloc_id)
-        if not found and len(alloc_id or node_id) == 36:
+        target = self._find_node(node_id, alloc_id)
+        if not target and len(alloc_id or node_id) == 36:
             # It may have just been placed, and this server may not know yet.
             await self._catch_up()
-            found = self._find_node(node_id, alloc_id)
-        if not found:
+            target = self._find_node(node_id, alloc_id)
+        if not target:
             unknown = f'allocation "{alloc_id}"' if alloc_id else f"node {node_id}"
             raise NotFoundError(f"Unknown {unknown}")
-        return found
+        return target
 
     def _find_node(self, node_id: str, alloc_id: str) -> str:
         snapshot = self._core.snapshot()
@@ -320,7 +320,7 @@ class Router:
                     return await self._pool.call(address, method, request, timeout_s=timeout_s)
                 except (UnreachableError, _NotConnectedError):
                     continue
-            link = await self._soon(node_id)
+            link = await self._await_link(node_id)
             return await link.call(method, request, timeout_s=timeout_s)
 
         return routed
@@ -344,13 +344,13 @@ class Router:
                 except (UnreachableError, _NotConnectedError):
                     if splice.answered:
                         raise
-            link = await self._soon(node_id)
+            link = await self._await_link(node_id)
             async with link.open(method, request) as remote:
                 await splice.run(remote)
 
         return routed
 
-    async def _soon(self, node_id: str) -> NodeLink:
+    async def _await_link(self, node_id: str) -> NodeLink:
         """Wait briefly for a new or reconnecting node's connection. Raises NotFoundError if it does
         not connect.
         """
@@ -391,36 +391,36 @@ class Splice:
     """
 
     def __init__(self, near: Stream) -> None:
-        self._near = near
+        self._local_stream = near
         self._kept: list[bytes] = []
         self._kept_size = 0
         self.answered = False
 
     async def run(self, far: Stream) -> None:
-        """Copy until `far` ends. Raises its error; may be called again with another far side unless `answered`."""
+        """Copy until `far` closes, and raise its error. Can be retried with another remote stream unless `answered`."""
         failure: NomadError | None = None
         async with asyncio.TaskGroup() as group:
             upstream = group.create_task(self._upstream(far), name="splice-upstream")
             try:
                 while (chunk := await far.receive()) is not None:
                     self._settle()
-                    await self._near.send(chunk)
+                    await self._local_stream.send(chunk)
             except NomadError as error:
                 failure = error
             finally:
                 upstream.cancel()
         if failure is not None:
             raise failure
-        await self._near.finish()
+        await self._local_stream.finish()
 
-    async def _upstream(self, far: Stream) -> None:
+    async def _upstream(self, remote: Stream) -> None:
         try:
             for kept in list(self._kept):
-                await far.send(kept)
-            while (chunk := await self._near.receive()) is not None:
+                await remote.send(kept)
+            while (chunk := await self._local_stream.receive()) is not None:
                 self._keep(chunk)
-                await far.send(chunk)
-            await far.finish()
+                await remote.send(chunk)
+            await remote.finish()
         except NomadError as error:
             # The remote side reports the reason when it closes, so this direction just stops.
             log.debug("upstream stream closed", error=error.message)

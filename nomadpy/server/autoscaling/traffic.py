@@ -48,7 +48,7 @@ class Traffic:
         """Called with the canaries of a report that have failed requests."""
 
     def report(self, node_id: str, services: list[ServiceTraffic], *, now_s: float) -> None:
-        """Replace what the node reported before. Raises InvalidRequestError for a report that is too large or senseless."""
+        """Replace the node's previous report. Raises InvalidRequestError if the report is too large or invalid."""
         _check(services)
         self._drop_old(now_s)
         self._drop(node_id)
@@ -61,25 +61,27 @@ class Traffic:
             # The newest report is the last one, so the oldest are found at the front.
             self._reports[node_id] = _Report(services, now_s)
             self._rows += len(services)
-        for one in services:
-            self._by_service.setdefault((one.namespace, one.service), {})[node_id] = one
-        if waited := [(one.namespace, one.service) for one in services if one.waiting]:
+        for service in services:
+            self._by_service.setdefault((service.namespace, service.service), {})[node_id] = service
+        if waited := [
+            (service.namespace, service.service) for service in services if service.waiting
+        ]:
             self.on_waiting(waited)
-        canaries = (canary for one in services for canary in one.ingress.canaries)
+        canaries = (canary for service in services for canary in service.ingress.canaries)
         if failing := [canary.alloc_id for canary in canaries if canary.errors]:
             self.on_canary_errors(failing)
 
     def total(self, key: ServiceKey, *, now_s: float) -> ServiceTraffic:
-        """What all nodes together measured of a service."""
+        """Return a service's traffic across all nodes."""
         self._drop_old(now_s)
-        found = self._by_service.get(key, {}).values()
+        reports = self._by_service.get(key, {}).values()
         return ServiceTraffic(
             namespace=key[0],
             service=key[1],
-            requests_per_s=math.fsum(one.requests_per_s for one in found),
-            connections=sum(one.connections for one in found),
-            waiting=sum(one.waiting for one in found),
-            ingress=combined([one.ingress for one in found]),
+            requests_per_s=math.fsum(report.requests_per_s for report in reports),
+            connections=sum(report.connections for report in reports),
+            waiting=sum(report.waiting for report in reports),
+            ingress=combined([report.ingress for report in reports]),
         )
 
     def with_errors(self, *, now_s: float) -> list[ServiceTraffic]:
@@ -104,8 +106,8 @@ class Traffic:
         if report is None:
             return
         self._rows -= len(report.services)
-        for one in report.services:
-            key = (one.namespace, one.service)
+        for service in report.services:
+            key = (service.namespace, service.service)
             nodes = self._by_service.get(key, {})
             nodes.pop(node_id, None)
             if not nodes:
@@ -114,13 +116,13 @@ class Traffic:
 
 def combined(parts: Sequence[IngressTraffic]) -> IngressTraffic:
     """Add up ingress traffic. A canary is listed once for each part that has it."""
-    requests_per_s = math.fsum(one.requests_per_s for one in parts)
-    weighted_ms = math.fsum(one.latency_ms * one.requests_per_s for one in parts)
+    requests_per_s = math.fsum(part.requests_per_s for part in parts)
+    weighted_ms = math.fsum(part.latency_ms * part.requests_per_s for part in parts)
     return IngressTraffic(
         requests_per_s=requests_per_s,
-        errors_per_s=math.fsum(one.errors_per_s for one in parts),
+        errors_per_s=math.fsum(part.errors_per_s for part in parts),
         latency_ms=weighted_ms / requests_per_s if requests_per_s else 0.0,
-        canaries=tuple(canary for one in parts for canary in one.canaries),
+        canaries=tuple(canary for part in parts for canary in part.canaries),
     )
 
 
@@ -130,19 +132,19 @@ def _check(services: list[ServiceTraffic]) -> None:
             f"the traffic report has {len(services)} services, but the limit is {MAX_SERVICES}; "
             "omit idle services"
         )
-    if sum(len(one.ingress.canaries) for one in services) > MAX_CANARIES:
+    if sum(len(service.ingress.canaries) for service in services) > MAX_CANARIES:
         raise InvalidRequestError(f"the traffic report has more than {MAX_CANARIES} canaries")
-    for one in services:
-        if not one.service or max(len(one.service), len(one.namespace)) > MAX_NAME:
+    for service in services:
+        if not service.service or max(len(service.service), len(service.namespace)) > MAX_NAME:
             raise InvalidRequestError(
                 f"service names in a traffic report must be 1 to {MAX_NAME} characters: "
-                f"{one.service[:80]!r}"
+                f"{service.service[:80]!r}"
             )
-        web = one.ingress
-        values = [one.requests_per_s, one.connections, one.waiting]
+        web = service.ingress
+        values = [service.requests_per_s, service.connections, service.waiting]
         values += [web.requests_per_s, web.errors_per_s, web.latency_ms]
         values += [count for canary in web.canaries for count in (canary.requests, canary.errors)]
         if not all(0 <= value <= _MAX_VALUE for value in values):
             raise InvalidRequestError(
-                f"traffic values for service {one.service!r} must be non-negative numbers"
+                f"traffic values for service {service.service!r} must be non-negative numbers"
             )

@@ -178,9 +178,9 @@ class CheckTimers(Duty):
         heapq.heappush(self._heap, (deadline_s, key))
         if len(self._heap) > 64 + 8 * len(self._timers):
             self._heap = [
-                (one.deadline_s, key)
-                for key, one in self._timers.items()
-                if one.deadline_s < math.inf
+                (active.deadline_s, key)
+                for key, active in self._timers.items()
+                if active.deadline_s < math.inf
             ]
             heapq.heapify(self._heap)
         self._changed.set()

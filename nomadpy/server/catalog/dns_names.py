@@ -56,8 +56,10 @@ class ConsulDnsNames:
             changed = self._mark(snapshot) != request.mark
             return Found(index=request.options.min_index + changed, value=changed)
 
-        found = await self._queries.find(request.options, [("table", one) for one in TABLES], read)
-        if not found.value:
+        result = await self._queries.find(
+            request.options, [("table", table) for table in TABLES], read
+        )
+        if not result.value:
             return calls.NameTable(mark=request.mark)
         async with self._building:
             snapshot = self._core.snapshot()
@@ -79,14 +81,16 @@ class ConsulDnsNames:
 def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool) -> ConsulNames:
     """Return what a DNS server needs to answer for any namespace."""
     view = View(snapshot, ALL_TENANTS, servers, with_meta=False)
-    claimed = {(one.namespace, one.name): one for one in values(snapshot.rows(schema.NAME_CLAIMS))}
-    found: dict[tuple[str, str], list[ProxiedInstance]] = {key: [] for key in claimed}
-    for one in view.agent_instances():
-        found.setdefault(("", one.service.service), []).extend(_healthy([one]))
+    claimed = {
+        (claim.namespace, claim.name): claim for claim in values(snapshot.rows(schema.NAME_CLAIMS))
+    }
+    by_service: dict[tuple[str, str], list[ProxiedInstance]] = {key: [] for key in claimed}
+    for agent in view.agent_instances():
+        by_service.setdefault(("", agent.service.service), []).extend(_healthy([agent]))
     for row in snapshot.services():
         if instance := view.instance(row):
-            found.setdefault((row.namespace, row.service_name.lower()), []).extend(
-                for_dns(snapshot, row, one) for one in _healthy([instance])
+            by_service.setdefault((row.namespace, row.service_name.lower()), []).extend(
+                for_dns(snapshot, row, healthy) for healthy in _healthy([instance])
             )
     shares = snapshot.rows(schema.SHARES)
     return ConsulNames(
@@ -97,7 +101,7 @@ def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool)
                 instances=instances,
                 claimed_at=claimed[key].create_index if key in claimed else 0,
             )
-            for key, instances in found.items()
+            for key, instances in by_service.items()
         ],
         nodes=[
             *(
@@ -106,13 +110,13 @@ def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool)
             ),
             *(
                 ConsulNode(
-                    namespace=one.namespace,
-                    name=one.name,
-                    address=one.address,
-                    datacenter=one.datacenter,
+                    namespace=entry.namespace,
+                    name=entry.name,
+                    address=entry.address,
+                    datacenter=entry.datacenter,
                 )
-                for one in values(snapshot.rows(schema.CATALOG_NODES))
-                if one.address and one.namespace
+                for entry in values(snapshot.rows(schema.CATALOG_NODES))
+                if entry.address and entry.namespace
             ),
         ],
         shares={
@@ -125,22 +129,22 @@ def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool)
 
 
 def _healthy(instances: Iterable[wire.ServiceHealth]) -> list[ProxiedInstance]:
-    found = []
-    for one in instances:
-        statuses, service = {check.status for check in one.checks}, one.service
+    healthy = []
+    for instance in instances:
+        statuses, service = {check.status for check in instance.checks}, instance.service
         if "critical" not in statuses:
             weights = service.weights
-            found.append(
+            healthy.append(
                 ProxiedInstance(
                     id="",
-                    address=service.address or one.node.address,
+                    address=service.address or instance.node.address,
                     port=service.port,
                     tags=service.tags,
                     weight=weights.warning if "warning" in statuses else weights.passing,
-                    datacenter=one.node.datacenter,
+                    datacenter=instance.node.datacenter,
                 )
             )
-    return found
+    return healthy
 
 
 def _parts(mark: str) -> tuple[int, str]:

@@ -54,15 +54,15 @@ class CatalogProbes:
             return Found(index=index, value=NodeProbes(mark=mark, probes=probes))
 
         keys: list[Key] = [("by", SERVICE_DETAILS.name, "node", name)]
-        found: NodeProbes = (await self._queries.find(request.options, keys, read)).value
-        return found
+        node_probes: NodeProbes = (await self._queries.find(request.options, keys, read)).value
+        return node_probes
 
     async def report(self, _: CallContext, request: ProbeReport) -> Answer:
         """Record a result, unless the check was changed or removed in the meantime."""
         snapshot, result = self._core.snapshot(), request.result
         node = known_node(snapshot, request.node_id, request.secret_id)
-        found = find_check(snapshot, result.namespace, node.name, result.check_id)
-        if found is not None and found.check.probe == result.probe:
+        existing = find_check(snapshot, result.namespace, node.name, result.check_id)
+        if existing is not None and existing.check.probe == result.probe:
             await self._core.propose(
                 commands.CatalogCheckUpdate(
                     namespace=result.namespace,

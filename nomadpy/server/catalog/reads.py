@@ -75,13 +75,15 @@ class _Query:
 
     def matching(self, instances: Iterable[wire.ServiceHealth]) -> Iterator[wire.ServiceHealth]:
         """Yield the instances that match `dc`, `node-meta` and `tag`."""
-        for one in instances:
-            if self.on(one.node) and self._tags.issubset(map(str.lower, one.service.tags)):
-                yield one
+        for instance in instances:
+            if self.on(instance.node) and self._tags.issubset(
+                map(str.lower, instance.service.tags)
+            ):
+                yield instance
 
     def host(self, name: str) -> Host | None:
-        found = self.view.host(name)
-        return found if found is not None and self.on(found.node) else None
+        host = self.view.host(name)
+        return host if host is not None and self.on(host.node) else None
 
     def instances_on(self, name: str) -> Iterable[wire.ServiceHealth]:
         host = self.host(name)
@@ -116,12 +118,12 @@ class CatalogReads:
         name = request.id.lower()
         by_name = route.scope == "service" and name not in CLUSTER_SERVICES
         if by_name and self._core.log_format() >= CATALOG_FORMAT:
-            found = await self._wait_for_service(options, namespace, name)
+            result = await self._wait_for_service(options, namespace, name)
         else:
-            found = await self._wait_for(
+            result = await self._wait_for(
                 options, _NODE_TABLES if route.scope == "nodes" else TABLES
             )
-        snapshot: Snapshot = found.value
+        snapshot: Snapshot = result.value
         servers = self._servers.at(snapshot.index)
         # A job can already read the metadata of the nodes that it can be placed on.
         with_meta = principal.kind == "workload" or principal.rights.allows("node:read")
@@ -138,7 +140,7 @@ class CatalogReads:
             (self._servers.version, *map(snapshot.table_index, TABLES)),
             build,
         )
-        return self._queries.reply(options, Found(index=found.index, value=body.body))
+        return self._queries.reply(options, Found(index=result.index, value=body.body))
 
     def _is_exempt(self, principal: Principal, namespace: str) -> bool:
         """Return whether the caller can read without `read-job`, which would also reveal job specifications.
@@ -146,12 +148,14 @@ class CatalogReads:
         As in Nomad's view, tasks need no permission in their own namespace, nor in others unless lookups are restricted.
         """
         every_service = service_place(namespace, "*")
-        if any(principal.rights.allows(one, every_service) for one in _SERVICE_READERS):
+        if any(
+            principal.rights.allows(capability, every_service) for capability in _SERVICE_READERS
+        ):
             return True
         if principal.kind != "workload":
             return False
-        own = (principal.claims or {}).get("nomad_namespace")
-        return namespace == own or not self._core.settings.restrict_service_lookups
+        task_namespace = (principal.claims or {}).get("nomad_namespace")
+        return namespace == task_namespace or not self._core.settings.restrict_service_lookups
 
     async def _wait_for_service(self, options: QueryOptions, namespace: str, name: str) -> Found:
         def read(snapshot: Snapshot) -> Found:
@@ -183,17 +187,17 @@ def _filtered(
             compared = 0
             yield None
         try:
-            found, work = (True, 0) if matches is None else matches.weigh(row)
+            is_match, work = (True, 0) if matches is None else matches.weigh(row)
         except SlowMatchError:
             assert matches is not None
-            found, work = (yield from beside_the_loop(matches, row)), 0
+            is_match, work = (yield from beside_the_loop(matches, row)), 0
         compared += work
-        if found:
+        if is_match:
             passed.append(row)
 
 
 def _values(request: calls.Read, flag: str) -> list[str]:
-    values = [one for one in request.flags.get(flag, "").split("\n") if one]
+    values = [value for value in request.flags.get(flag, "").split("\n") if value]
     if len(values) > MAX_FLAG_VALUES:
         raise InvalidRequestError(
             f"the parameter {flag} can be given at most {MAX_FLAG_VALUES} times"
@@ -201,17 +205,17 @@ def _values(request: calls.Read, flag: str) -> list[str]:
     return values
 
 
-def _datacenter(view: View, asked: str) -> str:
+def _datacenter(view: View, requested: str) -> str:
     """Return the datacenter to narrow to, or "" for the whole region."""
-    if not asked:
+    if not requested:
         return ""
     known = view.datacenters()
-    if asked in known:
-        return asked
-    if asked == DEFAULT_DATACENTER:
+    if requested in known:
+        return requested
+    if requested == DEFAULT_DATACENTER:
         return ""
     raise InvalidRequestError(
-        f'No path to datacenter "{asked[:64]}": this region has {", ".join(known)}', status=500
+        f'No path to datacenter "{requested[:64]}": this region has {", ".join(known)}', status=500
     )
 
 
@@ -229,10 +233,10 @@ def _healthy_instances(query: _Query) -> Iterator[wire.ServiceHealth]:
     passing = query.flags.get("passing", "false").lower()
     if passing not in ("", "1", "t", "true", "0", "f", "false"):
         raise InvalidRequestError("Invalid value for ?passing: use true or false")
-    every = passing in ("0", "f", "false")
-    for one in query.matching(query.view.instances(query.id)):
-        if every or all(check.status == "passing" for check in one.checks):
-            yield one
+    include_failing = passing in ("0", "f", "false")
+    for instance in query.matching(query.view.instances(query.id)):
+        if include_failing or all(check.status == "passing" for check in instance.checks):
+            yield instance
 
 
 def _by_node(_: _Query, rows: list[wire.ServiceHealth]) -> list[wire.ServiceHealth]:
@@ -240,7 +244,7 @@ def _by_node(_: _Query, rows: list[wire.ServiceHealth]) -> list[wire.ServiceHeal
 
 
 def _service_checks(instances: Iterable[wire.ServiceHealth]) -> Iterator[wire.Check]:
-    return (check for one in instances for check in one.checks if check.service_id)
+    return (check for instance in instances for check in instance.checks if check.service_id)
 
 
 def _node_checks(query: _Query, name: str) -> Iterator[wire.Check]:
@@ -264,7 +268,7 @@ def _by_check_id(_: _Query, rows: list[wire.Check]) -> list[wire.Check]:
 
 
 def _node_services(query: _Query) -> Iterator[wire.Service]:
-    return (one.service for one in query.instances_on(query.id))
+    return (instance.service for instance in query.instances_on(query.id))
 
 
 def _node_with_map(query: _Query, rows: list[wire.Service]) -> object:
@@ -278,7 +282,7 @@ def _node_with_list(query: _Query, rows: list[wire.Service]) -> object:
 
 
 def _agent_services(query: _Query) -> Iterator[wire.AgentService]:
-    services = (one.service for one in query.instances_on(query.flags.get("node", "")))
+    services = (instance.service for instance in query.instances_on(query.flags.get("node", "")))
     return (wire.agent_service(service) for service in services if service.id != "consul")
 
 

@@ -51,13 +51,15 @@ _PROBES = ("HTTP", "TCP", "UDP", "GRPC", "H2PING", "AliasService", "AliasNode")
 def service_registration(body: bytes, namespace: str, node: str) -> Registration:
     """Parse the body of /v1/agent/service/register."""
     fields = _body(body, "service")
-    definitions = [one for one in _check_fields(fields) if one]
+    definitions = [definition for definition in _check_fields(fields) if definition]
     service = _service(fields, "Name")
     checks = []
-    for number, one in enumerate(definitions, 1):
+    for number, definition in enumerate(definitions, 1):
         default_id = f"service:{service.id}" + (f":{number}" if len(definitions) > 1 else "")
-        name = one.text("Name") or f"Service '{service.name}' check"
-        checks.append((service.id, _agent_check(one, _check_id(one) or default_id, name)))
+        name = definition.text("Name") or f"Service '{service.name}' check"
+        checks.append(
+            (service.id, _agent_check(definition, _check_id(definition) or default_id, name))
+        )
     return Registration(namespace=namespace, node=node, service=service, checks=checks)
 
 
@@ -94,7 +96,7 @@ def catalog_registration(body: bytes, namespace: str, datacenter: str) -> tuple[
         node=node,
         entry=entry if entry.address else None,
         service=_service(service, "Service") if service else None,
-        checks=[_static_check(one) for one in _check_fields(fields) if one],
+        checks=[_static_check(definition) for definition in _check_fields(fields) if definition],
     )
     fields.finish("WriteRequest", "Token")
     return change, skip_node
@@ -121,10 +123,10 @@ def check_update(body: bytes, flags: dict[str, str]) -> tuple[CheckStatus, str]:
     return _status(fields.take("Status", str)), fields.take("Output", str)[:MAX_TEXT]
 
 
-def _body(body: bytes, what: str) -> Fields:
+def _body(body: bytes, label: str) -> Fields:
     if len(body) > MAX_BODY:
         raise TooLargeError(f"the request body has {len(body)} bytes; the limit is {MAX_BODY}")
-    return Fields(load_json(body), what)
+    return Fields(load_json(body), label)
 
 
 def _service(fields: Fields, name_field: str) -> ExternalService:
@@ -139,14 +141,14 @@ def _service(fields: Fields, name_field: str) -> ExternalService:
     if not (0 < passing < 65536 and 0 <= warning < 65536):
         fail("Invalid Weights: Passing must be from 1 to 65535, and Warning from 0 to 65535")
     tagged = {
-        tag: Fields(one, "TaggedAddresses")
-        for tag, one in fields.take("TaggedAddresses", dict).items()
+        tag: Fields(entry, "TaggedAddresses")
+        for tag, entry in fields.take("TaggedAddresses", dict).items()
     }
     details = ServiceDetails(
         meta=_meta(fields, "Meta"),
         tagged_addresses={
-            tag: TaggedAddress(address=one.text("Address"), port=_port(one))
-            for tag, one in tagged.items()
+            tag: TaggedAddress(address=entry.text("Address"), port=_port(entry))
+            for tag, entry in tagged.items()
         },
         passing_weight=passing,
         warning_weight=warning,
@@ -173,7 +175,10 @@ def _service(fields: Fields, name_field: str) -> ExternalService:
 
 
 def _check_fields(fields: Fields) -> list[Fields]:
-    return [fields.part("Check"), *(Fields(one, "Checks") for one in fields.take("Checks", list))]
+    return [
+        fields.part("Check"),
+        *(Fields(check, "Checks") for check in fields.take("Checks", list)),
+    ]
 
 
 def _check_id(fields: Fields) -> str:
@@ -279,12 +284,12 @@ def _status(text: str) -> CheckStatus:
     return cast("CheckStatus", text)
 
 
-def _name(name: str, what: str) -> str:
+def _name(name: str, label: str) -> str:
     if not name:
-        fail(f"Missing {what} name")
+        fail(f"Missing {label} name")
     if not _NAME.fullmatch(name):
         fail(
-            f"invalid {what} name {go_quote(name)}: use letters, digits, dots, dashes and underscores"
+            f"invalid {label} name {go_quote(name)}: use letters, digits, dots, dashes and underscores"
         )
     return name
 

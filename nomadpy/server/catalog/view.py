@@ -69,8 +69,8 @@ class View:
 
     def datacenters(self) -> list[str]:
         """Return the datacenters of all agents, sorted."""
-        found = {server.datacenter for server in self._servers.values()}
-        return sorted(found.union(node.datacenter for node in self._reads.nodes()))
+        names = {server.datacenter for server in self._servers.values()}
+        return sorted(names.union(node.datacenter for node in self._reads.nodes()))
 
     # -- nodes ------------------------------------------------------------------------------------
 
@@ -79,8 +79,8 @@ class View:
         by_id = self._reads.node(name_or_id)
         if by_id is not None:
             return self._host(self._reader, by_id.name, by_id.id)
-        found = (self._host(namespace, name_or_id) for namespace in self._namespaces)
-        return next(filter(None, found), None)
+        candidates = (self._host(namespace, name_or_id) for namespace in self._namespaces)
+        return next(filter(None, candidates), None)
 
     def hosts(self) -> Iterator[Host]:
         """Yield all nodes, by name."""
@@ -109,17 +109,23 @@ class View:
         server = self._servers.get(name.lower())
         entry = nodes.node_entry(reads, namespace, name)
         if client is not None:
-            node, own = self._client(client), [nodes.serf_health(alive=client.status not in SILENT)]
+            node, agent_checks = (
+                self._client(client),
+                [nodes.serf_health(alive=client.status not in SILENT)],
+            )
         elif server is not None:
-            node, own = _server(server), [nodes.serf_health(alive=server.alive)]
+            node, agent_checks = _server(server), [nodes.serf_health(alive=server.alive)]
         elif entry is not None and entry.address:
-            node, own = _external(entry), []
+            node, agent_checks = _external(entry), []
         else:
             return None
-        checks = [_check(one, node, None, node.modify_index) for one in own]
-        for one in (nodes.node_entry(reads, ALL_TENANTS, name), entry):
-            if one is not None:
-                checks += [_check(check, node, None, one.modify_index) for check in one.checks]
+        checks = [_check(check, node, None, node.modify_index) for check in agent_checks]
+        for node_entry in (nodes.node_entry(reads, ALL_TENANTS, name), entry):
+            if node_entry is not None:
+                checks += [
+                    _check(check, node, None, node_entry.modify_index)
+                    for check in node_entry.checks
+                ]
         return Host(node, checks)
 
     def _client(self, node: Node) -> wire.Node:
@@ -169,7 +175,7 @@ class View:
         rows = reads.services_by_node(client.id) if client else []
         for namespace in self._namespaces:
             stored = nodes.external_services(reads, namespace, name)
-            rows += filter(None, (reads.service(namespace, one.id) for one in stored))
+            rows += filter(None, (reads.service(namespace, service.id) for service in stored))
         yield from self._resolving(row for row in rows if row.namespace in self._namespaces)
 
     def instance(self, row: ServiceRegistration) -> wire.ServiceHealth | None:
@@ -204,15 +210,15 @@ class View:
             create_index=row.create_index,
             modify_index=index,
         )
-        checks = [_check(one, host.node, service, index) for one in details.checks]
+        checks = [_check(check, host.node, service, index) for check in details.checks]
         return wire.ServiceHealth(node=host.node, service=service, checks=[*host.checks, *checks])
 
     def _resolving(self, rows: Iterable[ServiceRegistration]) -> Iterator[wire.ServiceHealth]:
         """Skip registrations whose name refers to another namespace's service."""
         owner = functools.cache(functools.partial(claims.owner_of, self._reads, self._reader))
         for row in rows:
-            if owner(row.service_name) == row.namespace and (found := self.instance(row)):
-                yield found
+            if owner(row.service_name) == row.namespace and (instance := self.instance(row)):
+                yield instance
 
     def _of_agents(
         self, name: str, clients: Iterable[Node], servers: Iterable[Server]
@@ -234,11 +240,11 @@ class View:
 
 
 def _agent(
-    host: Host, name: str, role: str, tag: str, authority: str, *, alive: bool
+    host: Host, name: str, role: str, tag: str, host_port: str, *, alive: bool
 ) -> wire.ServiceHealth:
     """Return an instance as Nomad registers it for an agent's role, or Consul's own for the role ""."""
-    node, port = host.node, authority.rpartition(":")[2]
-    address = nodes.host_of(authority) if role else ""
+    node, port = host.node, host_port.rpartition(":")[2]
+    address = nodes.host_of(host_port) if role else ""
     digest = hashlib.sha256(f"{node.id} {role} {tag}".encode()).hexdigest()
     number = int(port) if port.isascii() and port.isdigit() else 0
     service = wire.Service(
@@ -256,12 +262,12 @@ def _agent(
     )
     checks = list(host.checks)
     if role:
-        own = CheckState(
+        agent_check = CheckState(
             id=f"_nomad-check-{digest[:40]}",
             name=f"Nomad {role.title()} {tag.upper()} Check",
             status="passing" if alive else "critical",
         )
-        checks.append(_check(own, node, service, node.modify_index))
+        checks.append(_check(agent_check, node, service, node.modify_index))
     return wire.ServiceHealth(node=node, service=service, checks=checks)
 
 
@@ -328,7 +334,7 @@ def _node_addresses(address: str) -> dict[str, str]:
 def _service_addresses(
     details: ServiceDetails, address: str, port: int
 ) -> dict[str, wire.Address] | None:
-    found = dict.fromkeys(_families(address), wire.Address(address=address, port=port))
-    for tag, one in details.tagged_addresses.items():
-        found[tag] = wire.Address(address=one.address, port=one.port)
-    return found or None
+    addresses = dict.fromkeys(_families(address), wire.Address(address=address, port=port))
+    for tag, tagged in details.tagged_addresses.items():
+        addresses[tag] = wire.Address(address=tagged.address, port=tagged.port)
+    return addresses or None

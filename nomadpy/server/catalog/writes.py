@@ -224,16 +224,16 @@ class CatalogWrites:
             raise service_refusal(namespace, name or external.ANY_NAME)
 
     def _authorize(self, context: CallContext, namespace: str, names: list[str]) -> None:
-        rights = context.principal.rights
+        permissions = context.principal.rights
         for name in names:
-            has_rule = rights.allows("service:write", service_place(namespace, name))
+            has_rule = permissions.allows("service:write", service_place(namespace, name))
             if not has_rule and name.lower() not in self._declared_names(context, namespace):
                 raise service_refusal(namespace, name)
 
     def _declared_names(self, context: CallContext, namespace: str) -> set[str]:
         """Return the service names in a calling task's job, which it can register without a policy."""
-        rights = context.principal.rights
-        if not isinstance(rights, WorkloadRights) or rights.namespace != namespace:
+        permissions = context.principal.rights
+        if not isinstance(permissions, WorkloadRights) or permissions.namespace != namespace:
             return set()
         alloc = self._core.snapshot().alloc(context.principal.accessor_id)
         groups = alloc.job.task_groups if alloc and alloc.job else None
@@ -242,7 +242,7 @@ class CatalogWrites:
             for group in groups or ()
             for services in (group.services, *(task.services for task in group.tasks or ()))
             for service in services or ()
-            if not rights.denies_service(service_place(namespace, service.name))
+            if not permissions.denies_service(service_place(namespace, service.name))
         } - {external.ANY_NAME}
 
 
@@ -252,7 +252,7 @@ def _id(request: calls.CatalogWrite) -> str:
     return request.id
 
 
-def _maintenance(request: calls.CatalogWrite, check_id: str, what: str) -> CheckState | None:
+def _maintenance(request: calls.CatalogWrite, check_id: str, subject: str) -> CheckState | None:
     """Return the check that marks maintenance mode, or None to end it."""
     enable = request.flags.get("enable", "").lower()
     if enable in ("0", "f", "false"):
@@ -261,8 +261,8 @@ def _maintenance(request: calls.CatalogWrite, check_id: str, what: str) -> Check
         raise InvalidRequestError("Missing or invalid value for enable: use true or false")
     return CheckState(
         id=check_id,
-        name=f"{what.title()} Maintenance Mode",
+        name=f"{subject.title()} Maintenance Mode",
         type="maintenance",
         notes=request.flags.get("reason", "")[: requests.MAX_TEXT]
-        or f"Maintenance mode is enabled for this {what}, but no reason was provided. This is a default message.",
+        or f"Maintenance mode is enabled for this {subject}, but no reason was provided. This is a default message.",
     )

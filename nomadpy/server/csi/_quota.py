@@ -36,15 +36,15 @@ def check_quota(
     quota = _limiting_quota(reads, wanted.namespace)
     if not quota:
         return
-    least, most = wanted.requested_capacity_min, wanted.requested_capacity_max
+    min_bytes, max_bytes = wanted.requested_capacity_min, wanted.requested_capacity_max
     present = before.quota_bytes if before else 0
-    if before is not None and least <= present:
-        if not before.capacity and (least or most) < present:
+    if before is not None and min_bytes <= present:
+        if not before.capacity and (min_bytes or max_bytes) < present:
             raise InvalidRequestError(
                 f'volume "{wanted.id}" counts {present} bytes against quota "{quota}" and cannot shrink: keep its capacity'
             )
         return
-    size = max(least, most, wanted.capacity if registering else 0)
+    size = max(min_bytes, max_bytes, wanted.capacity if registering else 0)
     if not size:
         raise InvalidRequestError(
             f'volume "{wanted.id}" has no size, but quota "{quota}" limits CSI volumes: set capacity_min'

@@ -122,7 +122,7 @@ class Attacher(Duty):
                 return
             retry.clear()
             try:
-                await self._take(row, step, failures)
+                await self._run_step(row, step, failures)
                 failures = 0
             except NomadError as error:
                 log.warning(
@@ -142,7 +142,7 @@ class Attacher(Duty):
         return row, decide.Step(action="none") if row is None else decide.decide(snapshot, row)
 
     @counted
-    async def _take(self, row: Attachment, step: decide.Step, failures: int) -> None:
+    async def _run_step(self, row: Attachment, step: decide.Step, failures: int) -> None:
         if step.action == "write":
             await self._write(row.key)
             return

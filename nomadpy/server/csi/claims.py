@@ -69,7 +69,7 @@ class Claims:
         )
         if stale := await self._stale_mount(row, request):
             return stale
-        if all(one.key != claim.key for one in row.claims):
+        if all(existing.key != claim.key for existing in row.claims):
             claimed = replace(row, claims=(*row.claims, claim))
             await self._core.propose(CSIAttachmentSet(attachment=claimed, cas=row.modify_index))
         await self._until(
@@ -230,7 +230,7 @@ def _volume_request(alloc: Allocation | None, name: str) -> VolumeRequest | None
 
 def _granted(snapshot: Snapshot, key: AttachmentKey, claim: Claim) -> bool:
     row = snapshot.csi_attachment(key)
-    return row is not None and any(one.key == claim.key for one in row.granted)
+    return row is not None and any(granted.key == claim.key for granted in row.granted)
 
 
 def _check_unused(snapshot: Snapshot, row: Attachment, *, force: bool) -> None:

@@ -85,9 +85,9 @@ class Controllers:
             payload=request,
             step=step,
         )
-        answer = await self._router.call(csi.CONTROLLER, call, timeout_s=CALL_TIMEOUT_S)
+        response = await self._router.call(csi.CONTROLLER, call, timeout_s=CALL_TIMEOUT_S)
         try:
-            return msgspec.convert(answer.payload, reply, strict=False)
+            return msgspec.convert(response.payload, reply, strict=False)
         except msgspec.ValidationError as error:
             raise IndefiniteError(
                 f'plugin "{plugin.id}" returned an invalid response to {method}: {error}',
@@ -99,9 +99,12 @@ def capabilities_of(volume: VolumeSpec, credentials: Credentials) -> list[Messag
     """Return the volume's capabilities as CSI messages."""
     return [
         volume_capability(
-            one.access_mode, one.attachment_mode, fs_type_of(volume), credentials.mount_flags
+            requested.access_mode,
+            requested.attachment_mode,
+            fs_type_of(volume),
+            credentials.mount_flags,
         )
-        for one in volume.requested_capabilities or ()
+        for requested in volume.requested_capabilities or ()
     ]
 
 
@@ -112,7 +115,7 @@ def fs_type_of(volume: VolumeSpec) -> str:
 
 def topology_messages(topologies: list[CSITopology] | None) -> list[Message]:
     """Return topologies as CSI messages."""
-    return [{"segments": one.segments or {}} for one in topologies or ()]
+    return [{"segments": topology.segments or {}} for topology in topologies or ()]
 
 
 def _unavailable(core: Core, plugin: PluginRef) -> DefiniteError:

@@ -103,7 +103,7 @@ def confirmed(snapshot: Snapshot, row: Attachment) -> Attachment:
 
 def unmounted(row: Attachment, claim: Claim) -> Attachment:
     """Return the state after the node unmounted the volume for one claim."""
-    claims = tuple(one for one in row.claims if one.key != claim.key)
+    claims = tuple(other for other in row.claims if other.key != claim.key)
     return replace(row, claims=claims, usage=_strictest(row.uses), error="")
 
 
@@ -193,11 +193,11 @@ def _while_attached(snapshot: Snapshot, volume: StoredVolume, row: Attachment) -
     for claim in row.claims:
         if claim.granted:
             continue
-        found = claim_obstacle(snapshot, row, claim)
-        if found is None and _fits_attachment(row, claim):
+        conflict = claim_obstacle(snapshot, row, claim)
+        if conflict is None and _fits_attachment(row, claim):
             claims = tuple(replace(c, granted=True) if c is claim else c for c in row.claims)
             return _write(replace(row, claims=claims))
-        obstacle = obstacle or found
+        obstacle = obstacle or conflict
     if not row.granted:
         return _write(detaching(snapshot, row))
     if finished:
@@ -230,10 +230,10 @@ def _while_unreachable(snapshot: Snapshot, row: Attachment, *, is_down: bool) ->
                 )
         if is_down and row.uses_controller:
             return _write(detaching(snapshot, row))
-    why = "it may still be writing"
+    reason = "it may still be writing"
     if is_down and not row.uses_controller:
-        why += ", and the plugin cannot detach volumes"
-    return _wait(f"node {name} to reconnect: {why}", _confirm(row))
+        reason += ", and the plugin cannot detach volumes"
+    return _wait(f"node {name} to reconnect: {reason}", _confirm(row))
 
 
 def _is_fenced(snapshot: Snapshot, claim: Claim) -> bool:

@@ -91,8 +91,8 @@ class CSIReads:
                 for plugin in views.plugin_refs(snapshot)
                 if plugin.id.startswith(options.prefix)
             ]
-            shown = [stub for stub in stubs if matches is None or matches(stub)]
-            return Found(index=snapshot.table_index(*_PLUGIN_TABLES), value=shown)
+            matching = [stub for stub in stubs if matches is None or matches(stub)]
+            return Found(index=snapshot.table_index(*_PLUGIN_TABLES), value=matching)
 
         return await self._queries.answer(options, _watched(_PLUGIN_TABLES), read)
 
@@ -101,14 +101,16 @@ class CSIReads:
 
         def read(snapshot: Snapshot) -> Found:
             index = snapshot.table_index(*_PLUGIN_TABLES)
-            found = [one for one in views.plugin_refs(snapshot) if one.id == request.id]
-            if not found:
+            refs = [ref for ref in views.plugin_refs(snapshot) if ref.id == request.id]
+            if not refs:
                 return Found(index=index, missing="plugin not found")
-            plugin = views.plugin_view(snapshot, found[0])
+            plugin = views.plugin_view(snapshot, refs[0])
             infos = [*(plugin.controllers or {}).values(), *(plugin.nodes or {}).values()]
             readable = context.principal.rights.allows("namespace:read-job", plugin.namespace)
             alloc_ids = dict.fromkeys(info.alloc_id for info in infos) if readable else ()
-            stubs = [alloc_stub(alloc) for one in alloc_ids if (alloc := snapshot.alloc(one))]
+            stubs = [
+                alloc_stub(alloc) for alloc_id in alloc_ids if (alloc := snapshot.alloc(alloc_id))
+            ]
             return Found(index=index, value=replace(plugin, allocations=stubs))
 
         return await self._queries.answer(request.options, _watched(_PLUGIN_TABLES), read)

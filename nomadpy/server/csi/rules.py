@@ -36,10 +36,10 @@ def check_volume(volume: CSIVolume, *, registering: bool) -> None:
         problems.append("missing external_id, the storage provider's ID for the volume")
     if not volume.requested_capabilities:
         problems.append("must include at least one capability block")
-    for one in volume.requested_capabilities or ():
+    for capability in volume.requested_capabilities or ():
         for name, value, valid in (
-            ("access_mode", one.access_mode, ACCESS_MODES),
-            ("attachment_mode", one.attachment_mode, ATTACHMENT_MODES),
+            ("access_mode", capability.access_mode, ACCESS_MODES),
+            ("attachment_mode", capability.attachment_mode, ATTACHMENT_MODES),
         ):
             if value not in valid:
                 problems.append(f'invalid {name} "{value}": use one of {", ".join(valid)}')
@@ -86,7 +86,7 @@ def plugin_errors(snapshot: Snapshot, job: Job) -> list[str]:
     """Return an error for each plugin ID that belongs to another namespace, whose secrets the job could otherwise request."""
     errors = []
     for plugin_id in dict.fromkeys(block.id for _, block in plugin_blocks(job)):
-        owners = {one.namespace for one in plugin_refs(snapshot) if one.id == plugin_id}
+        owners = {plugin.namespace for plugin in plugin_refs(snapshot) if plugin.id == plugin_id}
         owners.update(v.plugin_namespace for v in snapshot.csi_volumes_by_plugin(plugin_id))
         if owners - {job.namespace}:
             errors.append(

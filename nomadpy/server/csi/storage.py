@@ -90,7 +90,7 @@ class CSIStorage:
         message = {**_page(options), "secrets": request.secrets}
         page = await self._controllers.call(plugin, "ListSnapshots", message, _Snapshots)
         snapshots = [
-            self._shown(plugin, entry.snapshot)
+            self._api_snapshot(plugin, entry.snapshot)
             for entry in page.entries
             if not _is_foreign(
                 self._core, plugin, entry.snapshot.source_volume_id, options.namespace
@@ -105,12 +105,12 @@ class CSIStorage:
             raise InvalidRequestError(f"the body needs 1 to {rules.MAX_PER_REQUEST} Snapshots")
         await self._queries.consistent()
         options = request.options
-        made = [
+        created = [
             # The request ID stays the same when the request is retried, so no second snapshot is created.
             await self._create(options.namespace, wanted, f"{options.request_id[:8]}-{number}")
             for number, wanted in enumerate(request.payload)
         ]
-        return written(CSISnapshotListResponse(snapshots=made), self._core.snapshot().index)
+        return written(CSISnapshotListResponse(snapshots=created), self._core.snapshot().index)
 
     async def delete_snapshot(self, _: CallContext, request: calls.CSISecretWrite) -> Answer:
         """Delete a snapshot; flags: plugin_id, snapshot_id."""
@@ -138,7 +138,7 @@ class CSIStorage:
             "secrets": {**self._secrets.read(volume).secrets, **(wanted.secrets or {})},
         }
         entry = await self._controllers.call(plugin, "CreateSnapshot", message, _SnapshotEntry)
-        return self._shown(plugin, entry.snapshot, name)
+        return self._api_snapshot(plugin, entry.snapshot, name)
 
     async def _plugin(self, flags: dict[str, str]) -> PluginRef:
         if not flags.get("plugin_id"):
@@ -146,17 +146,21 @@ class CSIStorage:
         await self._queries.consistent()
         return views.find_plugin(self._core.snapshot(), flags["plugin_id"])
 
-    def _shown(self, plugin: PluginRef, made: controller.Snapshot, name: str = "") -> CSISnapshot:
-        source = self._core.snapshot().csi_volume_by_external_id(plugin.id, made.source_volume_id)
+    def _api_snapshot(
+        self, plugin: PluginRef, snapshot: controller.Snapshot, name: str = ""
+    ) -> CSISnapshot:
+        source = self._core.snapshot().csi_volume_by_external_id(
+            plugin.id, snapshot.source_volume_id
+        )
         return CSISnapshot(
-            id=made.snapshot_id,
+            id=snapshot.snapshot_id,
             name=name,
             plugin_id=plugin.id,
             source_volume_id=source.id if source else "",
-            external_source_volume_id=made.source_volume_id,
-            size_bytes=made.size_bytes,
-            create_time=gotime.to_ns(made.creation_time) // 10**9,
-            is_ready=made.ready_to_use,
+            external_source_volume_id=snapshot.source_volume_id,
+            size_bytes=snapshot.size_bytes,
+            create_time=gotime.to_ns(snapshot.creation_time) // 10**9,
+            is_ready=snapshot.ready_to_use,
         )
 
 
@@ -176,9 +180,9 @@ async def check_snapshot_owner(
         return
     message = {"snapshot_id": snapshot_id, "secrets": secrets}
     for entry in (await controllers.call(plugin, "ListSnapshots", message, _Snapshots)).entries:
-        found = entry.snapshot
-        if found.snapshot_id == snapshot_id and _is_foreign(
-            core, plugin, found.source_volume_id, namespace
+        listed = entry.snapshot
+        if listed.snapshot_id == snapshot_id and _is_foreign(
+            core, plugin, listed.source_volume_id, namespace
         ):
             raise NotFoundError(f'snapshot "{snapshot_id}" not found in namespace "{namespace}"')
 

@@ -39,53 +39,53 @@ def existing_volume(snapshot: Snapshot, namespace: str, volume_id: str) -> Store
 
 def plugin_refs(snapshot: Snapshot) -> list[PluginRef]:
     """Return the plugins that jobs declare, ordered by ID. A stopped job counts until its allocations exit."""
-    found = {
+    refs = {
         PluginRef(job.namespace, block.id)
         for job in snapshot.csi_plugin_jobs()
         if job.status != "dead"
         for _, block in plugin_blocks(job)
     }
-    return sorted(found, key=lambda plugin: (plugin.id, plugin.namespace))
+    return sorted(refs, key=lambda plugin: (plugin.id, plugin.namespace))
 
 
 def find_plugin(snapshot: Snapshot, plugin_id: str) -> PluginRef:
     """Return the plugin with this ID. Raises NotFoundError, or ConflictError if the ID is ambiguous."""
-    found = [plugin for plugin in plugin_refs(snapshot) if plugin.id == plugin_id]
-    if not found:
+    matches = [plugin for plugin in plugin_refs(snapshot) if plugin.id == plugin_id]
+    if not matches:
         raise NotFoundError(
             f'no CSI plugin named "{plugin_id}": run its job first, and check `nomadpy plugin status`'
         )
-    if len(found) > 1:
+    if len(matches) > 1:
         raise ConflictError(
             f'jobs in more than one namespace declare CSI plugin "{plugin_id}": stop all but one'
         )
-    return found[0]
+    return matches[0]
 
 
 def plugin_view(snapshot: Snapshot, plugin: PluginRef) -> CSIPlugin:
     """Return a plugin without its allocations."""
     control = controllers(snapshot, plugin)
-    found = (node_instance(snapshot, node, plugin) for node in snapshot.csi_plugin_nodes())
-    nodes = [one for one in found if one is not None]
+    candidates = (node_instance(snapshot, node, plugin) for node in snapshot.csi_plugin_nodes())
+    nodes = [instance for instance in candidates if instance is not None]
     jobs = [
         job
         for job in snapshot.csi_plugin_jobs()
         if job.namespace == plugin.namespace
         and any(block.id == plugin.id for _, block in plugin_blocks(job))
     ]
-    every = (*control, *nodes)
+    instances = (*control, *nodes)
     return CSIPlugin(
         id=plugin.id,
         namespace=plugin.namespace,
-        provider=_attribute(every, PROVIDER_ATTRIBUTE.format(plugin.id)),
-        version=_attribute(every, VERSION_ATTRIBUTE.format(plugin.id)),
+        provider=_attribute(instances, PROVIDER_ATTRIBUTE.format(plugin.id)),
+        version=_attribute(instances, VERSION_ATTRIBUTE.format(plugin.id)),
         controller_required=has_controller_job(jobs, plugin)
-        and any(instance.info.requires_controller_plugin for instance in every),
+        and any(instance.info.requires_controller_plugin for instance in instances),
         controllers=_by_node(control),
         nodes=_by_node(nodes),
-        controllers_healthy=sum(one.healthy for one in control),
+        controllers_healthy=sum(instance.healthy for instance in control),
         controllers_expected=_expected(snapshot, jobs, plugin, "controller"),
-        nodes_healthy=sum(one.healthy for one in nodes),
+        nodes_healthy=sum(instance.healthy for instance in nodes),
         nodes_expected=_expected(snapshot, jobs, plugin, "node"),
         create_index=min((job.create_index for job in jobs), default=0),
         modify_index=max((row.modify_index for row in jobs), default=0),
@@ -125,7 +125,9 @@ def volume_view(snapshot: Snapshot, volume: StoredVolume, plugin: CSIPlugin) -> 
         attachment_mode=granted[0].attachment_mode if granted else "",
         read_allocs={claim.alloc_id: None for claim in granted if not claim.writes},
         write_allocs={claim.alloc_id: None for claim in granted if claim.writes},
-        allocations=[alloc_stub(alloc) for one in alloc_ids if (alloc := snapshot.alloc(one))],
+        allocations=[
+            alloc_stub(alloc) for alloc_id in alloc_ids if (alloc := snapshot.alloc(alloc_id))
+        ],
         schedulable=not problem,
         status_description=problem,
         provider=plugin.provider,
@@ -178,8 +180,10 @@ def _expected(snapshot: Snapshot, jobs: list[Job], plugin: PluginRef, kind: str)
 
 
 def _by_node(instances: Iterable[Instance]) -> dict[str, CSIInfo]:
-    return {one.node.id: one.info for one in instances}
+    return {instance.node.id: instance.info for instance in instances}
 
 
 def _attribute(instances: Iterable[Instance], name: str) -> str:
-    return next((text for one in instances if (text := (one.node.attributes or {}).get(name))), "")
+    return next(
+        (text for instance in instances if (text := (instance.node.attributes or {}).get(name))), ""
+    )

@@ -138,7 +138,7 @@ class CSIVolumes:
         await self._queries.consistent()
         if self._core.snapshot().namespace(namespace) is None:
             raise InvalidRequestError(f'namespace "{namespace}" does not exist')
-        shown, index = [], 0
+        results, index = [], 0
         for wanted in request.payload:
             async with self._quota_locks.of(self._core.snapshot(), namespace):
                 index = await self._store(
@@ -147,8 +147,8 @@ class CSIVolumes:
             snapshot = self._core.snapshot()
             volume = views.existing_volume(snapshot, namespace, wanted.id)
             plugin = views.plugin_view(snapshot, plugin_of(volume))
-            shown.append(views.volume_view(snapshot, volume, plugin))
-        return written(CSIVolumesBody(volumes=shown), index)
+            results.append(views.volume_view(snapshot, volume, plugin))
+        return written(CSIVolumesBody(volumes=results), index)
 
     async def _store(self, wanted: CSIVolume, *, registering: bool) -> int:
         snapshot = self._core.snapshot()
@@ -205,18 +205,19 @@ class CSIVolumes:
         }
         if volume.requested_capacity_min or volume.requested_capacity_max:
             message["capacity_range"] = _capacity_range(volume)
-        if asked := volume.requested_topologies:
+        if requested := volume.requested_topologies:
             message["accessibility_requirements"] = {
-                "requisite": controller.topology_messages(asked.required),
-                "preferred": controller.topology_messages(asked.preferred),
+                "requisite": controller.topology_messages(requested.required),
+                "preferred": controller.topology_messages(requested.preferred),
             }
-        made = (await self._controllers.call(plugin, "CreateVolume", message, _Created)).volume
+        created = (await self._controllers.call(plugin, "CreateVolume", message, _Created)).volume
         return replace(
             volume,
-            external_id=made.volume_id,
-            capacity=made.capacity_bytes,
-            context={**(volume.context or {}), **made.volume_context} or None,
-            topologies=[CSITopology(segments=t.segments) for t in made.accessible_topology] or None,
+            external_id=created.volume_id,
+            capacity=created.capacity_bytes,
+            context={**(volume.context or {}), **created.volume_context} or None,
+            topologies=[CSITopology(segments=t.segments) for t in created.accessible_topology]
+            or None,
         )
 
     async def _content_source(self, volume: StoredVolume, credentials: Credentials) -> Message:

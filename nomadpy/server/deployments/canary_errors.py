@@ -32,8 +32,13 @@ def failing_canaries(
             continue
         canaries = frozenset(state.placed_canaries or ())
         for service, limit in _limits(group):
-            own = [one for one in traffic(job.namespace, service) if one.alloc_id in canaries]
-            requests, errors = sum(one.requests for one in own), sum(one.errors for one in own)
+            samples = [
+                canary for canary in traffic(job.namespace, service) if canary.alloc_id in canaries
+            ]
+            requests, errors = (
+                sum(sample.requests for sample in samples),
+                sum(sample.errors for sample in samples),
+            )
             if (
                 requests >= MIN_REQUESTS
                 and errors >= MIN_ERRORS

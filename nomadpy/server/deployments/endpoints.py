@@ -76,15 +76,15 @@ class Deployments:
             if deployment is None:
                 index = snapshot.table_index("deployments")
                 return Found(index=index, missing="deployment not found")
-            shown = with_waits(snapshot, deployment)
-            return Found(index=deployment.modify_index, value=shown)
+            annotated = with_waits(snapshot, deployment)
+            return Found(index=deployment.modify_index, value=annotated)
 
         return await self._queries.answer(
             request.options, [("table", "deployments", request.id)], read
         )
 
     async def allocations(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of the deployment's allocations."""
+        """List the deployment's allocations."""
         check_uuid(request.id, "deployment")
         under, stub = (ALLOCS, "deployment", request.id), plain_stubs(self._queries.rows)
         return await self._queries.members(context, deployments.ALLOCATIONS, request, under, stub)
@@ -176,8 +176,8 @@ class Deployments:
         if status in DEPLOYMENT_WAITING:
             status, description = unblocked(deployment)
             return await self._update(request, deployment, status, Rollback(description))
-        shown = "terminal" if status in DEPLOYMENT_TERMINAL else status
-        raise ValidationError(f"can't unblock {shown} deployment")
+        label = "terminal" if status in DEPLOYMENT_TERMINAL else status
+        raise ValidationError(f"can't unblock {label} deployment")
 
     async def _update(
         self, request: calls.Write, deployment: Deployment, status: str, end: Rollback

@@ -59,15 +59,15 @@ def review(
     if broken:
         return Review(fail=FAILED_UNHEALTHY, revert=any(state.auto_revert for state in broken))
     due: list[int] = []
-    late: list[DeploymentState] = []
+    overdue: list[DeploymentState] = []
     for name, state in states.items():
         deadline = open_deadline(state, by_group.get(name, []), now_ns)
         if deadline:
             due.append(deadline)
             if deadline <= now_ns:
-                late.append(state)
-    if late:
-        return Review(fail=FAILED_PROGRESS, revert=any(state.auto_revert for state in late))
+                overdue.append(state)
+    if overdue:
+        return Review(fail=FAILED_PROGRESS, revert=any(state.auto_revert for state in overdue))
     return Review(
         promote=promotes_itself(deployment, by_group),
         evaluate=tally(deployment) != seen,
@@ -77,10 +77,10 @@ def review(
 
 def grouped(allocs: Iterable[Allocation]) -> dict[str, list[Allocation]]:
     """Return the allocations by task group."""
-    found: dict[str, list[Allocation]] = {}
+    by_group: dict[str, list[Allocation]] = {}
     for alloc in allocs:
-        found.setdefault(alloc.task_group, []).append(alloc)
-    return found
+        by_group.setdefault(alloc.task_group, []).append(alloc)
+    return by_group
 
 
 def open_deadline(state: DeploymentState, allocs: list[Allocation], now_ns: int) -> int:
@@ -134,14 +134,14 @@ def promotes_itself(deployment: Deployment, by_group: dict[str, list[Allocation]
     them, because they share a job version.
     """
     states = deployment.task_groups or {}
-    asking = {name: state for name, state in states.items() if state.desired_canaries > 0}
-    return any(not state.promoted for state in asking.values()) and all(
+    canary_groups = {name: state for name, state in states.items() if state.desired_canaries > 0}
+    return any(not state.promoted for state in canary_groups.values()) and all(
         state.auto_promote
         and (
             state.promoted
             or healthy_canaries(state, by_group.get(name, [])) >= state.desired_canaries
         )
-        for name, state in asking.items()
+        for name, state in canary_groups.items()
     )
 
 

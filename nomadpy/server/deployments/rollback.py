@@ -52,12 +52,14 @@ def rollback(
     if stable is None:
         return Rollback(f"{reason} - no stable job version to auto revert to")
     # A failover that runs out of capacity keeps what it managed to place.
-    own = given_back(current)
-    if same_spec(own, _scaled_as(given_back(stable), own)):
+    without_failover = given_back(current)
+    if same_spec(without_failover, _scaled_as(given_back(stable), without_failover)):
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as current job has same specification"
         )
-    if _would_reread_inputs(deployment, own, _scaled_as(given_back(stable), own)):
+    if _would_reread_inputs(
+        deployment, without_failover, _scaled_as(given_back(stable), without_failover)
+    ):
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as it would read the same template "
             "inputs; correct the variable, then run the job again"
@@ -77,7 +79,9 @@ def _would_reread_inputs(deployment: Deployment, current: Job, stable: Job) -> b
     """
 
     def without_inputs(job: Job) -> Job:
-        groups = [msgspec.structs.replace(one, inputs_version=0) for one in job.task_groups or []]
+        groups = [
+            msgspec.structs.replace(group, inputs_version=0) for group in job.task_groups or []
+        ]
         return msgspec.structs.replace(job, task_groups=groups)
 
     before = {group.name: group.inputs_version for group in stable.task_groups or []}

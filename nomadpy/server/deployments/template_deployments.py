@@ -44,11 +44,11 @@ def outdated_groups(snapshot: Snapshot, job: Job) -> list[str]:
     latest = snapshot.latest_deployment(*key)
     if job.stop or (latest is not None and latest.status == "paused"):
         return []
-    begun: dict[str, int] = {}
+    started: dict[str, int] = {}
     for version in snapshot.job_versions(*key):
         for group in version.task_groups or []:
-            begun[group.name] = max(begun.get(group.name, 0), group.inputs_version)
-    found: set[str] = set()
+            started[group.name] = max(started.get(group.name, 0), group.inputs_version)
+    outdated: set[str] = set()
     for alloc in snapshot.allocs_by_job(*key):
         since = None if terminal(alloc) else outdated_since(alloc)
         if (
@@ -56,11 +56,11 @@ def outdated_groups(snapshot: Snapshot, job: Job) -> list[str]:
             and alloc.job is not None
             and alloc.job.create_index == job.create_index
             and find_group(job, alloc.task_group) is not None
-            and begun.get(alloc.task_group, 0) <= since
+            and started.get(alloc.task_group, 0) <= since
             and not needs_replacement(alloc.job, job, alloc.task_group)
         ):
-            found.add(alloc.task_group)
-    return sorted(found)
+            outdated.add(alloc.task_group)
+    return sorted(outdated)
 
 
 def with_new_inputs(job: Job, groups: list[str]) -> Job:
@@ -88,7 +88,7 @@ class TemplateDeployments(Duty):
         self._wake = asyncio.Event()
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Look at every job that may have reports without an answer."""
+        """Queue every job that may have unprocessed reports."""
         self._dirty = set(snapshot.rows(JOBS).members("deploys_inputs", True))
         self._wake.set()
 

@@ -73,8 +73,8 @@ def _sentence(
     if done:
         return f"{count}; {_promotion(deployment, name, by_group)}"
     reason = (
-        _no_room(snapshot, deployment, name)
-        or _of_allocs(snapshot, state, allocs, job, name)
+        _placement_failure(snapshot, deployment, name)
+        or _describe_allocs(snapshot, state, allocs, job, name)
         or "waiting for the scheduler"
     )
     return f"{count}; {reason}"
@@ -89,40 +89,40 @@ def _promotion(deployment: Deployment, name: str, by_group: dict[str, list[Alloc
     }
     if not all(state.auto_promote for state in states.values()):
         return "waiting for promotion"
-    late = [
+    pending_groups = [
         group
         for group, state in sorted(states.items())
         if group != name
         and not state.promoted
         and healthy_canaries(state, by_group.get(group, [])) < state.desired_canaries
     ]
-    if late:
-        return f'will be promoted once the canaries of group "{late[0]}" are also healthy'
+    if pending_groups:
+        return f'will be promoted once the canaries of group "{pending_groups[0]}" are also healthy'
     return "promoting canaries"
 
 
-def _no_room(snapshot: Snapshot, deployment: Deployment, group: str) -> str:
+def _placement_failure(snapshot: Snapshot, deployment: Deployment, group: str) -> str:
     """Why the scheduler found no node for the group's last allocations."""
-    found = [
+    evaluations = [
         evaluation
         for evaluation in snapshot.evals_by_job(deployment.namespace, deployment.job_id)
         if evaluation.status == "blocked" and group in (evaluation.failed_tg_allocs or {})
     ]
-    if not found:
+    if not evaluations:
         return ""
-    newest = max(found, key=lambda one: (one.create_index, one.id))
+    newest = max(evaluations, key=lambda evaluation: (evaluation.create_index, evaluation.id))
     return f"no node fits: {no_room_text((newest.failed_tg_allocs or {})[group])}"
 
 
 def no_room_text(metrics: AllocationMetric) -> str:
     """Return the reasons of a failed placement in one line."""
     reasons = [
-        f"{nodes} without enough {what}"
-        for what, nodes in sorted((metrics.dimension_exhausted or {}).items())
+        f"{nodes} without enough {dimension}"
+        for dimension, nodes in sorted((metrics.dimension_exhausted or {}).items())
     ]
     reasons += [
-        f"{nodes} excluded by {what}"
-        for what, nodes in sorted((metrics.constraint_filtered or {}).items())
+        f"{nodes} excluded by {constraint}"
+        for constraint, nodes in sorted((metrics.constraint_filtered or {}).items())
     ]
     reasons += [f"quota limit hit: {limit}" for limit in metrics.quota_exhausted or []]
     if reasons:
@@ -135,7 +135,7 @@ def no_room_text(metrics: AllocationMetric) -> str:
     )
 
 
-def _of_allocs(
+def _describe_allocs(
     snapshot: Snapshot,
     state: DeploymentState,
     allocs: Sequence[Allocation],
@@ -149,27 +149,29 @@ def _of_allocs(
     )
     fetching = [alloc for alloc in open_ if fetch_of(alloc)[0]]
     if fetching:
-        what = fetch_of(fetching[0])[1]
-        verb = "pulling" if what == IMAGE else "downloading"
-        return _named(
-            fetching, f"is {verb} {what}", f"are {verb} {what.replace('its', 'their', 1)}"
+        download = fetch_of(fetching[0])[1]
+        verb = "pulling" if download == IMAGE else "downloading"
+        return _alloc_phrase(
+            fetching, f"is {verb} {download}", f"are {verb} {download.replace('its', 'their', 1)}"
         )
-    away = [alloc for alloc in open_ if alloc.client_status == "unknown"]
-    if away:
-        return _named(away, "is on an unreachable node", "are on unreachable nodes")
+    disconnected = [alloc for alloc in open_ if alloc.client_status == "unknown"]
+    if disconnected:
+        return _alloc_phrase(disconnected, "is on an unreachable node", "are on unreachable nodes")
     failed = [a for a in open_ if a.client_status == "failed" and not a.next_allocation]
     if failed:
         follow_up = snapshot.eval(failed[0].followup_eval_id)
-        when = gotime.to_ns(follow_up.wait_until) if follow_up is not None else 0
+        reschedule_ns = gotime.to_ns(follow_up.wait_until) if follow_up is not None else 0
         # Fetches are dealt with above, so the deadline does not move with the clock.
         deadline = open_deadline(state, list(allocs), 0)
-        if deadline and when > deadline:
+        if deadline and reschedule_ns > deadline:
             return (
-                f"{_named(failed, 'failed', 'failed')}; the deployment will fail at "
-                f"{clock_text(deadline)}, before the next attempt at {clock_text(when)}"
+                f"{_alloc_phrase(failed, 'failed', 'failed')}; the deployment will fail at "
+                f"{clock_text(deadline)}, before the next attempt at {clock_text(reschedule_ns)}"
             )
-        then = f"replaced at {clock_text(when)}" if when else "replaced"
-        return _named(failed, f"failed and will be {then}", f"failed and will be {then}")
+        next_step = f"replaced at {clock_text(reschedule_ns)}" if reschedule_ns else "replaced"
+        return _alloc_phrase(
+            failed, f"failed and will be {next_step}", f"failed and will be {next_step}"
+        )
     live = [alloc for alloc in open_ if not terminal(alloc)]
     if not live:
         return ""
@@ -177,7 +179,7 @@ def _of_allocs(
     update = task_group.update if task_group is not None else None
     running = [alloc for alloc in live if alloc.client_status == "running"]
     if running and update is not None and update.health_check == "manual":
-        return _named(
+        return _alloc_phrase(
             running,
             "is waiting to be marked healthy",
             "are waiting to be marked healthy",
@@ -185,19 +187,19 @@ def _of_allocs(
     deadline = open_deadline(state, list(allocs), 0)
     limit = f" (deadline {clock_text(deadline)})" if deadline else ""
     if running:
-        return _named(running, f"is not healthy yet{limit}", f"are not healthy yet{limit}")
+        return _alloc_phrase(running, f"is not healthy yet{limit}", f"are not healthy yet{limit}")
     before = snapshot.alloc(live[0].previous_allocation)
     if before is not None and stopping(before):
         return f"allocation {live[0].id[:SHORT]} will start after {before.id[:SHORT]} stops"
     by = f" and must be healthy by {clock_text(deadline)}" if deadline else ""
-    return _named(live, f"is starting{by}", f"are starting{by}")
+    return _alloc_phrase(live, f"is starting{by}", f"are starting{by}")
 
 
-def _named(allocs: Sequence[Allocation], one: str, several: str) -> str:
+def _alloc_phrase(allocs: Sequence[Allocation], singular: str, plural: str) -> str:
     first = f"allocation {allocs[0].id[:SHORT]}"
     if len(allocs) == 1:
-        return f"{first} {one}"
-    return f"{first} and {len(allocs) - 1} more {several}"
+        return f"{first} {singular}"
+    return f"{first} and {len(allocs) - 1} more {plural}"
 
 
 def clock_text(moment_ns: int) -> str:

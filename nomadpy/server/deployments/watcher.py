@@ -69,7 +69,7 @@ class DeploymentWatcher(Duty):
         self._dirty: set[str] = set()
         self._seen: dict[str, tuple[int, int]] = {}
         self._deadline: dict[str, int] = {}
-        self._again: dict[str, int] = {}
+        self._reevaluate_at: dict[str, int] = {}
         self._promote_at: dict[str, int] = {}
         self._wake = asyncio.Event()
 
@@ -77,7 +77,7 @@ class DeploymentWatcher(Duty):
         """Discard state from an earlier leadership term."""
         self._seen.clear()
         self._deadline.clear()
-        self._again.clear()
+        self._reevaluate_at.clear()
         self._promote_at.clear()
 
     def changed(self, changes: ChangeSet) -> None:
@@ -149,7 +149,7 @@ class DeploymentWatcher(Duty):
     async def _allow_replacements(
         self, snapshot: Snapshot, deployment: Deployment, failed: list[Allocation]
     ) -> bool:
-        """Let the scheduler replace what failed within a deployment that still has time for it."""
+        """Let the scheduler replace failed allocations while the deployment is within its deadline."""
         states = deployment.task_groups or {}
         replaceable = [
             alloc
@@ -182,7 +182,7 @@ class DeploymentWatcher(Duty):
         if deployment is None or deployment.status not in DEPLOYMENT_ACTIVE:
             self._seen.pop(deployment_id, None)
             self._deadline.pop(deployment_id, None)
-            self._again.pop(deployment_id, None)
+            self._reevaluate_at.pop(deployment_id, None)
             self._promote_at.pop(deployment_id, None)
             return
         allocs = snapshot.allocs_by_deployment(deployment_id)
@@ -201,9 +201,9 @@ class DeploymentWatcher(Duty):
             if now_ns < due:
                 verdict = msgspec.structs.replace(verdict, promote=False, deadline_ns=due)
         if is_done(deployment):
-            due = self._again.setdefault(deployment_id, now_ns + AGAIN_NS)
+            due = self._reevaluate_at.setdefault(deployment_id, now_ns + AGAIN_NS)
             if due <= now_ns:
-                due = self._again[deployment_id] = now_ns + AGAIN_NS
+                due = self._reevaluate_at[deployment_id] = now_ns + AGAIN_NS
                 verdict = msgspec.structs.replace(verdict, evaluate=True)
             self._deadline[deployment_id] = due
         elif verdict.deadline_ns:

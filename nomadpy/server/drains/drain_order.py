@@ -68,19 +68,19 @@ def decide(snapshot: Snapshot, node: Node, *, now_ns: int) -> DrainStep:
     left = remaining(snapshot, node, now_ns=now_ns)
     if not left:
         return DrainStep(done=True)
-    moments = [] if _forced(node, now_ns) else [to_ns(node.drain_strategy.force_deadline)]
-    moments += [one.look_again_ns for one in left]
+    deadlines = [] if _forced(node, now_ns) else [to_ns(node.drain_strategy.force_deadline)]
+    deadlines += [entry.look_again_ns for entry in left]
     return DrainStep(
-        migrate=[one.alloc for one in left if one.leaves],
-        deadline_ns=min((moment for moment in moments if moment), default=0),
+        migrate=[entry.alloc for entry in left if entry.leaves],
+        deadline_ns=min((deadline for deadline in deadlines if deadline), default=0),
         overruled=sorted(
-            {f"{one.alloc.job_id}/{one.alloc.task_group}" for one in left if one.overrules}
+            {f"{entry.alloc.job_id}/{entry.alloc.task_group}" for entry in left if entry.overrules}
         ),
     )
 
 
 def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]:
-    """Every allocation that has not ended on the node and that its drain waits for; system jobs come last."""
+    """Return the non-terminal allocations that the drain is waiting for, with system jobs last."""
     strategy = node.drain_strategy
     if strategy is None:
         return []
@@ -100,9 +100,9 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
         (system if alloc.job.type in new_evaluations.SYSTEM_TYPES else others).append(alloc)
     if strategy.ignore_system_jobs:
         system = []
-    rooms: dict[tuple[str, str, str], _Room] = {}
-    found = [
-        _moving(node, alloc) or _waiting(snapshot, alloc, rooms, forced=forced, now_ns=now_ns)
+    allowances: dict[tuple[str, str, str], _Allowance] = {}
+    entries = [
+        _moving(node, alloc) or _waiting(snapshot, alloc, allowances, forced=forced, now_ns=now_ns)
         for alloc in others
     ]
     for alloc in system:
@@ -113,11 +113,11 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
             if leaves
             else "system allocation; stops after the other allocations are gone"
         )
-        found.append(
+        entries.append(
             _moving(node, alloc)
             or Remaining(alloc=alloc, leaves=leaves, reason="system", text=text)
         )
-    return found + plugins
+    return entries + plugins
 
 
 def _plugins_in_use(snapshot: Snapshot, node: Node, now_ns: int) -> set[tuple[str, str]]:
@@ -173,9 +173,9 @@ def shown(one: Remaining, node: Node) -> DrainingAllocation:
 
 
 def stops_within_ns(group: TaskGroup) -> int:
-    """How long the tasks of an allocation may take to stop: the leader first, then the others, then sidecars.
+    """Return how long an allocation can take to stop: the leader task, then the other tasks, then sidecars.
 
-    An agent may allow them less (max_kill_timeout).
+    A client's max_kill_timeout can shorten this.
     """
     tasks = [t for t in group.tasks or () if t.lifecycle is None or t.lifecycle.hook != "poststop"]
     leaders = [t for t in tasks if t.leader]
@@ -214,7 +214,7 @@ def _moving(node: Node, alloc: Allocation) -> Remaining | None:
     return None
 
 
-class _Room:
+class _Allowance:
     """How many more allocations of a group can migrate.
 
     `why` explains what the rest are waiting for, and `budget` comes from the availability
@@ -234,7 +234,7 @@ class _Room:
 def _waiting(
     snapshot: Snapshot,
     alloc: Allocation,
-    rooms: dict[tuple[str, str, str], _Room],
+    allowances: dict[tuple[str, str, str], _Allowance],
     *,
     forced: bool,
     now_ns: int,
@@ -250,17 +250,19 @@ def _waiting(
         text = "batch allocation; runs until it completes or the drain deadline (if any) passes"
         return Remaining(alloc=alloc, reason="batch", text=text)
     key = (alloc.namespace, alloc.job_id, alloc.task_group)
-    if key not in rooms:
+    if key not in allowances:
         current = snapshot.job(*key[:2]) or job
-        rooms[key] = _room(snapshot, current, alloc.task_group, now_ns=now_ns)
-    room = rooms[key]
-    budget = room.budget
+        allowances[key] = _allowance(snapshot, current, alloc.task_group, now_ns=now_ns)
+    allowance = allowances[key]
+    budget = allowance.budget
     kept = budget is not None and not budget.allows(alloc)
     must = f"its group must keep {budget.least} available and has {budget.up}" if budget else ""
     if forced:
         text = f"{_FORCED}, even though {must}" if kept else _FORCED
-    elif room.left <= 0:
-        return Remaining(alloc=alloc, reason="migrate", text=room.why, look_again_ns=room.opens_ns)
+    elif allowance.left <= 0:
+        return Remaining(
+            alloc=alloc, reason="migrate", text=allowance.why, look_again_ns=allowance.opens_ns
+        )
     elif kept and budget is not None:
         return Remaining(
             alloc=alloc,
@@ -270,16 +272,16 @@ def _waiting(
         )
     else:
         text = "migrating now"
-    room.left -= 1
+    allowance.left -= 1
     if budget is not None:
         budget.take(alloc)
     return Remaining(alloc=alloc, leaves=True, reason="migrate", text=text, overrules=kept)
 
 
-def _room(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Room:
+def _allowance(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Allowance:
     group = find_group(job, group_name)
     if group is None:
-        return _Room(1, "waiting for another allocation in its group to migrate")
+        return _Allowance(1, "waiting for another allocation in its group to migrate")
     parallel = max(1, group.migrate.max_parallel if group.migrate is not None else 1)
     allocs = snapshot.allocs_by_job(job.namespace, job.id)
     healthy, opens = 0, []
@@ -291,14 +293,14 @@ def _room(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Roo
             healthy += 1
         else:
             opens.append(healthy_ns)
-    why = (
+    reason = (
         f"waiting for its group: {healthy} of {group.count} are healthy, and migrate.max_parallel "
         f"is {parallel}"
     )
     # At most max_parallel can be unavailable, including those already migrating.
     budget = budget_of(group, allocs, now_ns=now_ns)
     left = max(0, healthy - (group.count - parallel))
-    return _Room(left, why, budget, min(opens, default=0))
+    return _Allowance(left, reason, budget, min(opens, default=0))
 
 
 def _healthy_at_ns(snapshot: Snapshot, group: TaskGroup, alloc: Allocation) -> int:

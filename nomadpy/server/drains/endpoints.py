@@ -37,13 +37,13 @@ class Drains:
                 return Found(index=index, missing="node not found")
             strategy = node.drain_strategy
             left = remaining(snapshot, node, now_ns=self._core.clock.now_ns())
-            seen = [one for one in left if visible.shows(one.alloc)]
+            readable = [entry for entry in left if visible.shows(entry.alloc)]
             progress = DrainProgress(
                 node_id=node.id,
                 draining=strategy is not None,
                 deadline=strategy.force_deadline if strategy is not None else ZERO_TIME,
-                allocations=[shown(one, node) for one in seen],
-                hidden=len(left) - len(seen),
+                allocations=[shown(entry, node) for entry in readable],
+                hidden=len(left) - len(readable),
             )
             return Found(index=index, value=progress)
 

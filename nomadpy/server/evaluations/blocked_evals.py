@@ -24,10 +24,10 @@ class BlockedEvals:
     def __init__(self) -> None:
         self.enabled = False
         self._by_job: dict[tuple[str, str], Evaluation] = {}
-        # computed class -> index at which a node of it last gained room
+        # computed class -> index at which one of its nodes last gained capacity
         self._gained: dict[str, int] = {}
         self._gained_any = 0
-        # quota -> index at which it last got room
+        # quota -> index at which it last gained capacity
         self._freed: dict[str, int] = {}
 
     def set_enabled(self, enabled: bool) -> None:
@@ -69,7 +69,7 @@ class BlockedEvals:
             self._gained.clear()
             self._gained_any = index
         self._gained[computed_class] = index
-        return self._take(lambda evaluation: _helps(evaluation, computed_class))
+        return self._pop_matching(lambda evaluation: _helps(evaluation, computed_class))
 
     def unblock_quota(
         self, quota: str, index: int, fits: Callable[[Evaluation], bool] = lambda _: True
@@ -86,47 +86,54 @@ class BlockedEvals:
             self._freed[quota] = index
         room_at = self._freed.get(quota, 0)
         held = [
-            one
-            for one in self._by_job.values()
-            if one.quota_limit_reached == quota and one.snapshot_index < room_at
+            evaluation
+            for evaluation in self._by_job.values()
+            if evaluation.quota_limit_reached == quota and evaluation.snapshot_index < room_at
         ]
-        held.sort(key=lambda one: (-one.priority, one.create_index, one.id))
-        woken = {one.id for one in held if fits(one)}
-        return self._take(
-            lambda one: one.id in woken or (index > 0 and one.triggered_by == "max-plan-attempts")
+        held.sort(
+            key=lambda evaluation: (-evaluation.priority, evaluation.create_index, evaluation.id)
+        )
+        unblocked = {evaluation.id for evaluation in held if fits(evaluation)}
+        return self._pop_matching(
+            lambda evaluation: (
+                evaluation.id in unblocked
+                or (index > 0 and evaluation.triggered_by == "max-plan-attempts")
+            )
         )
 
     def quotas_got_room(self, quotas: Iterable[str], index: int) -> list[str]:
         """Record that these quotas may have gained capacity at `index`, and return those that block an evaluation."""
         self._freed.update(dict.fromkeys(quotas, index))
-        return sorted({one.quota_limit_reached for one in self._by_job.values()} - {""})
+        return sorted(
+            {evaluation.quota_limit_reached for evaluation in self._by_job.values()} - {""}
+        )
 
     def unblock_all(self, index: int) -> list[Evaluation]:
-        """The rules changed at `index` (the scheduler's settings): returns all evaluations."""
+        """Unblock every evaluation, because the scheduler configuration changed at `index`."""
         if not self.enabled:
             return []
         self._gained_any = index
-        return self._take(lambda _: True)
+        return self._pop_matching(lambda _: True)
 
     def unblock_failed(self) -> list[Evaluation]:
         """Return the evaluations that lost too many plan races, for a periodic retry."""
-        return self._take(lambda evaluation: evaluation.triggered_by == "max-plan-attempts")
+        return self._pop_matching(lambda evaluation: evaluation.triggered_by == "max-plan-attempts")
 
     def unblock_held_back(self) -> list[Evaluation]:
         """Evaluations that left resources to frameworks, which may have declined them since."""
-        return self._take(held_back)
+        return self._pop_matching(held_back)
 
-    def _take(self, chosen: Callable[[Evaluation], bool]) -> list[Evaluation]:
-        woken = [evaluation for evaluation in self._by_job.values() if chosen(evaluation)]
-        for evaluation in woken:
+    def _pop_matching(self, chosen: Callable[[Evaluation], bool]) -> list[Evaluation]:
+        unblocked = [evaluation for evaluation in self._by_job.values() if chosen(evaluation)]
+        for evaluation in unblocked:
             del self._by_job[(evaluation.namespace, evaluation.job_id)]
-        return woken
+        return unblocked
 
     def __len__(self) -> int:
         return len(self._by_job)
 
     def evaluations(self) -> list[Evaluation]:
-        """All of them."""
+        """All blocked evaluations."""
         return list(self._by_job.values())
 
     @property
@@ -136,7 +143,7 @@ class BlockedEvals:
 
     @property
     def limited(self) -> int:
-        """How many wait for a quota."""
+        """The number of evaluations blocked on a quota."""
         return sum(bool(e.quota_limit_reached) for e in self._by_job.values())
 
     def _missed(self, evaluation: Evaluation) -> bool:
@@ -154,7 +161,7 @@ def _helps(evaluation: Evaluation, computed_class: str) -> bool:
     if evaluation.escaped_computed_class:
         return True
     if evaluation.quota_limit_reached and not evaluation.class_eligibility:
-        # Nodes are not what it lacks.
+        # It is not blocked on node capacity.
         return False
     eligibility = evaluation.class_eligibility or {}
     return eligibility.get(computed_class, True)

@@ -27,12 +27,12 @@ class Shares(Generic[K]):
     def __init__(self, owner_of: Callable[[Allocation], K]) -> None:
         self._owner_of = owner_of
         self._used: dict[K, list[int]] = {}
-        self._have = [0, 0, 0]
+        self._capacity = [0, 0, 0]
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Rebuild from a state."""
+        """Rebuild the totals from a snapshot."""
         self._used.clear()
-        self._have = [0, 0, 0]
+        self._capacity = [0, 0, 0]
         for node in snapshot.nodes():
             self._node(node, 1)
         # Most allocations share their resources with others, so those are counted first and added up once.
@@ -46,7 +46,7 @@ class Shares(Generic[K]):
             self._add(owner, usage(allocs[0]), len(allocs))
 
     def note(self, changes: ChangeSet) -> None:
-        """Follow one entry."""
+        """Apply one log entry's changes."""
         for change in changes.changes:
             if change.table == "allocs":
                 self._alloc(change.before, -1)
@@ -60,15 +60,17 @@ class Shares(Generic[K]):
         used = self._used.get(owner)
         if used is None:
             return 0.0
-        shares = [mine / all_ for mine, all_ in zip(used, self._have, strict=True) if all_ > 0]
+        shares = [
+            amount / total for amount, total in zip(used, self._capacity, strict=True) if total > 0
+        ]
         return min(1.0, max(shares, default=0.0))
 
     def total(self) -> Size:
         """The total resources of the nodes that are not down."""
-        return Size(*self._have)
+        return Size(*self._capacity)
 
     def used(self) -> dict[K, Size]:
-        """What each owner's live allocations take."""
+        """The resources of each owner's live allocations."""
         return {owner: Size(*amounts) for owner, amounts in self._used.items()}
 
     def _alloc(self, alloc: Allocation | None, by: int) -> None:
@@ -86,6 +88,8 @@ class Shares(Generic[K]):
     def _node(self, node: Node | None, by: int) -> None:
         if node is None or node.status == "down":
             return
-        have = capacity(node)
-        for place, value in enumerate((have.cpu, have.memory_mb, have.disk_mb)):
-            self._have[place] += by * value
+        node_capacity = capacity(node)
+        for place, value in enumerate(
+            (node_capacity.cpu, node_capacity.memory_mb, node_capacity.disk_mb)
+        ):
+            self._capacity[place] += by * value

@@ -36,7 +36,7 @@ class Evals:
         register(evals.ALLOCATIONS, self.allocations)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Evaluations, oldest first; with a prefix by ID."""
+        """List evaluations, oldest first, or by ID if there is a prefix."""
         self._check(request)
         visible = visible_to(context, request.options)
 
@@ -53,7 +53,7 @@ class Evals:
         return await self._queries.page(context, evals.LIST, request, ("evals",), read)
 
     async def count(self, context: CallContext, request: calls.Read) -> Answer:
-        """How many evaluations a list would have."""
+        """Count the matching evaluations."""
         self._check(request)
         visible = visible_to(context, request.options)
 
@@ -75,7 +75,7 @@ class Evals:
         )
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
-        """One evaluation; with related=true the others of its chain."""
+        """Read an evaluation. With related=true, include the rest of its chain."""
         check_uuid(request.id, "eval")
         related = truth(request.flags, "related")
 
@@ -85,16 +85,16 @@ class Evals:
                 return Found(index=snapshot.table_index("evals"), missing="eval not found")
             if related:
                 stubs = [eval_stub(e) for e in chain(snapshot, evaluation)]
-                shown = msgspec.structs.replace(evaluation, related_evals=stubs or None)
-                return Found(index=evaluation.modify_index, value=shown)
+                result = msgspec.structs.replace(evaluation, related_evals=stubs or None)
+                return Found(index=evaluation.modify_index, value=result)
             return Found(index=evaluation.modify_index, value=evaluation)
 
-        # A chain grows by rows of its own.
+        # A chain can grow without changing this row.
         watched: Key = ("table", "evals") if related else ("table", "evals", request.id)
         return await self._queries.answer(request.options, [watched], read)
 
     async def allocations(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of the allocations that the evaluation placed."""
+        """List the allocations that the evaluation placed."""
         check_uuid(request.id, "eval")
         under, stub = (ALLOCS, "eval", request.id), plain_stubs(self._queries.rows)
         return await self._queries.members(context, evals.ALLOCATIONS, request, under, stub)
@@ -121,20 +121,20 @@ def _selected(snapshot: Snapshot, visible: Visible, request: calls.Read) -> Span
 
 
 def chain(snapshot: Snapshot, evaluation: Evaluation) -> list[Evaluation]:
-    """The evaluations before and after one, by its links."""
-    found: dict[str, Evaluation] = {}
+    """Return the evaluations that are linked before and after this one."""
+    related: dict[str, Evaluation] = {}
     todo = [evaluation.previous_eval, evaluation.next_eval, evaluation.blocked_eval]
     while todo:
         identity = todo.pop()
         other = snapshot.eval(identity) if identity else None
-        if other is None or other.id == evaluation.id or other.id in found:
+        if other is None or other.id == evaluation.id or other.id in related:
             continue
-        found[other.id] = other
+        related[other.id] = other
         todo += [other.previous_eval, other.next_eval, other.blocked_eval]
-    return sorted(found.values(), key=lambda e: (e.create_index, e.id))
+    return sorted(related.values(), key=lambda e: (e.create_index, e.id))
 
 
 def eval_stub(evaluation: Evaluation) -> EvaluationStub:
-    """The short form that related evaluations have."""
+    """Return the stub that lists of related evaluations use."""
     names = [f.name for f in msgspec.structs.fields(EvaluationStub)]
     return EvaluationStub(**{name: getattr(evaluation, name) for name in names})

@@ -72,14 +72,14 @@ class EvalBroker:
         self._delayed: list[tuple[float, str]] = []
         self._failed: dict[str, Evaluation] = {}
         self._requeue: dict[str, Evaluation] = {}
-        self._due: dict[str, float] = {}  # evaluation id -> since when it may run
+        self._due: dict[str, float] = {}  # evaluation ID -> when it became runnable
         self.on_ack: Callable[[Evaluation, float, float], None] = lambda *_: None
         """Called with a finished evaluation, the seconds it waited for a worker, and the seconds the worker took."""
 
-    # -- in ---------------------------------------------------------------------------------------
+    # -- enqueuing --
 
     def set_enabled(self, enabled: bool) -> None:
-        """Turn the broker on or off; off forgets everything (state has it all)."""
+        """Enable or disable the broker. Disabling clears it, because the state store has every evaluation."""
         self.enabled = enabled
         if not enabled:
             self.overflowed = False
@@ -134,25 +134,29 @@ class EvalBroker:
         return True
 
     def knows(self, eval_id: str) -> bool:
-        """Whether the evaluation is anywhere in here."""
+        """Whether the broker has the evaluation, in any state."""
         return eval_id in self._known
 
     def take_redundant(self, namespace: str, job_id: str) -> list[Evaluation]:
         """Remove and return a job's waiting evaluations for changed nodes, except the newest, which covers all nodes."""
         waiting = self._waiting.get((namespace, job_id), [])
         of_nodes = sorted(
-            (one for *_, key in waiting if (one := self._evals[key]).triggered_by == "node-update"),
-            key=lambda one: (one.create_index, one.id),
+            (
+                evaluation
+                for *_, key in waiting
+                if (evaluation := self._evals[key]).triggered_by == "node-update"
+            ),
+            key=lambda candidate: (candidate.create_index, candidate.id),
         )
         redundant = of_nodes[:-1]
-        for one in redundant:
-            del self._evals[one.id], self._known[one.id], self._due[one.id]
+        for evaluation in redundant:
+            del self._evals[evaluation.id], self._known[evaluation.id], self._due[evaluation.id]
         waiting[:] = [entry for entry in waiting if entry[2] in self._evals]
         heapq.heapify(waiting)
         return redundant
 
     def forget(self, eval_id: str) -> None:
-        """Drop an evaluation that was deleted; one that a worker has is left to that worker."""
+        """Drop a deleted evaluation, unless a worker holds it."""
         evaluation = self._evals.get(eval_id)
         if evaluation is None or eval_id in self._unacked:
             return
@@ -169,7 +173,7 @@ class EvalBroker:
             self._waiting.pop(job, None)
         self._release(evaluation)
 
-    # -- out --------------------------------------------------------------------------------------
+    # -- dequeuing --
 
     def dequeue(self, types: list[str], token: str, *, now: float) -> Evaluation | None:
         """Hand out the next ready evaluation of these types; it must be acked with `token` in time."""
@@ -187,14 +191,14 @@ class EvalBroker:
         return held is not None and held.token == token
 
     def extend(self, eval_id: str, token: str, *, now: float) -> bool:
-        """Give a worker that is alive more time. False when the evaluation is no longer its own."""
+        """Extend a worker's deadline. Return False if it no longer holds the evaluation."""
         if not self.is_outstanding(eval_id, token):
             return False
         self._unacked[eval_id].deadline = now + self._nack_timeout_s
         return True
 
     def ack(self, eval_id: str, token: str, *, now: float, now_ns: int) -> bool:
-        """The worker is done. The job's next evaluation becomes ready. False for a token that is not current."""
+        """Complete an evaluation, and make the job's next one ready. Return False for a stale token."""
         if not self.is_outstanding(eval_id, token):
             return False
         held = self._unacked.pop(eval_id)
@@ -203,9 +207,9 @@ class EvalBroker:
         self._known.pop(eval_id, None)
         self._evals.pop(eval_id, None)
         self._release(evaluation)
-        again = self._requeue.pop(eval_id, None)
-        if again is not None:
-            self.enqueue(again, now=now, now_ns=now_ns)
+        requeued = self._requeue.pop(eval_id, None)
+        if requeued is not None:
+            self.enqueue(requeued, now=now, now_ns=now_ns)
         return True
 
     def nack(self, eval_id: str, token: str, *, now: float) -> bool:
@@ -214,7 +218,7 @@ class EvalBroker:
         """
         if not self.is_outstanding(eval_id, token):
             return False
-        self._give_back(self._unacked.pop(eval_id).evaluation, now=now)
+        self._redeliver(self._unacked.pop(eval_id).evaluation, now=now)
         return True
 
     def put_back(self, eval_id: str, token: str) -> None:
@@ -224,7 +228,7 @@ class EvalBroker:
             self._requeue.pop(eval_id, None)
             self._make_ready(self._unacked.pop(eval_id).evaluation)
 
-    # -- time -------------------------------------------------------------------------------------
+    # -- timers --
 
     def tick(self, *, now: float) -> None:
         """Make due evaluations ready, and reclaim those held by unresponsive workers."""
@@ -234,7 +238,7 @@ class EvalBroker:
             if evaluation is not None:
                 self._make_ready(evaluation)
         for eval_id in [k for k, held in self._unacked.items() if held.deadline <= now]:
-            self._give_back(self._unacked.pop(eval_id).evaluation, now=now)
+            self._redeliver(self._unacked.pop(eval_id).evaluation, now=now)
 
     def next_deadline(self) -> float | None:
         """When `tick` next has something to do."""
@@ -244,7 +248,7 @@ class EvalBroker:
         return min(times, default=None)
 
     def take_failed(self) -> list[Evaluation]:
-        """Evaluations over the delivery limit; the leader marks them failed and makes follow-ups."""
+        """Remove and return the evaluations over the delivery limit. The leader fails them and creates follow-ups."""
         failed = list(self._failed.values())
         self._failed.clear()
         return failed
@@ -280,7 +284,7 @@ class EvalBroker:
         """Return the evaluations that are not due yet."""
         return [self._evals[eval_id] for _, eval_id in self._delayed if eval_id in self._evals]
 
-    # -- within -----------------------------------------------------------------------------------
+    # -- helpers --
 
     def _make_ready(self, evaluation: Evaluation, *, behind: bool = False) -> None:
         """`behind` puts an evaluation that waited for its own job at the back, so one busy job
@@ -310,7 +314,7 @@ class EvalBroker:
                 del self._waiting[job]
             self._make_ready(self._evals[eval_id], behind=True)
 
-    def _give_back(self, evaluation: Evaluation, *, now: float) -> None:
+    def _redeliver(self, evaluation: Evaluation, *, now: float) -> None:
         deliveries = self._known.get(evaluation.id, 0)
         self._requeue.pop(evaluation.id, None)
         if deliveries >= self._delivery_limit:
@@ -321,5 +325,5 @@ class EvalBroker:
             self._release(evaluation)
             return
         delay = NACK_FIRST_DELAY_S if deliveries <= 1 else NACK_LATER_DELAY_S
-        # It keeps its hold on the job: nothing else of that job runs before it.
+        # It still blocks the job's other evaluations.
         heapq.heappush(self._delayed, (now + delay, evaluation.id))

@@ -54,32 +54,32 @@ class EvalDeletion:
                 "eval broker is enabled; eval broker must be paused to delete evals"
             )
         if request.filter:
-            found = await _matching(snapshot, request.filter, self._pace)
+            eval_ids = await _matching(snapshot, request.filter, self._pace)
         else:
-            found = _named(snapshot, request.eval_ids)
+            eval_ids = _validate_ids(snapshot, request.eval_ids)
         index = 0
         # One large entry would stall everything else on every server.
-        for start in range(0, len(found), IN_ONE_ENTRY):
-            part = found[start : start + IN_ONE_ENTRY]
+        for start in range(0, len(eval_ids), IN_ONE_ENTRY):
+            part = eval_ids[start : start + IN_ONE_ENTRY]
             index = (await self._core.propose(EvalDelete(eval_ids=part))).index
-        return written(EvalDeleteResponse(count=len(found), index=index), index)
+        return written(EvalDeleteResponse(count=len(eval_ids), index=index), index)
 
 
-def _named(snapshot: Snapshot, eval_ids: list[str]) -> list[str]:
-    """The IDs, each once. Raises NotFoundError, and ValidationError for one that is needed."""
-    found = list(dict.fromkeys(eval_ids))
-    for eval_id in found:
+def _validate_ids(snapshot: Snapshot, eval_ids: list[str]) -> list[str]:
+    """Return the IDs without duplicates. Raises NotFoundError, or ValidationError if one is still needed."""
+    unique_ids = list(dict.fromkeys(eval_ids))
+    for eval_id in unique_ids:
         check_uuid(eval_id, "eval")
         evaluation = snapshot.eval(eval_id)
         if evaluation is None:
             raise NotFoundError("eval not found", status=500)
         if not deletable(snapshot, evaluation):
             raise ValidationError(f"eval {eval_id} is not safe to delete")
-    return found
+    return unique_ids
 
 
 async def _matching(snapshot: Snapshot, expression: str, pace: Pace) -> list[str]:
-    """Ids of what matches in all namespaces and is not needed. Raises InvalidRequestError for a bad expression."""
+    """Return the IDs of deletable matches in all namespaces. Raises InvalidRequestError for an invalid expression."""
     listing = Listing(
         snapshot.evals_by_age(),
         QueryOptions(filter=expression),

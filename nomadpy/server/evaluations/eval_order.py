@@ -1,18 +1,10 @@
 """Order ready evaluations fairly across namespaces, and by priority and age within each.
 
-Each namespace has a virtual clock that advances whenever one of its evaluations is dequeued.
-Higher namespace weights and evaluation priorities advance it less. The namespace whose clock
-would be lowest goes next. An idle namespace restarts at the current virtual time, so it can
-neither bank credit nor get stuck behind another namespace's backlog.
+Each namespace has a virtual clock that advances whenever one of its evaluations is dequeued. Higher namespace weights
+and evaluation priorities advance it less. The namespace whose clock would be lowest goes next. An idle namespace
+restarts at the current virtual time, so it can neither bank credit nor get stuck behind another namespace's backlog.
 
-Each namespace has a virtual clock. It advances with every evaluation that is handed out; the
-advance is smaller for a greater weight of the namespace and a higher priority of the
-evaluation. The namespace whose clock would be lowest is next. A namespace that was idle starts
-at the time of the others: it cannot save up turns, and does not wait behind a thousand
-evaluations of another namespace.
-
-Pure. Source: start-time fair queueing (Goyal, Vin, Cheng, 1996); dominant shares (Ghodsi and
-others, NSDI 2011).
+Pure. Source: start-time fair queueing (Goyal, Vin, Cheng, 1996); dominant shares (Ghodsi and others, NSDI 2011).
 """
 
 from __future__ import annotations
@@ -71,7 +63,7 @@ class FairQueue:
         heapq.heappush(self._heaps.setdefault(kind, {}).setdefault(namespace, []), entry)
 
     def pop(self, kinds: Iterable[str]) -> str | None:
-        """Take out the next evaluation of these kinds and return its ID."""
+        """Remove the next evaluation of these kinds, and return its ID."""
         heads: dict[str, tuple[Entry, str]] = {}
         for kind in kinds:
             for namespace, heap in self._heaps.get(kind, {}).items():
@@ -82,13 +74,13 @@ class FairQueue:
         if self.cost is None:
             namespace = min(heads, key=lambda name: heads[name][0])
         else:
-            ends = {
+            finish_times = {
                 name: self._clocks.get(name, self._now) + self.cost(name, -entry[0])
                 for name, (entry, _) in heads.items()
             }
-            namespace = min(heads, key=lambda name: (ends[name], heads[name][0]))
+            namespace = min(heads, key=lambda name: (finish_times[name], heads[name][0]))
             self._now = max(self._now, self._clocks.get(namespace, self._now))
-            self._clocks[namespace] = ends[namespace]
+            self._clocks[namespace] = finish_times[namespace]
         (_, _, eval_id), kind = heads[namespace]
         heap = self._heaps[kind][namespace]
         heapq.heappop(heap)
@@ -97,7 +89,7 @@ class FairQueue:
         return eval_id
 
     def discard(self, kind: str, namespace: str, eval_id: str) -> None:
-        """Take an evaluation out, if it is in."""
+        """Remove an evaluation if it is queued."""
         queues = self._heaps.get(kind, {})
         kept = [entry for entry in queues.get(namespace, ()) if entry[2] != eval_id]
         heapq.heapify(kept)
@@ -111,7 +103,7 @@ class FairQueue:
         return any(self._heaps.get(kind) for kind in kinds)
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Empty the queue."""
         self._heaps.clear()
         self._clocks.clear()
         self._now = 0.0

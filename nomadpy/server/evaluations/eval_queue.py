@@ -65,7 +65,7 @@ class EvalQueue(Duty):
         if self._core.settings.fair_share == "dominant":
             self._shares.restore(snapshot)
         for evaluation in sorted(snapshot.live(EVALS), key=lambda e: (e.create_index, e.id)):
-            self._take_evaluation(evaluation)
+            self._route_evaluation(evaluation)
         for evaluation in self._quota_waits.restore(snapshot):
             self._enqueue(evaluation)
 
@@ -76,7 +76,7 @@ class EvalQueue(Duty):
         self.job_waits.clear()
 
     def wake(self) -> None:
-        """Look at the broker's deadlines again: they may have moved."""
+        """Recheck the broker's deadlines, which may have changed."""
         self._broker_changed.set()
 
     def unblock(self, eval_ids: Iterable[str]) -> None:
@@ -110,7 +110,7 @@ class EvalQueue(Duty):
         before, after = change.before, change.after
         if change.table == "evals":
             if isinstance(after, Evaluation):
-                self._take_evaluation(after)
+                self._route_evaluation(after)
             else:
                 self.broker.forget(change.key)
                 self.blocked.ended(before)
@@ -120,7 +120,7 @@ class EvalQueue(Duty):
         elif change.table == "nodes":
             self._node_changed(before, after, index)
         elif change.table in ("scheduler_config", "framework_roles"):
-            # The broker may no longer be paused, and what was refused may be allowed now.
+            # The broker may have been resumed, or a rejected placement may now be allowed.
             self._broker_changed.set()
             self._wake_all(index)
         elif (change.table == "host_volumes" and after is not None and after.state == READY) or (
@@ -135,14 +135,14 @@ class EvalQueue(Duty):
         ):
             self._wake_all(index)
         elif change.table == "jobs" and (after is None or after.stop):
-            gone = after or before
-            self.blocked.untrack(gone.namespace, gone.id)
-            self.job_waits.forget(gone.namespace, gone.id)
-            if after is None and any(plugin_blocks(gone)):
+            row = after or before
+            self.blocked.untrack(row.namespace, row.id)
+            self.job_waits.forget(row.namespace, row.id)
+            if after is None and any(plugin_blocks(row)):
                 # Its plugin may no longer need a controller.
                 self._wake_all(index)
 
-    def _take_evaluation(self, evaluation: Evaluation) -> None:
+    def _route_evaluation(self, evaluation: Evaluation) -> None:
         if evaluation.status == "pending":
             self._enqueue(evaluation)
         elif evaluation.status == "blocked":
@@ -151,7 +151,7 @@ class EvalQueue(Duty):
                     self._enqueue(evaluation)
                     return
                 if not evaluation.failed_tg_allocs:
-                    # Room is not what it lacks.
+                    # It is not blocked on capacity.
                     self.blocked.untrack(evaluation.namespace, evaluation.job_id)
                     return
             if held_back(evaluation):
@@ -185,7 +185,7 @@ class EvalQueue(Duty):
         """Wake the evaluations that may use what the entry at `index` has freed on a node."""
         node = self._core.snapshot().node(node_id)
         if node is not None and node.status == "ready":
-            self._room(node, index)
+            self._capacity_gained(node, index)
 
     def _node_changed(self, before: Node | None, after: Node | None, index: int) -> None:
         if after is None:
@@ -194,25 +194,25 @@ class EvalQueue(Duty):
             # A controller on any node, even an ineligible one, makes volumes usable on all nodes.
             self._wake_all(index)
         usable = _usable(after)
-        was = (
+        was_usable = (
             before is not None
             and _usable(before)
             and before.computed_class == after.computed_class
             and _offer(before) == _offer(after)
         )
-        if usable and not was:
+        if usable and not was_usable:
             known = _healthy_devices(before) if before is not None and _usable(before) else set()
             if _healthy_devices(after) - known:
-                # A class says which kinds of devices a node has, not how many there are and how many of them are healthy.
+                # A computed class covers device types, but not their count or health.
                 self._wake_all(index)
             else:
-                self._room(after, index)
+                self._capacity_gained(after, index)
 
     def _wake_all(self, index: int) -> None:
         for evaluation in self.blocked.unblock_all(index):
             self._enqueue(evaluation)
 
-    def _room(self, node: Node, index: int) -> None:
+    def _capacity_gained(self, node: Node, index: int) -> None:
         for evaluation in self.blocked.unblock(node.computed_class, index):
             self._enqueue(evaluation)
 
@@ -271,7 +271,7 @@ class EvalQueue(Duty):
                 self._enqueue(evaluation)
 
     async def _retry_blocked(self) -> None:
-        """Evaluations that lost too many races get another try now and then."""
+        """Periodically retry the evaluations that lost too many plan races."""
         while True:
             await asyncio.sleep(RETRY_BLOCKED_S)
             for evaluation in self.blocked.unblock_failed():
@@ -293,21 +293,23 @@ def _usable(node: Node) -> bool:
 def _healthy_devices(node: Node) -> set[tuple[str, str, str, str]]:
     devices = node.node_resources.devices if node.node_resources is not None else None
     return {
-        (group.vendor, group.type, group.name, one.id)
+        (group.vendor, group.type, group.name, instance.id)
         for group in devices or ()
-        for one in group.instances or ()
-        if one.healthy
+        for instance in group.instances or ()
+        if instance.healthy
     }
 
 
 def _offer(node: Node) -> tuple[object, ...]:
     """Return the node resources that its computed class does not cover."""
-    drivers = {name: (one.detected, one.healthy) for name, one in (node.drivers or {}).items()}
+    drivers = {
+        name: (driver.detected, driver.healthy) for name, driver in (node.drivers or {}).items()
+    }
     return (node.node_resources, node.reserved_resources, node.host_volumes, drivers)
 
 
 def _cost(settings: ServerSettings, shares: Shares[str]) -> Cost | None:
-    """How namespaces share the workers, by the settings."""
+    """Return the cost function for the configured fair share mode."""
     if settings.fair_share == "priority":
         return None
     by_share = shares.dominant if settings.fair_share == "dominant" else None

@@ -25,7 +25,7 @@ class JobWaits:
 
     def __init__(self) -> None:
         self._held: dict[JobKey, Evaluation] = {}
-        # The jobs that wait for a job, and whether only until all of it is complete.
+        # Each job's dependents, and whether they wait only for the whole job to complete.
         self._dependents: dict[JobKey, dict[JobKey, bool]] = {}
 
     def __len__(self) -> int:
@@ -45,18 +45,18 @@ class JobWaits:
         if _changed(evaluation, snapshot, Dependencies(snapshot)):
             return False
         self._held[key] = evaluation
-        for one, until_complete in _sources(evaluation).items():
-            self._dependents.setdefault(one, {})[key] = until_complete
+        for source, until_complete in _sources(evaluation).items():
+            self._dependents.setdefault(source, {})[key] = until_complete
         return True
 
     def forget(self, namespace: str, job_id: str) -> None:
         """Drop a job's evaluation because the job was reevaluated or deleted."""
         evaluation = self._held.pop((namespace, job_id), None)
-        for one in _sources(evaluation) if evaluation is not None else {}:
-            dependents = self._dependents.get(one, {})
+        for source in _sources(evaluation) if evaluation is not None else {}:
+            dependents = self._dependents.get(source, {})
             dependents.pop((namespace, job_id), None)
             if not dependents:
-                self._dependents.pop(one, None)
+                self._dependents.pop(source, None)
 
     def ended(self, evaluation: Evaluation) -> None:
         """Drop a canceled or completed evaluation, keeping any other for the same job."""
@@ -82,28 +82,28 @@ class JobWaits:
                 if not (busy and until_complete):
                     concerned[dependent] = None
         known = Dependencies(snapshot)
-        woken = []
+        released = []
         for key in concerned:
             evaluation = self._held.get(key)
             if evaluation is not None and _changed(evaluation, snapshot, known):
-                woken.append(evaluation)
-        for evaluation in woken:
+                released.append(evaluation)
+        for evaluation in released:
             self.forget(evaluation.namespace, evaluation.job_id)
-        return woken
+        return released
 
 
 def _changed(evaluation: Evaluation, snapshot: Snapshot, known: Dependencies) -> bool:
-    """Whether a job no longer waits for what its evaluation says."""
+    """Whether a job's unmet dependencies differ from those in its evaluation."""
     key = (evaluation.namespace, evaluation.job_id)
     job = snapshot.job(*key)
     if job is None or job.stop:
         return False
-    found = holds(job, snapshot.allocs_by_job(*key), snapshot, known)
-    return found.waits != evaluation.waits_for
+    current = holds(job, snapshot.allocs_by_job(*key), snapshot, known)
+    return current.waits != evaluation.waits_for
 
 
 def _is_busy(snapshot: Snapshot, key: JobKey) -> bool:
-    """Whether a batch job is under way, so that it can neither be complete nor have failed."""
+    """Whether a batch job is in progress, and so neither complete nor failed."""
     job = snapshot.job(*key)
     return (
         job is not None
@@ -118,25 +118,25 @@ def _sources(evaluation: Evaluation) -> dict[JobKey, bool]:
     Its turn in a queue is determined by its own position.
     """
     waits: list[Wait] = evaluation.waits_for or []
-    found: dict[JobKey, bool] = {}
-    for one in waits:
-        if one.condition != PLACE:
-            key = (one.namespace, one.job)
-            whole = one.condition in ("", COMPLETE) and not one.on_group
-            found[key] = found.get(key, True) and whole
-    return found
+    sources: dict[JobKey, bool] = {}
+    for wait in waits:
+        if wait.condition != PLACE:
+            key = (wait.namespace, wait.job)
+            awaits_completion = wait.condition in ("", COMPLETE) and not wait.on_group
+            sources[key] = sources.get(key, True) and awaits_completion
+    return sources
 
 
 def _jobs_of(change: Change) -> list[JobKey]:
-    """The jobs that a change is about: what happens to a launched job also happens to the periodic one."""
+    """Return the jobs that a change affects. A change to a child job also affects its periodic parent."""
     row = change.before if change.after is None else change.after
     if change.table == "jobs":
         return [change.key, (row.namespace, row.parent_id)] if row.parent_id else [change.key]
     if change.table == "allocs":
         job = row.job
         parent = job.parent_id if job is not None else ""
-        own = (row.namespace, row.job_id)
-        return [own, (row.namespace, parent)] if parent else [own]
+        job_key = (row.namespace, row.job_id)
+        return [job_key, (row.namespace, parent)] if parent else [job_key]
     if change.table in ("evals", "deployments", "services", "queued_children"):
         return [(row.namespace, row.job_id)]
     return []

@@ -22,9 +22,9 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS, QUOTAS
 
 Need = tuple[tuple[str, int], ...]
-"""What one allocation takes, by the names of models/quotas/usage.py."""
+"""One allocation's usage, by the resource names in models/quotas/usage.py."""
 Needs = dict[str, tuple[Job, list[tuple[str, Need]]]]
-"""By evaluation: its job, and what an allocation of each group takes."""
+"""Maps an evaluation to its job and each group's usage per allocation."""
 _NEEDS_KEPT = 1_000
 
 
@@ -33,12 +33,12 @@ class QuotaWaits:
 
     def __init__(self, blocked: BlockedEvals) -> None:
         self._blocked = blocked
-        self._woken: dict[str, str] = {}  # evaluation id -> quota
+        self._unblocked: dict[str, str] = {}  # evaluation id -> quota
         self._needs: Needs = {}
 
     def restore(self, snapshot: Snapshot) -> list[Evaluation]:
         """Check every quota, because the previous leader's unblocked set is unknown."""
-        self._woken.clear()
+        self._unblocked.clear()
         waited_for = self._blocked.quotas_got_room(snapshot.rows(QUOTAS).keys(), snapshot.index)
         return [
             evaluation
@@ -48,39 +48,39 @@ class QuotaWaits:
 
     def changed(self, snapshot: Snapshot, changes: ChangeSet) -> list[Evaluation]:
         """Return the evaluations that one entry's changes unblock."""
-        found: list[Evaluation] = []
+        unblocked: list[Evaluation] = []
         if not len(snapshot.tables[QUOTAS.name]):
-            return found
+            return unblocked
         if any(change.table in ("scheduler_config", "node_pools") for change in changes.changes):
-            # They say whether memory_max counts.
+            # These determine whether memory_max counts.
             self._needs.clear()
         decided = [
-            self._woken.pop(change.key)
+            self._unblocked.pop(change.key)
             for change in changes.changes
-            if change.table == "evals" and change.key in self._woken
+            if change.table == "evals" and change.key in self._unblocked
         ]
         roomy = quotas_with_room(snapshot, changes)
         for quota in dict.fromkeys((*roomy, *decided)):
-            found += self._wake(snapshot, quota, changes.index if quota in roomy else 0)
-        return found
+            unblocked += self._wake(snapshot, quota, changes.index if quota in roomy else 0)
+        return unblocked
 
     def _wake(self, snapshot: Snapshot, name: str, index: int) -> list[Evaluation]:
         quota = snapshot.quota(name)
         if quota is None:
-            woken = self._blocked.unblock_quota(name, index)
+            unblocked = self._blocked.unblock_quota(name, index)
         else:
             if len(self._needs) > 2 * len(self._blocked) + _NEEDS_KEPT:
                 self._needs.clear()
             chooser = _Chooser(snapshot, quota, self._needs)
-            woken = self._blocked.unblock_quota(name, index, chooser.fits)
-        self._woken.update({evaluation.id: name for evaluation in woken})
-        return woken
+            unblocked = self._blocked.unblock_quota(name, index, chooser.fits)
+        self._unblocked.update({evaluation.id: name for evaluation in unblocked})
+        return unblocked
 
 
 def quotas_with_room(snapshot: Snapshot, changes: ChangeSet) -> list[str]:
     """Return the quotas that may have gained capacity from these changes."""
-    found: dict[str, None] = {}
-    places: dict[str, None] = {}
+    quotas: dict[str, None] = {}
+    namespaces: dict[str, None] = {}
     for change in changes.changes:
         before, after = change.before, change.after
         if change.table == "allocs":
@@ -91,17 +91,19 @@ def quotas_with_room(snapshot: Snapshot, changes: ChangeSet) -> list[str]:
                 or terminal(after)
                 or after.allocated_resources is not before.allocated_resources
             ):
-                places[before.namespace] = None
+                namespaces[before.namespace] = None
         elif change.table == "quotas":
-            found[change.key] = None
+            quotas[change.key] = None
         elif change.table == "namespaces":
             # Its jobs were waiting on the old quota, which gains capacity when the namespace leaves it.
-            found.update({one.quota: None for one in (before, after) if one is not None})
-    for place in places:
+            quotas.update(
+                {version.quota: None for version in (before, after) if version is not None}
+            )
+    for place in namespaces:
         namespace = snapshot.namespace(place)
         if namespace is not None:
-            found[namespace.quota] = None
-    return [quota for quota in found if quota]
+            quotas[namespace.quota] = None
+    return [quota for quota in quotas if quota]
 
 
 class _Chooser:
@@ -135,14 +137,14 @@ class _Chooser:
                 self._too_much.add(need)
                 continue
             for resource, amount in need:
-                taken = amount * (metric.coalesced_failures + 1)
-                self._used[resource] = self._used.get(resource, 0) + taken
+                reserved = amount * (metric.coalesced_failures + 1)
+                self._used[resource] = self._used.get(resource, 0) + reserved
             return True
         return False
 
 
 def _needs_of(snapshot: Snapshot, job: Job) -> list[tuple[str, Need]]:
-    """What one allocation of each group takes."""
+    """Return each group's usage per allocation."""
     oversubscribe = effective_config(snapshot, job).memory_oversubscription_enabled
     return [
         (group.name, tuple(usage.asked(group, oversubscribe=oversubscribe).items()))

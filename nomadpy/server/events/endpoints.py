@@ -70,17 +70,17 @@ class Events:
             raise UnsupportedError(
                 "the event stream is disabled on this server (enable_event_broker = false)"
             )
-        rights = kept.rights_changed
+        acl_index = kept.rights_changed
         principal, view = await self._admit(context.principal, request)
         if not kept.has_all_from(request.index):
             if request.whole:
                 raise EventsGoneError(
                     f"events up to index {kept.gone} are no longer available on this server"
                 )
-            if request.index > kept.replaced and await self._passed_on(request, stream):
+            if request.index > kept.replaced and await self._try_proxy(request, stream):
                 return
         # The buffer can change during any await, so fix the position before sending the first line.
-        start = _Start(kept.begin(request.index), kept.resets, rights)
+        start = _Start(kept.begin(request.index), kept.resets, acl_index)
         first = HEARTBEAT
         if not kept.has_all_from(request.index):
             until = max(kept.gone, kept.replaced)
@@ -97,9 +97,9 @@ class Events:
         principal = self._authenticator.look_up(request.options.token) or principal
         return principal, self._view(principal.rights, request)
 
-    def _view(self, rights: Rights, request: EventsRead) -> View:
+    def _view(self, permissions: Rights, request: EventsRead) -> View:
         restricted = self._core.settings.restrict_service_lookups
-        return view_of(rights, request, restrict_services=restricted)
+        return view_of(permissions, request, restrict_services=restricted)
 
     async def _follow(
         self, principal: Principal, view: View, request: EventsRead, stream: Stream, start: _Start
@@ -110,11 +110,11 @@ class Events:
         heartbeat_s = loop.time() + HEARTBEAT_S
         while True:
             if kept.resets != resets:
-                asked = msgspec.structs.replace(request, index=at.entry)
+                resumed = msgspec.structs.replace(request, index=at.entry)
                 if (
                     kept.replaced >= at.entry
                     or at.begun
-                    or not await self._passed_on(asked, stream)
+                    or not await self._try_proxy(resumed, stream)
                 ):
                     raise self._restart_error(at.entry)
                 return
@@ -152,13 +152,13 @@ class Events:
         now = self._authenticator.look_up(request.options.token)
         if now is None:
             raise PermissionDeniedError
-        rights = now.rights
-        if rights is principal.rights:
+        permissions = now.rights
+        if permissions is principal.rights:
             return view
-        of_topics((), rights, request, NoObjects())
-        if is_partial(request) and not rights.management:
+        of_topics((), permissions, request, NoObjects())
+        if is_partial(request) and not permissions.management:
             raise PermissionDeniedError("this token's permissions have changed; subscribe again")
-        return self._view(rights, request)
+        return self._view(permissions, request)
 
     def _restart_error(self, index: int) -> EventsGoneError:
         kept = self._stream
@@ -174,24 +174,24 @@ class Events:
 
     # -- other servers ------------------------------------------------------------------------------------
 
-    async def _passed_on(self, request: EventsRead, stream: Stream) -> bool:
+    async def _try_proxy(self, request: EventsRead, stream: Stream) -> bool:
         """Try to proxy the stream to another server. Return whether one had the events and served
         it to the end.
         """
-        asked = msgspec.structs.replace(request, whole=True)
+        forwarded = msgspec.structs.replace(request, whole=True)
         for address in self._members.other_addresses():
             answered = False
             try:
                 async with (
                     asyncio.timeout(OTHER_SERVER_S) as limit,
-                    self._router.open_at(address, events.STREAM, asked) as far,
+                    self._router.open_at(address, events.STREAM, forwarded) as remote,
                 ):
-                    chunk = await far.receive()
+                    chunk = await remote.receive()
                     limit.reschedule(None)
                     answered = True
                     while chunk is not None:
                         await stream.send(chunk)
-                        chunk = await far.receive()
+                        chunk = await remote.receive()
                     return True
             except (NomadError, TimeoutError) as error:
                 if answered:

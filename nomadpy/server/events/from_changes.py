@@ -174,11 +174,11 @@ class EntryEvents:
         return map(self.event, range(len(self._items)))
 
     def event(self, number: int) -> PendingEvent:
-        """One of them."""
+        """Return the event at this position."""
         item = self._items[number]
         if isinstance(item, tuple):
             kind, row = item
-            item = self._items[number] = self._made(kind, row, None)
+            item = self._items[number] = self._build_event(kind, row, None)
             item.size = 0 if kind.weigh is None else kind.weigh(row)
         return item
 
@@ -204,7 +204,7 @@ class EntryEvents:
                 type_ = "" if kind.types is None else kind.types[change.after is None]
                 if self._type == _BY_ROW:
                     type_ = kind.topic + ("Deleted" if change.after is None else "Upserted")
-                self.append(self._made(kind, row, snapshot, type_))
+                self.append(self._build_event(kind, row, snapshot, type_))
             else:
                 self._items.append((kind, row))
                 self.size += kind.weigh(row)
@@ -215,7 +215,7 @@ class EntryEvents:
         self._items.append(event)
         self.size += event.size
 
-    def _made(
+    def _build_event(
         self, kind: _Kind, row: Any, snapshot: Snapshot | None, type_: str = ""
     ) -> PendingEvent:
         return PendingEvent(
@@ -233,12 +233,12 @@ class EntryEvents:
 def events_of(changes: ChangeSet, snapshot: Snapshot) -> EntryEvents:
     """The events of a log entry. snapshot: the state after it."""
     type_ = TYPES.get(changes.command, "")
-    found = EntryEvents(changes.index, type_)
+    entry_events = EntryEvents(changes.index, type_)
     if changes.restored and type_:
-        found.append(_restored(changes.index, type_))
+        entry_events.append(_restored(changes.index, type_))
     elif type_:
-        found.add(changes.changes, snapshot)
-    return found
+        entry_events.add(changes.changes, snapshot)
+    return entry_events
 
 
 def _restored(index: int, type_: str) -> PendingEvent:

@@ -76,12 +76,12 @@ class EventStream:
     """The events that one server has applied. `run` runs for the lifetime of the server."""
 
     def __init__(self, begin: int, *, max_events: int, max_bytes: int = MAX_BYTES) -> None:
-        """begin: the index of the state at this moment. max_events: 0 keeps none, and there is nothing to read."""
+        """begin: the current state index. max_events: the buffer size, where 0 disables the stream."""
         self._max_events = max_events
         self._max_bytes = max_bytes
         self._indexes: list[int] = []
         self._entries: list[EntryEvents] = []
-        self._start = 0  # what is before it in both lists is gone
+        self._start = 0  # earlier items in both lists have been evicted
         self._chunks: OrderedDict[tuple[object, ...], Chunk] = OrderedDict()
         self._waiting: dict[asyncio.Future[None], None] = {}
         self._fresh = asyncio.Event()
@@ -116,17 +116,17 @@ class EventStream:
         elif not _RIGHTS.isdisjoint(change.table for change in changes.changes):
             self.rights_changed = changes.index
         try:
-            found = events_of(changes, snapshot)
+            entry_events = events_of(changes, snapshot)
         except Exception:
             # This is a bug. Subscribers must not continue as if they had missed nothing.
             log.exception("failed to generate events", index=changes.index, command=changes.command)
             self._clear(changes.index)
-            found = None
-        if found:
+            entry_events = None
+        if entry_events:
             self._indexes.append(changes.index)
-            self._entries.append(found)
-            self.events += len(found)
-            self.bytes += found.size
+            self._entries.append(entry_events)
+            self.events += len(entry_events)
+            self.bytes += entry_events.size
             self._trim()
         if self._waiting:
             self._fresh.set()
@@ -134,7 +134,7 @@ class EventStream:
     def _reset(self, changes: ChangeSet) -> None:
         self.rights_changed = changes.index
         if changes.command:
-            # An operator's restore: an entry of the log, with an event of its own.
+            # An operator's restore is a log entry, and has its own event.
             self._clear(changes.index - 1)
             self.replaced = changes.index
         else:
@@ -166,7 +166,7 @@ class EventStream:
     # -- reading ----------------------------------------------------------------------------------------
 
     def has_all_from(self, index: int) -> bool:
-        """Whether nothing is missing from this index on. Index 0 asks for what there is."""
+        """Whether every event from this index on is buffered. Index 0 accepts whatever is available."""
         return index == 0 or index > max(self.gone, self.replaced)
 
     def begin(self, index: int) -> Position:
@@ -201,10 +201,10 @@ class EventStream:
         place = bisect_left(self._indexes, at.entry, lo=self._start)
         while place < len(self._entries):
             index, entry = self._indexes[place], self._entries[place]
-            number, begun = (at.event, at.begun) if at.entry == index else (0, False)
+            number, in_frame = (at.event, at.begun) if at.entry == index else (0, False)
             while number < len(entry):
                 if size >= CHUNK_BYTES or seen >= EVENTS_PER_STEP:
-                    return Chunk(b"".join(pieces), Position(index, number, begun), last=False)
+                    return Chunk(b"".join(pieces), Position(index, number, in_frame), last=False)
                 event = entry.event(number)
                 number, seen = number + 1, seen + 1
                 if not view.shows(event):
@@ -212,10 +212,10 @@ class EventStream:
                 before = entry.size
                 body = entry.encoded(event)
                 self.bytes += entry.size - before
-                pieces += (b"," if begun else b'{"Index":%d,"Events":[' % index, body)
+                pieces += (b"," if in_frame else b'{"Index":%d,"Events":[' % index, body)
                 size += len(body)
-                begun = True
-            if begun:
+                in_frame = True
+            if in_frame:
                 pieces.append(b"]}\n")
             at = Position(index + 1)
             place += 1
@@ -223,12 +223,12 @@ class EventStream:
 
     async def changed(self) -> None:
         """Return soon after the next change. A reader who does not await between `take` and this misses nothing."""
-        woken = asyncio.get_running_loop().create_future()
-        self._waiting[woken] = None
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiting[waiter] = None
         try:
-            await woken
+            await waiter
         finally:
-            self._waiting.pop(woken, None)
+            self._waiting.pop(waiter, None)
 
     async def run(self) -> None:
         """Wake readers until canceled."""
@@ -236,13 +236,13 @@ class EventStream:
         while True:
             await self._fresh.wait()
             self._fresh.clear()
-            began = loop.time()
+            started = loop.time()
             for number, reader in enumerate(list(self._waiting)):
                 if not reader.done():
                     reader.set_result(None)
                 if number % WOKEN_TOGETHER == WOKEN_TOGETHER - 1:
                     await asyncio.sleep(0)
-            await asyncio.sleep(min(loop.time() - began, MAX_PAUSE_S))
+            await asyncio.sleep(min(loop.time() - started, MAX_PAUSE_S))
 
 
 _NONE = EntryEvents(0, "")

@@ -14,20 +14,20 @@ from nomadpy.server.events.stream import View
 
 
 def view_of(rights: Rights, request: EventsRead, *, restrict_services: bool = True) -> View:
-    """The view of a request by a caller with these rights.
+    """Return the event filter for a request and the caller's permissions.
 
-    restrict_services: the setting acl.restrict_service_lookups.
-    Raises PermissionDeniedError when a task requests the services of a namespace that is closed to it.
+    restrict_services: the setting acl.restrict_service_lookups. Raises PermissionDeniedError if a task requests
+    services in a namespace that it cannot read.
     """
     topics, namespace = request.topics, request.options.namespace
-    everywhere = namespace == ALL_NAMESPACES
+    all_namespaces = namespace == ALL_NAMESPACES
     of_all = tuple(topics.get(ALL, ()))
     open_services = _open_services(rights, request, restricted=restrict_services)
 
     def shows(event: PendingEvent) -> bool:
         return (
             any(map(event.is_named, (*topics.get(event.topic, ()), *of_all)))
-            and (everywhere or event.namespace in ("", namespace))
+            and (all_namespaces or event.namespace in ("", namespace))
             and (
                 rights.management
                 or (event.topic == "Service" and event.namespace == open_services)
@@ -35,32 +35,34 @@ def view_of(rights: Rights, request: EventsRead, *, restrict_services: bool = Tr
             )
         )
 
-    named = tuple(sorted((topic, tuple(keys)) for topic, keys in topics.items()))
-    return View(name=(rights, namespace, named), shows=shows)
+    topics_key = tuple(sorted((topic, tuple(keys)) for topic, keys in topics.items()))
+    return View(name=(rights, namespace, topics_key), shows=shows)
 
 
 def is_partial(request: EventsRead) -> bool:
-    """Whether events may be missing because the caller may see some objects of a topic and others not."""
+    """Whether the caller's permissions can hide some of a topic's events."""
     return request.options.namespace == ALL_NAMESPACES or "Variable" in request.topics
 
 
-def _open_services(rights: Rights, request: EventsRead, *, restricted: bool) -> str | None:
+def _open_services(permissions: Rights, request: EventsRead, *, restricted: bool) -> str | None:
     """Return the namespace whose service events a task gets without a policy: the same as /v1/services lists for it."""
-    if not isinstance(rights, WorkloadRights) or "Service" not in request.topics:
+    if not isinstance(permissions, WorkloadRights) or "Service" not in request.topics:
         return None
     namespace = namespace_of(request)
-    if namespace in (ALL_NAMESPACES, rights.namespace):
-        return rights.namespace
+    if namespace in (ALL_NAMESPACES, permissions.namespace):
+        return permissions.namespace
     if restricted:
-        require((EVENT_NEEDS["Service"],), rights, namespace)
+        require((EVENT_NEEDS["Service"],), permissions, namespace)
         return None
     return namespace
 
 
-def _may_see(rights: Rights, event: PendingEvent) -> bool:
+def _may_see(permissions: Rights, event: PendingEvent) -> bool:
     needed = EVENT_NEEDS.get(event.topic, "management")
     if event.topic == "Alert" and event.filter_keys:
-        return rights.allows(capability_for(event.filter_keys[0], event.namespace), event.namespace)
+        return permissions.allows(
+            capability_for(event.filter_keys[0], event.namespace), event.namespace
+        )
     if needed == "variables:list":
-        return rights.allows_variable(event.namespace, event.key, "list")
-    return rights.allows(needed, event.namespace)
+        return permissions.allows_variable(event.namespace, event.key, "list")
+    return permissions.allows(needed, event.namespace)

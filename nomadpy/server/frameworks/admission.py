@@ -68,7 +68,7 @@ def check_data(what: str, text: str) -> None:
 
 
 def check_task_ids(task_ids: Sequence[str]) -> None:
-    """Raise InvalidRequestError unless these may be the IDs of one launch."""
+    """Raise InvalidRequestError unless these task IDs are valid for one launch."""
     check_range("the number of Tasks", len(task_ids), 1, TASKS_IN_ONE_CALL)
     for task_id in task_ids:
         if not _TASK_ID.fullmatch(task_id):
@@ -80,10 +80,10 @@ def check_task_ids(task_ids: Sequence[str]) -> None:
             raise InvalidRequestError(f'duplicate task ID "{task_id}"')
 
 
-def _check_name(what: str, name: str, longest: int) -> None:
-    if len(name) > longest or not _NAME.fullmatch(name):
+def _check_name(label: str, name: str, max_length: int) -> None:
+    if len(name) > max_length or not _NAME.fullmatch(name):
         raise InvalidRequestError(
-            f"invalid {what} {name[: longest + 1]!r}: use 1 to {longest} letters, digits, dots, "
+            f"invalid {label} {name[: max_length + 1]!r}: use 1 to {max_length} letters, digits, dots, "
             "dashes and underscores, starting with a letter or digit"
         )
 
@@ -122,43 +122,43 @@ def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
 
 
 def _check_share(snapshot: Snapshot, namespace: str) -> None:
-    """A namespace gets at most half of the room that the others leave, so it cannot use up the cluster's limit."""
-    own = sum(1 for _ in snapshot.frameworks(namespace))
-    if own and own >= MAX_FRAMEWORKS - len(snapshot.rows(FRAMEWORKS)):
+    """A namespace gets at most half of the capacity that the others leave, so it cannot exhaust the cluster's limit."""
+    namespace_count = sum(1 for _ in snapshot.frameworks(namespace))
+    if namespace_count and namespace_count >= MAX_FRAMEWORKS - len(snapshot.rows(FRAMEWORKS)):
         raise InvalidRequestError(
-            f'namespace "{namespace}" has {own} frameworks, which is its share of the cluster\'s '
+            f'namespace "{namespace}" has {namespace_count} frameworks, which is its share of the cluster\'s '
             f"{MAX_FRAMEWORKS}: tear down one that is not needed"
         )
 
 
 def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
-    """Raise InvalidRequestError for a role that may not be stored."""
+    """Raise InvalidRequestError for an invalid role."""
     _check_name("role", role.name, _LONGEST_ROLE)
     check_range("Weight", role.weight, *_WEIGHTS)
     for name in role.namespaces:
         if name != "*":
             _check_name("namespace", name, _LONGEST_ROLE)
-    if len({one.node_id for one in role.reservations}) < len(role.reservations):
+    if len({reservation.node_id for reservation in role.reservations}) < len(role.reservations):
         raise InvalidRequestError(
             "a role can have only one reservation per node; combine the amounts"
         )
     reserved = Reservations(snapshot).by_node
-    for one in role.reservations:
-        others = reserved.get(one.node_id, {})
-        # A reservation that stays as it is may outlast its node.
-        if others.pop(role.name, None) == one.resources:
+    for reservation in role.reservations:
+        others = reserved.get(reservation.node_id, {})
+        # An unchanged reservation can outlive its node.
+        if others.pop(role.name, None) == reservation.resources:
             continue
-        node = snapshot.node(one.node_id)
+        node = snapshot.node(reservation.node_id)
         if node is None:
             raise InvalidRequestError(
-                f'node "{one.node_id}" not found; a reservation requires the full node ID'
+                f'node "{reservation.node_id}" not found; a reservation requires the full node ID'
             )
         left = size_of(capacity(node))
         for size in others.values():
             left = left.less(size)
-        if not left.covers(one.resources) or not one.resources.covers(ZERO):
+        if not left.covers(reservation.resources) or not reservation.resources.covers(ZERO):
             raise InvalidRequestError(
-                f'cannot reserve {one.resources} on node "{node.name}": only {left} is unreserved'
+                f'cannot reserve {reservation.resources} on node "{node.name}": only {left} is unreserved'
             )
 
 
@@ -192,7 +192,7 @@ def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launc
     (group,) = job.task_groups or []
     if next(plugin_blocks(job), None):
         raise InvalidRequestError("framework tasks cannot be CSI plugins; run the plugin as a job")
-    if proxied_services_of(job) or any(one.sticky for one in (group.volumes or {}).values()):
+    if proxied_services_of(job) or any(volume.sticky for volume in (group.volumes or {}).values()):
         raise InvalidRequestError(
             "framework tasks cannot use proxy blocks, connect blocks or sticky volumes; run this "
             "as a job"
@@ -210,7 +210,7 @@ def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launc
 
 
 def _group(sent: dict[str, Any], size: Size | None) -> dict[str, Any]:
-    """The group of a task's job. It is never rescheduled, and restarted only if it says so."""
+    """Build the group for a task's job. It is never rescheduled, and restarts only if configured to."""
     if ("Task" in sent) == ("Group" in sent):
         raise InvalidRequestError("specify exactly one of Task and Group")
     group = sent["Group"] if "Group" in sent else {"Tasks": [_sized(sent["Task"], size)]}
@@ -223,7 +223,7 @@ def _group(sent: dict[str, Any], size: Size | None) -> dict[str, Any]:
         raise InvalidRequestError("Count must be 1; submit a separate task for each instance")
     tasks = group.get("Tasks", [])
     if sent.get("Executor"):
-        tasks = [{**one, "Identity": {**one.get("Identity", {}), "Env": True}} for one in tasks]
+        tasks = [{**task, "Identity": {**task.get("Identity", {}), "Env": True}} for task in tasks]
     return {
         "Name": "task",
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
@@ -235,7 +235,7 @@ def _group(sent: dict[str, Any], size: Size | None) -> dict[str, Any]:
 
 
 def _sized(task: dict[str, Any], size: Size | None) -> dict[str, Any]:
-    """A single task, with the framework's task size where it names no resources."""
+    """Return the task, with the framework's task size as its default resources."""
     resources = dict(task.get("Resources", {}))
     if size is not None:
         resources.setdefault("MemoryMB", size.memory_mb)

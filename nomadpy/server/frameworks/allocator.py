@@ -60,23 +60,23 @@ class Allocator(Duty):
         self._shares: Shares[Owner] | None = None
         self._wake = asyncio.Event()
 
-    # -- calls of frameworks ------------------------------------------------------------------------
+    # -- framework calls --
 
     def join(self, framework: Framework) -> None:
-        """Begin to offer to a framework, without the offers and filters of an earlier stream."""
+        """Start sending offers to a framework, discarding the offers and filters of its previous stream."""
         key = (framework.namespace, framework.id)
         self.leave(key)
         self.book.demands[key] = Demand(framework)
         self._current_shares()
 
     def leave(self, key: FrameworkKey) -> None:
-        """Take back the offers of a framework whose stream has ended."""
+        """Reclaim a disconnected framework's offers."""
         self.book.withdraw(key)
         self.book.demands.pop(key, None)
         self._wake.set()
 
     def decline(self, key: FrameworkKey, offer_ids: list[str], refuse_s: float) -> None:
-        """Take offers back, and filter their nodes."""
+        """Reclaim offers, and filter their nodes."""
         self.book.decline(key, offer_ids, refuse_s, self._core.clock.monotonic())
         self._wake.set()
 
@@ -99,13 +99,13 @@ class Allocator(Duty):
         plan = launch_plan(
             framework, offer, launches, snapshot, self._applier.table, self._core.entropy
         )
-        if refusal := launch_refusal(snapshot, plan):
-            raise ConflictError(refusal)
+        if rejection := launch_refusal(snapshot, plan):
+            raise ConflictError(rejection)
         self.book.accept(offer, offer_ids)
         try:
             outcome = await self._applier.submit(plan)
         except asyncio.CancelledError:
-            # The applier cancels its answers when the leadership ends. Unlike a worker, this call outlives that.
+            # The applier cancels pending results when leadership is lost. Unlike a worker, this call outlives that.
             if (task := asyncio.current_task()) is None or task.cancelling():
                 raise
             raise ProposalTimeoutError(
@@ -115,16 +115,16 @@ class Allocator(Duty):
             self.book.close([offer.id])
             self._wake.set()
         if not outcome.complete:
-            taken = (
+            conflicts = (
                 f'node "{offer.node_name}" no longer has the offered resources. Wait for the next '
                 "offer"
             )
-            raise ConflictError(launch_refusal(self._core.snapshot(), plan) or taken)
+            raise ConflictError(launch_refusal(self._core.snapshot(), plan) or conflicts)
 
     # -- shares -------------------------------------------------------------------------------------
 
     def usage(self) -> drf.Usage:
-        """What owners and roles use now."""
+        """Return the current usage by owner and role."""
         shares = self._current_shares()
         return drf.Usage(self._core.snapshot(), shares.total(), shares.used())
 
@@ -158,22 +158,24 @@ class Allocator(Duty):
         self._shares.note(changes)
         if self.book.demands:
             touched = {
-                node: None for one in changes.changes for node in self._follow(one, changes.index)
+                node: None
+                for change in changes.changes
+                for node in self._follow(change, changes.index)
             }
             if touched:
                 self._wake.set()
             offered = [node_id for node_id in touched if node_id in self.book.by_node]
-            rooms = self._rooms(offered) if offered else {}
+            capacities = self._free_capacities(offered) if offered else {}
             for node_id in offered:
                 self._rescind(
-                    self.book.fit(node_id, rooms.get(node_id)),
+                    self.book.fit(node_id, capacities.get(node_id)),
                     "the resources are no longer available",
                 )
         if not len(self._core.snapshot().rows(FRAMEWORKS)):
             self._shares = None
 
     def _follow(self, change: Change, index: int) -> Iterable[str]:
-        """Follow one row; returns the nodes whose room may have changed."""
+        """Process one change, and return the nodes whose free capacity may have changed."""
         before, after = change.before, change.after
         if change.table == ALLOCS.name:
             if (
@@ -201,7 +203,7 @@ class Allocator(Duty):
         return []
 
     async def run(self) -> None:
-        """Make a round after each change, until canceled."""
+        """Run an offer round after each change, until canceled."""
         clock = self._core.clock
         while True:
             with contextlib.suppress(TimeoutError):
@@ -222,29 +224,29 @@ class Allocator(Duty):
         self._rescind(self.book.expire(now_s), _LATE)
         if all(demand.suppressed for demand in self.book.demands.values()):
             return
-        rooms = self._rooms(node.id for node in self._core.snapshot().nodes())
-        made, displaced = self.book.make(
-            list(rooms.values()), self.usage(), now_s, self._core.entropy.uuid
+        capacities = self._free_capacities(node.id for node in self._core.snapshot().nodes())
+        offers, displaced = self.book.make(
+            list(capacities.values()), self.usage(), now_s, self._core.entropy.uuid
         )
         self._rescind(displaced, _LATE)
-        for one in made:
-            self._sessions.send_event(one.owner, FrameworkEvent(type="OFFER", offer=one.offer))
+        for offer in offers:
+            self._sessions.send_event(offer.owner, FrameworkEvent(type="OFFER", offer=offer.offer))
 
-    def _rooms(self, node_ids: Iterable[str]) -> dict[str, drf.Room]:
+    def _free_capacities(self, node_ids: Iterable[str]) -> dict[str, drf.Room]:
         """Return the free resources on the nodes that accept new allocations."""
         reservations, table = Reservations(self._applier.catch_up()), self._applier.table
-        rooms = {}
+        capacities = {}
         for node_id in node_ids:
             row = table.row(node_id)
             if row is not None and ready_for_placements(row.node):
-                room = rooms[node_id] = drf.Room(row.node, drf.free_of(row))
+                capacity = capacities[node_id] = drf.Room(row.node, drf.free_of(row))
                 if node_id in reservations.by_node:
-                    room.reserved = reservations.unused(node_id, table.allocs(node_id))
-        return rooms
+                    capacity.reserved = reservations.unused(node_id, table.allocs(node_id))
+        return capacities
 
     def _rescind(self, offers: list[OpenOffer], reason: str) -> None:
-        for one in offers:
+        for offer in offers:
             self._sessions.send_event(
-                one.owner, FrameworkEvent(type="RESCIND", offer_id=one.offer.id, message=reason)
+                offer.owner, FrameworkEvent(type="RESCIND", offer_id=offer.offer.id, message=reason)
             )
             self._wake.set()

@@ -83,8 +83,8 @@ class Frameworks:
     async def list_all(self, context: CallContext, request: calls.Read) -> Answer:
         """The frameworks that the caller may see."""
         snapshot = await leading(self._services)
-        found = list(visible_to(context, request.options).select(snapshot.frameworks))
-        return written(self._statuses(found) if found else [], snapshot.index)
+        visible = list(visible_to(context, request.options).select(snapshot.frameworks))
+        return written(self._statuses(visible) if visible else [], snapshot.index)
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """One framework."""
@@ -119,7 +119,7 @@ class Frameworks:
         )
         try:
             admission.check_task_ids(task_ids)
-            known = [self._core.snapshot().framework_task(key, one) for one in task_ids]
+            known = [self._core.snapshot().framework_task(key, task_id) for task_id in task_ids]
             if not all(task and task.offer_id == request.offer_ids[0] for task in known):
                 launches = admission.admit_tasks(framework, request.tasks, self._core)
                 for launch in launches:
@@ -175,13 +175,13 @@ class Frameworks:
     async def acknowledge(self, _: CallContext, request: own.AcknowledgeCall) -> Answer:
         """Acknowledge updates so that they are not resent."""
         key, _framework = await registered(self._services, request)
-        updates = sorted(request.body.updates, key=lambda one: one.sequence)
+        updates = sorted(request.body.updates, key=lambda update: update.sequence)
         admission.check_range("the number of Updates", len(updates), 1, admission.IDS_IN_ONE_CALL)
         if updates[0].sequence <= 0:
             raise InvalidRequestError(
                 "each entry in Updates requires the TaskID and Sequence of an UPDATE event"
             )
-        sequences = {one.task_id: one.sequence for one in updates}
+        sequences = {update.task_id: update.sequence for update in updates}
         for task_id in sequences:
             admission.check_task_ids([task_id])
         return await self._propose(
@@ -189,13 +189,15 @@ class Frameworks:
         )
 
     async def reconcile(self, _: CallContext, request: own.ReconcileCall) -> Answer:
-        """The present states of tasks."""
+        """Return the current task states."""
         snapshot = await leading(self._services)
         key, _framework = await registered(self._services, request)
-        asked = request.body.task_ids
-        admission.check_range("the number of TaskIDs", len(asked), 0, admission.IDS_IN_ONE_CALL)
+        requested = request.body.task_ids
+        admission.check_range("the number of TaskIDs", len(requested), 0, admission.IDS_IN_ONE_CALL)
         return _states(
-            snapshot, key, asked or [one.status.task_id for one in snapshot.framework_tasks(key)]
+            snapshot,
+            key,
+            requested or [task.status.task_id for task in snapshot.framework_tasks(key)],
         )
 
     async def launch(self, _: CallContext, request: own.LaunchCall) -> Answer:
@@ -215,12 +217,12 @@ class Frameworks:
     # -- roles --------------------------------------------------------------------------------------
 
     async def list_roles(self, _: CallContext, _request: calls.Read) -> Answer:
-        """The roles that are stored, have a framework or use something."""
+        """List the roles that are stored, have a framework, or use resources."""
         snapshot = await leading(self._services)
         usage = self._allocator.usage()
-        names = {*usage.by_role, *(one.role for one in snapshot.frameworks())}
+        names = {*usage.by_role, *(framework.role for framework in snapshot.frameworks())}
         rows = []
-        for name in sorted(names.union(one.name for one in snapshot.framework_roles())):
+        for name in sorted(names.union(stored.name for stored in snapshot.framework_roles())):
             role = snapshot.framework_role(name) or FrameworkRole(name=name)
             used = usage.by_role.get(name, ZERO)
             share = dominant_share(used, usage.total)
@@ -242,11 +244,11 @@ class Frameworks:
     async def _propose(self, command: commands.Command, request: calls.Write) -> Answer:
         return await commit(self._core, command, request.options)
 
-    def _statuses(self, found: list[Framework]) -> list[FrameworkStatus]:
+    def _statuses(self, rows: list[Framework]) -> list[FrameworkStatus]:
         usage, book = self._allocator.usage(), self._allocator.book
         offered: dict[FrameworkKey, Size] = {}
-        for one in book.open.values():
-            offered[one.owner] = offered.get(one.owner, ZERO).plus(one.offer.resources)
+        for offer in book.open.values():
+            offered[offer.owner] = offered.get(offer.owner, ZERO).plus(offer.offer.resources)
 
         def status(framework: Framework) -> FrameworkStatus:
             key = (framework.namespace, framework.id)
@@ -261,7 +263,7 @@ class Frameworks:
                 tasks=self._core.snapshot().rows(FRAMEWORK_TASKS).count("framework", key),
             )
 
-        return [status(one) for one in found]
+        return [status(framework) for framework in rows]
 
 
 def _states(snapshot: Snapshot, key: FrameworkKey, task_ids: list[str]) -> Answer:

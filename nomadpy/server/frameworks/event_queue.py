@@ -31,7 +31,7 @@ class Outbox:
 
     @property
     def waiting(self) -> int:
-        """How many events are not sent yet."""
+        """The number of unsent events."""
         return len(self._events)
 
     def put(self, event: FrameworkEvent) -> None:
@@ -43,7 +43,7 @@ class Outbox:
             self._wake.set()
 
     def close(self, error: str = "") -> None:
-        """End the stream and drop what waits. error: why the reader must not subscribe again."""
+        """Close the stream and drop queued events. error: why the reader must not resubscribe."""
         self._events.clear()
         if error:
             self._events.append(FrameworkEvent(type="ERROR", message=error))

@@ -49,7 +49,7 @@ class Sessions(Duty):
         self._registered = asyncio.Event()
 
     def subscribe(self, key: FrameworkKey) -> Outbox:
-        """Begin the stream of a framework, in place of an earlier one."""
+        """Open a framework's stream, replacing any previous one."""
         if key in self.frameworks:
             self.frameworks[key].close(_REPLACED)
         outbox = self.frameworks[key] = Outbox()
@@ -58,7 +58,7 @@ class Sessions(Duty):
         return outbox
 
     def unsubscribe(self, key: FrameworkKey, outbox: Outbox) -> bool:
-        """Start the failover timeout; False when this stream had been ended or replaced already."""
+        """Start the failover timeout. Return False if the stream was already closed or replaced."""
         if self.frameworks.get(key) is not outbox:
             return False
         del self.frameworks[key]
@@ -66,7 +66,7 @@ class Sessions(Duty):
         return True
 
     def subscribe_executor(self, alloc_id: str) -> Outbox:
-        """Begin the stream of an executor with the launches and kills that it has not answered."""
+        """Open an executor's stream, and resend its outstanding launches and kills."""
         if alloc_id in self.executors:
             self.executors[alloc_id].close(_REPLACED)
         outbox = self.executors[alloc_id] = Outbox()
@@ -76,7 +76,7 @@ class Sessions(Duty):
         return outbox
 
     def unsubscribe_executor(self, alloc_id: str, outbox: Outbox) -> None:
-        """The stream of an executor has ended."""
+        """Remove an executor's closed stream."""
         if self.executors.get(alloc_id) is outbox:
             del self.executors[alloc_id]
 
@@ -88,17 +88,19 @@ class Sessions(Duty):
     def restore(self, snapshot: Snapshot) -> None:
         """Restart every failover timeout."""
         since_s = self._core.clock.monotonic() + ELECTION_GRACE_S
-        self._absent_since_s = {(one.namespace, one.id): since_s for one in snapshot.frameworks()}
+        self._absent_since_s = {
+            (framework.namespace, framework.id): since_s for framework in snapshot.frameworks()
+        }
 
     def stop(self) -> None:
-        """End all streams; their readers subscribe at the next leader."""
+        """Close all streams, so that their readers resubscribe with the next leader."""
         for streams in (self.frameworks, self.executors):
             for outbox in streams.values():
                 outbox.close()
             streams.clear()
 
     def changed(self, changes: ChangeSet) -> None:
-        """Pass on what concerns a framework or an executor."""
+        """Forward relevant changes to frameworks and executors."""
         if not (self.frameworks or self._absent_since_s or changes.command == "FrameworkUpsert"):
             return
         for change in changes.changes:

@@ -48,8 +48,8 @@ class FrameworkStreams:
         self._authenticator = authenticator
         router = services.router
         for method, serve in (
-            (frameworks.STREAM, self._of_framework),
-            (frameworks.EXECUTOR_STREAM, self._of_executor),
+            (frameworks.STREAM, self._serve_framework),
+            (frameworks.EXECUTOR_STREAM, self._serve_executor),
         ):
             router.register_stream(method, functools.partial(self._from_leader, method, serve))
         router.register(frameworks.MESSAGE, self.to_executor)
@@ -75,17 +75,19 @@ class FrameworkStreams:
         ):
             raise NoLeaderError
         try:
-            async with self._services.router.open_at(raft.leader.address, method, request) as far:
+            async with self._services.router.open_at(
+                raft.leader.address, method, request
+            ) as remote:
                 while True:
                     async with asyncio.timeout(SILENCE_S):
-                        chunk = await far.receive()
+                        chunk = await remote.receive()
                     if chunk is None:
                         return
                     await stream.send(chunk)
         except TimeoutError as cause:
             raise DeadlineError("the leader is not responding; subscribe again") from cause
 
-    async def _of_framework(self, request: calls.Read, stream: Stream) -> None:
+    async def _serve_framework(self, request: calls.Read, stream: Stream) -> None:
         key, framework = await registered(self._services, request)
         allocator = self._services.duties.allocator
         outbox = self._sessions.subscribe(key)
@@ -96,7 +98,7 @@ class FrameworkStreams:
             if self._sessions.unsubscribe(key, outbox):
                 allocator.leave(key)
 
-    async def _of_executor(self, request: calls.Read, stream: Stream) -> None:
+    async def _serve_executor(self, request: calls.Read, stream: Stream) -> None:
         alloc_id = (await self._executor(request.options.token)).status.alloc_id
         outbox = self._sessions.subscribe_executor(alloc_id)
         try:
@@ -128,13 +130,13 @@ class FrameworkStreams:
         if task is None or not task.executor:
             raise NotFoundError(f'executor "{executor_id}" not found')
         outbox = self._sessions.executors.get(task.status.alloc_id)
-        return _pass_on(outbox, "the executor", executor_id, request.body.data)
+        return _relay_message(outbox, "the executor", executor_id, request.body.data)
 
     async def to_framework(self, _: CallContext, request: MessageCall) -> Answer:
         """Pass an executor's message to its framework."""
         task = await self._executor(request.options.token)
         outbox = self._sessions.frameworks.get(task.framework)
-        return _pass_on(outbox, "the framework", task.status.task_id, request.body.data)
+        return _relay_message(outbox, "the framework", task.status.task_id, request.body.data)
 
     async def _executor(self, token: str) -> FrameworkTask:
         """Return the executor that this workload identity belongs to. Raises NotFoundError."""
@@ -150,7 +152,7 @@ class FrameworkStreams:
         )
 
 
-def _pass_on(outbox: Outbox | None, receiver: str, executor_id: str, data: str) -> Answer:
+def _relay_message(outbox: Outbox | None, receiver: str, executor_id: str, data: str) -> Answer:
     check_data("Data", data)
     if outbox is None:
         raise ConflictError(

@@ -46,7 +46,7 @@ from nomadpy.state.schema import ALLOCS, EVALS, JobKey
 log = logs.get(__name__)
 
 IN_ONE_ENTRY = 120
-"""Few enough for a short pause. Fewer would not make a large entry, which is applied without scans (daemon/gauges/fsm_timing.py)."""
+"""Small enough to apply quickly, but still a large entry, which is applied without scans (daemon/gauges/fsm_timing.py)."""
 PURGE_LOOK_S = 0.5
 JOIN_TOKEN_GC_S = 3600.0
 """How long an expired join token stays listed, so that its creator can see why it is rejected."""
@@ -69,7 +69,7 @@ class Collected(msgspec.Struct, frozen=True, kw_only=True):
     join_tokens: int = 0
 
 
-def _sleeps(job: Job) -> bool:
+def _is_scaled_to_zero(job: Job) -> bool:
     """Whether a group is only temporarily scaled to zero by its scaling policy."""
     return any(
         not group.count and group.scaling is not None and group.scaling.enabled
@@ -93,10 +93,10 @@ def collect(
         for job in snapshot.jobs(None)
         if job.status == "dead"
         and (job.namespace, job.id) not in needed
-        and (job.stop or (job.type in ("batch", "sysbatch") and not _sleeps(job)))
+        and (job.stop or (job.type in ("batch", "sysbatch") and not _is_scaled_to_zero(job)))
         and old(job.submit_time, settings.job_gc_s)
         and all(
-            _is_over(a) and old(a.modify_time, settings.job_gc_s)
+            _has_finished(a) and old(a.modify_time, settings.job_gc_s)
             for a in snapshot.allocs_by_job(job.namespace, job.id)
         )
         and all(
@@ -104,7 +104,7 @@ def collect(
             for e in snapshot.evals_by_job(job.namespace, job.id)
         )
     ]
-    gone = set(jobs)
+    deleted_jobs = set(jobs)
     evals: list[str] = []
     allocs: list[str] = []
     for evaluation in snapshot.evals():
@@ -114,40 +114,47 @@ def collect(
         job = snapshot.job(*key)
         batch = evaluation.type in ("batch", "sysbatch")
         threshold = settings.batch_eval_gc_s if batch else settings.eval_gc_s
-        if key not in gone and not old(evaluation.modify_time, threshold):
+        if key not in deleted_jobs and not old(evaluation.modify_time, threshold):
             continue
-        mine = snapshot.allocs_by_eval(evaluation.id)
+        eval_allocs = snapshot.allocs_by_eval(evaluation.id)
         # A batch job's finished allocations record that its work is done, so they are kept as long as the
         # job.
-        keep = batch and job is not None and key not in gone and (not job.stop or key in needed)
-        removable = [a for a in mine if _is_over(a) and not keep and _unneeded(snapshot, a)]
-        if len(removable) == len(mine):
+        keep = (
+            batch
+            and job is not None
+            and key not in deleted_jobs
+            and (not job.stop or key in needed)
+        )
+        removable = [
+            a for a in eval_allocs if _has_finished(a) and not keep and _unneeded(snapshot, a)
+        ]
+        if len(removable) == len(eval_allocs):
             evals.append(evaluation.id)
         allocs.extend(a.id for a in removable)
     allocs += [
         a.id
         for eval_id in sorted(
-            one
-            for one in snapshot.tables[ALLOCS.name].index_keys("eval")
-            if snapshot.eval(one) is None
+            eval_key
+            for eval_key in snapshot.tables[ALLOCS.name].index_keys("eval")
+            if snapshot.eval(eval_key) is None
         )
         for a in snapshot.allocs_by_eval(eval_id)
-        if _is_over(a) and _outlived(snapshot, a) and old(a.modify_time, settings.job_gc_s)
+        if _has_finished(a) and _outlived(snapshot, a) and old(a.modify_time, settings.job_gc_s)
     ]
     deployments = [
         d.id
         for d in snapshot.deployments()
         if d.status in ("successful", "failed", "cancelled")
         and old(d.modify_time, settings.deployment_gc_s)
-        and all(_is_over(a) for a in snapshot.allocs_by_deployment(d.id))
-        and (force or (d.namespace, d.job_id) in gone or not _explains_history(snapshot, d))
+        and all(_has_finished(a) for a in snapshot.allocs_by_deployment(d.id))
+        and (force or (d.namespace, d.job_id) in deleted_jobs or not _explains_history(snapshot, d))
     ]
     nodes = [
         n.id
         for n in snapshot.nodes()
         if n.status in ("down", "disconnected")
         and old(n.status_updated_at * 1_000_000_000, settings.node_gc_s)
-        and all(_is_over(a) for a in snapshot.allocs_by_node(n.id))
+        and all(_has_finished(a) for a in snapshot.allocs_by_node(n.id))
     ]
     tokens = [
         token.accessor_id
@@ -189,7 +196,9 @@ def _needed(snapshot: Snapshot) -> set[JobKey]:
             target = snapshot.job(*key)
             if target is not None and target.periodic is not None:
                 launches = snapshot.jobs_by_parent(*key)
-                newest = max(launches, key=lambda one: (one.create_index, one.id), default=target)
+                newest = max(
+                    launches, key=lambda child: (child.create_index, child.id), default=target
+                )
                 needed.add((newest.namespace, newest.id))
     return needed
 
@@ -198,8 +207,8 @@ def _is_done(evaluation: Evaluation) -> bool:
     return evaluation.status in EVAL_TERMINAL
 
 
-def _is_over(alloc: Allocation) -> bool:
-    """Whether nothing of it runs or will run."""
+def _has_finished(alloc: Allocation) -> bool:
+    """Whether none of its tasks is running or will run."""
     if alloc.client_status in CLIENT_TERMINAL:
         return True
     # "pending" is also the status between the main tasks' end and the start of poststop tasks.
@@ -229,8 +238,8 @@ def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
     return (job.stop or job.type not in ("batch", "sysbatch")) and _unneeded(snapshot, alloc)
 
 
-def _pieces(ids: list[T]) -> Iterator[list[T]]:
-    """Empty the list in order. It may have the last references to a million IDs, which must not be freed at once."""
+def _drain_batches(ids: list[T]) -> Iterator[list[T]]:
+    """Drain the list in order. It may hold the last references to a million IDs, which must be freed gradually."""
     ids.reverse()
     while ids:
         yield [ids.pop() for _ in range(min(IN_ONE_ENTRY, len(ids)))]
@@ -256,13 +265,13 @@ class Garbage(Duty):
         self._wake = asyncio.Event()
 
     async def _resume_purges(self) -> None:
-        """Take up purges that an earlier leader did not finish. Reads no allocation."""
+        """Resume the purges that a previous leader did not finish, without reading any allocation."""
         snapshot = self._core.snapshot()
-        named = itertools.chain.from_iterable(
+        referenced = itertools.chain.from_iterable(
             snapshot.tables[table.name].index_keys("job") for table in (ALLOCS, EVALS)
         )
-        gone = {key async for key in in_steps(named) if snapshot.job(*key) is None}
-        for namespace, job_id in sorted(gone):
+        deleted_jobs = {key async for key in in_steps(referenced) if snapshot.job(*key) is None}
+        for namespace, job_id in sorted(deleted_jobs):
             self._purge(namespace, job_id)
 
     def changed(self, changes: ChangeSet) -> None:
@@ -309,7 +318,7 @@ class Garbage(Duty):
                 continue
             allocs = list(snapshot.allocs_by_job(*key))
             evals = list(snapshot.evals_by_job(*key))
-            if not all(_is_over(a) for a in allocs):
+            if not all(_has_finished(a) for a in allocs):
                 continue
             # Delayed evaluations are waiting for a job that no longer exists.
             if not all(_is_done(e) or e.wait_until != ZERO_TIME for e in evals):
@@ -321,7 +330,9 @@ class Garbage(Duty):
             del self._purged[key]
 
     async def _delete(self, evals: list[str], allocs: list[str]) -> None:
-        for eval_ids, alloc_ids in itertools.zip_longest(_pieces(evals), _pieces(allocs)):
+        for eval_ids, alloc_ids in itertools.zip_longest(
+            _drain_batches(evals), _drain_batches(allocs)
+        ):
             await self._core.propose(EvalDelete(eval_ids=eval_ids or [], alloc_ids=alloc_ids or []))
 
     async def _deregister(self, node_ids: list[str], seen_at: int) -> None:
@@ -336,31 +347,31 @@ class Garbage(Duty):
         """Collect once. With `force`, ignore the age thresholds."""
         core = self._core
         seen_at = core.snapshot().index
-        look = functools.partial(
+        scan = functools.partial(
             collect, core.snapshot(), core.settings, now_ns=core.clock.now_ns(), force=force
         )
         # This scans every object. Terminal objects stay terminal, so the result remains valid as the state
         # advances.
-        found: Collected = await self._run_blocking(look)
-        # Its state would keep every deleted row in memory.
-        del look
-        if found == Collected():
+        garbage: Collected = await self._run_blocking(scan)
+        # Its snapshot would keep every deleted row in memory.
+        del scan
+        if garbage == Collected():
             return
         if self._before_deleting is not None:
             await self._before_deleting()
         kinds = ("evals", "allocs", "jobs", "deployments", "nodes", "tokens")
-        counts = {kind: len(getattr(found, kind)) for kind in kinds}
-        await self._delete(found.evals, found.allocs)
-        for jobs in _pieces(found.jobs):
+        counts = {kind: len(getattr(garbage, kind)) for kind in kinds}
+        await self._delete(garbage.evals, garbage.allocs)
+        for jobs in _drain_batches(garbage.jobs):
             await core.propose(JobBatchPurge(jobs=jobs, only_dead=True))
-        for deployments in _pieces(found.deployments):
+        for deployments in _drain_batches(garbage.deployments):
             await core.propose(DeploymentDelete(ids=deployments))
-        for nodes in _pieces(found.nodes):
+        for nodes in _drain_batches(garbage.nodes):
             await self._deregister(nodes, seen_at)
-        for expired in _pieces(found.tokens):
+        for expired in _drain_batches(garbage.tokens):
             await core.propose(ACLTokenDelete(accessor_ids=expired, only_expired=True))
-        if found.one_time_tokens:
+        if garbage.one_time_tokens:
             await core.propose(OneTimeTokenDelete())
-        if found.join_tokens:
+        if garbage.join_tokens:
             await core.propose(JoinTokenDelete())
         log.info("garbage collection finished", **counts)

@@ -94,14 +94,14 @@ class Inspector:
             since_ns = gotime.to_ns(node.events[-1].timestamp) if node.events else 0
             text = f'node "{alloc.node_name}" is not responding'
             return Condition("suspect", cause=Cause(text, since_ns, alloc.id))
-        found = self._of_tasks(alloc, group) or self._of_predecessor(alloc)
-        if found is not None:
-            return found
+        problem = self._task_condition(alloc, group) or self._inherited_condition(alloc)
+        if problem is not None:
+            return problem
         if status != "running" or _has_pending_main_task(alloc, group):
             return Condition("starting")
-        return self._of_checks(alloc, group)
+        return self._check_condition(alloc, group)
 
-    def _of_tasks(self, alloc: Allocation, group: TaskGroup) -> Condition | None:
+    def _task_condition(self, alloc: Allocation, group: TaskGroup) -> Condition | None:
         recovering = None
         for name, state in sorted((alloc.task_states or {}).items()):
             if state.state == "running" and not state.restarts:
@@ -124,7 +124,7 @@ class Inspector:
                 return Condition("broken", cause=cause)
         return recovering
 
-    def _of_predecessor(self, alloc: Allocation) -> Condition | None:
+    def _inherited_condition(self, alloc: Allocation) -> Condition | None:
         """A replacement for a failed allocation continues its crash loop until it proves otherwise."""
         if not alloc.previous_allocation or alloc.job is None:
             return None
@@ -138,7 +138,7 @@ class Inspector:
             return None
         return Condition("broken", running=running, cause=end_of(previous))
 
-    def _of_checks(self, alloc: Allocation, group: TaskGroup) -> Condition:
+    def _check_condition(self, alloc: Allocation, group: TaskGroup) -> Condition:
         services = self._services.get(alloc.id, ())
         failing = next((row for row in services if row.status == "failure"), None)
         passing = not any(row.status for row in services)
@@ -173,10 +173,10 @@ class Inspector:
         rows = self._services.get(alloc.id)
         if not rows or any(row.status for row in rows):
             return False
-        own = (member.services for member in group.tasks or () if member.name == task)
+        task_services = (member.services for member in group.tasks or () if member.name == task)
         return any(
             check.strict and check.task_name in ("", task)
-            for services in (group.services, *own)
+            for services in (group.services, *task_services)
             for service in services or ()
             for check in service.checks or ()
         )
@@ -228,7 +228,7 @@ def started_ns(alloc: Allocation) -> int:
 
 def _started_after(state: TaskState, moment_ns: int) -> bool:
     """Whether a pending task has run since its last failure, and is now being restarted for another reason."""
-    return any(one.type == "Started" and one.time > moment_ns for one in state.events or ())
+    return any(event.type == "Started" and event.time > moment_ns for event in state.events or ())
 
 
 def _was_stable(state: TaskState, failed_ns: int) -> bool:
@@ -263,13 +263,13 @@ def _check_types(group: TaskGroup) -> list[str]:
 
 def _events(alloc: Allocation) -> list[tuple[str, TaskEvent]]:
     """Return the events of the running tasks, newest first."""
-    found = [
+    events = [
         (name, event)
         for name, state in sorted((alloc.task_states or {}).items())
         if state.state == "running"
         for event in state.events or ()
     ]
-    return sorted(found, key=lambda pair: -pair[1].time)
+    return sorted(events, key=lambda pair: -pair[1].time)
 
 
 def _failing_image(alloc: Allocation, group: TaskGroup) -> Cause | None:

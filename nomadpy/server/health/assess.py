@@ -48,11 +48,11 @@ def assess(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     record = record_of(snapshot, job)
     previous = None if record is None else record.health
     if _is_parent(job):
-        health, recheck_ns = _of_parent(snapshot, job, previous, now_ns)
+        health, recheck_ns = _assess_parent(snapshot, job, previous, now_ns)
     elif record is not None and _is_final(job, record):
         return Assessment(record.health)
     else:
-        health, recheck_ns = _of_job(snapshot, job, now_ns)
+        health, recheck_ns = _assess_job(snapshot, job, now_ns)
     since = min(health.since or job.submit_time, now_ns)
     if previous is not None and previous.state == health.state:
         since = previous.since
@@ -98,7 +98,7 @@ def _is_final(job: Job, record: HealthRecord) -> bool:
 # -- jobs with allocations --------------------------------------------------------------------------
 
 
-def _of_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
+def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     allocs = [
         alloc
         for alloc in snapshot.allocs_by_job(job.namespace, job.id)
@@ -167,11 +167,11 @@ def _groups(
     by_group: dict[str, list[Allocation]] = {}
     for alloc in allocs:
         by_group.setdefault(alloc.task_group, []).append(alloc)
-    blocked = [one for one in open_evals if one.status == "blocked"]
+    blocked = [evaluation for evaluation in open_evals if evaluation.status == "blocked"]
     if blocked and _awaits_scheduler(job, open_evals):
         # They are about an earlier version.
         blocked = []
-    blocked.sort(key=lambda one: (-one.modify_index, one.id))
+    blocked.sort(key=lambda evaluation: (-evaluation.modify_index, evaluation.id))
     summary = snapshot.job_summary(job.namespace, job.id)
     counts = (summary.summary if summary is not None else None) or {}
     return [
@@ -212,16 +212,18 @@ def _verdict(
         return worst.state, cause
     if deployment is not None and deployment.status in DEPLOYMENT_ACTIVE:
         return states.DEPLOYING, cause or _progress(snapshot, deployment)
-    if _awaits_scheduler(job, open_evals) and not (allocs and all(one.current for one in groups)):
+    if _awaits_scheduler(job, open_evals) and not (
+        allocs and all(group.current for group in groups)
+    ):
         return states.DEPLOYING, Cause("waiting for the scheduler", job.submit_time)
-    if job.type in BATCH_TYPES and allocs and not any(one.desired for one in groups):
+    if job.type in BATCH_TYPES and allocs and not any(group.desired for group in groups):
         # An evaluation that finds nothing left to do makes a finished job pending for a moment.
         return states.SUCCEEDED, Cause("")
     if worst.state == states.DEPLOYING and cause is None:
-        if refusal := _refusal(snapshot, job):
+        if failure := _scheduling_failure(snapshot, job):
             return states.DEGRADED if any(
-                one.running for one in groups
-            ) else states.FAILING, refusal
+                group.running for group in groups
+            ) else states.FAILING, failure
         return states.DEPLOYING, Cause("allocations are starting")
     return worst.state, cause or Cause("")
 
@@ -230,8 +232,8 @@ def _result(
     snapshot: Snapshot, job: Job, worst: str, cause: Cause | None, allocs: list[Allocation]
 ) -> tuple[str, Cause]:
     """Return how a job ended that has nothing left to run or to retry."""
-    if refusal := _refusal(snapshot, job):
-        return states.FAILED, refusal
+    if failure := _scheduling_failure(snapshot, job):
+        return states.FAILED, failure
     if worst == states.HEALTHY and job.type in BATCH_TYPES and allocs:
         return states.SUCCEEDED, Cause("")
     if cause is None and allocs:
@@ -242,19 +244,19 @@ def _result(
 def _awaits_scheduler(job: Job, open_evals: list[Evaluation]) -> bool:
     """Whether the evaluation for the job's latest version is still pending."""
     return any(
-        one.status == "pending"
-        and one.wait_until == ZERO_TIME
-        and one.create_index == job.job_modify_index
-        for one in open_evals
+        evaluation.status == "pending"
+        and evaluation.wait_until == ZERO_TIME
+        and evaluation.create_index == job.job_modify_index
+        for evaluation in open_evals
     )
 
 
-def _refusal(snapshot: Snapshot, job: Job) -> Cause | None:
+def _scheduling_failure(snapshot: Snapshot, job: Job) -> Cause | None:
     """Return why the scheduler gave up on the job, for example because a dependency failed."""
     evaluations = snapshot.evals_by_job(job.namespace, job.id)
     last = max(
-        (one for one in evaluations if one.status != "canceled"),
-        key=lambda one: (one.modify_index, one.id),
+        (evaluation for evaluation in evaluations if evaluation.status != "canceled"),
+        key=lambda evaluation: (evaluation.modify_index, evaluation.id),
         default=None,
     )
     if last is None or last.status != "failed" or last.modify_index < job.job_modify_index:
@@ -263,10 +265,10 @@ def _refusal(snapshot: Snapshot, job: Job) -> Cause | None:
 
 
 def _deployment(snapshot: Snapshot, job: Job) -> Deployment | None:
-    found = snapshot.latest_deployment(job.namespace, job.id)
-    if found is None or found.job_create_index != job.create_index:
+    deployment = snapshot.latest_deployment(job.namespace, job.id)
+    if deployment is None or deployment.job_create_index != job.create_index:
         return None
-    return found if found.job_version == job.version else None
+    return deployment if deployment.job_version == job.version else None
 
 
 def _progress(snapshot: Snapshot, deployment: Deployment) -> Cause:
@@ -295,7 +297,9 @@ def _failed_deployment(
 # -- periodic and parameterized jobs ----------------------------------------------------------------
 
 
-def _of_parent(snapshot: Snapshot, job: Job, previous: JobHealth | None, now_ns: int) -> Assessment:
+def _assess_parent(
+    snapshot: Snapshot, job: Job, previous: JobHealth | None, now_ns: int
+) -> Assessment:
     """Report a problem with a run in progress, or else the result of the last run."""
     key = (job.namespace, job.id)
     newest = next(_runs(snapshot, job, finished=True).rows(falling=True), None)
@@ -310,10 +314,10 @@ def _of_parent(snapshot: Snapshot, job: Job, previous: JobHealth | None, now_ns:
 
     def result(state: str, cause: Cause, recheck_ns: int = 0) -> Assessment:
         text, since, alloc_id, task = cause
-        found = msgspec.structs.replace(
+        updated = msgspec.structs.replace(
             health, state=state, reason=text, since=since, alloc_id=alloc_id, task=task
         )
-        return Assessment(found, recheck_ns)
+        return Assessment(updated, recheck_ns)
 
     if job.stop:
         return result(states.STOPPED, Cause(""))

@@ -86,9 +86,11 @@ class HealthCache:
         """Return a number that changes whenever a result of `of` may have changed."""
         if self._expires_ns and self._expires_ns <= (now_ns := self._core.clock.now_ns()):
             self._known = {
-                key: one for key, one in self._known.items() if not 0 < one.recheck_ns <= now_ns
+                key: cached
+                for key, cached in self._known.items()
+                if not 0 < cached.recheck_ns <= now_ns
             }
-            deadlines = (one.recheck_ns for one in self._known.values() if one.recheck_ns)
+            deadlines = (cached.recheck_ns for cached in self._known.values() if cached.recheck_ns)
             self._expires_ns = min(deadlines, default=0)
             self._version += 1
         return self._version
@@ -110,20 +112,20 @@ class HealthCache:
     def assessment(self, snapshot: Snapshot, job: Job) -> Assessment:
         """Return the cached assessment, or compute it on the event loop."""
         key, now_ns = (job.namespace, job.id), self._core.clock.now_ns()
-        found = self._known.get(key)
-        if found is not None and not 0 < found.recheck_ns <= now_ns:
-            return found
+        cached = self._known.get(key)
+        if cached is not None and not 0 < cached.recheck_ns <= now_ns:
+            return cached
         try:
-            found = assess(snapshot, job, now_ns)
+            cached = assess(snapshot, job, now_ns)
         except Exception:
             # A bug that one job triggers must not break the job list for everyone.
             log.exception("failed to assess job health", namespace=job.namespace, job_id=job.id)
-            found = Assessment(_UNKNOWN)
+            cached = Assessment(_UNKNOWN)
         if snapshot is self._core.snapshot():
-            self._known[key] = found
-        if found.recheck_ns:
-            self._expires_ns = min(self._expires_ns or found.recheck_ns, found.recheck_ns)
-        return found
+            self._known[key] = cached
+        if cached.recheck_ns:
+            self._expires_ns = min(self._expires_ns or cached.recheck_ns, cached.recheck_ns)
+        return cached
 
     def _changed(self, changes: ChangeSet) -> None:
         if changes.restored:

@@ -47,9 +47,9 @@ def assess_group(
     inspector: Inspector,
 ) -> GroupHealth:
     """Return a group's health. `allocs` are all of its allocations, oldest first."""
-    found = _conditions(job, group, allocs, inspector)
+    conditions = _conditions(job, group, allocs, inspector)
     kinds: dict[str, list[Condition]] = {}
-    for _, condition in found:
+    for _, condition in conditions:
         kinds.setdefault(condition.kind, []).append(condition)
     working, starting, waiting, suspect, broken, dead, finished = (
         kinds.get(kind, [])
@@ -57,13 +57,16 @@ def assess_group(
     )
     desired = group.count
     if job.type in _EVERY_NODE and desired:
-        desired = len(found) + placement.queued
+        desired = len(conditions) + placement.queued
     if job.type in BATCH_TYPES:
         desired = max(0, desired - len(finished))
     placed = len(working) + len(starting) + len(waiting) + len(suspect) + len(broken)
-    up = len(working) + sum(one.running for one in starting)
-    running = min(desired, up + sum(one.running for one in broken))
-    latest = sum(one.kind == "working" and same_version(alloc.job, job) for alloc, one in found)
+    up = len(working) + sum(condition.running for condition in starting)
+    running = min(desired, up + sum(condition.running for condition in broken))
+    latest = sum(
+        condition.kind == "working" and same_version(alloc.job, job)
+        for alloc, condition in conditions
+    )
 
     def result(state: str, cause: Cause | None = None) -> GroupHealth:
         return GroupHealth(group.name, state, running, desired, cause, latest >= desired)
@@ -71,7 +74,7 @@ def assess_group(
     if not group.count:
         return result(states.HEALTHY)
     # A system job's blocked evaluation can outlive the node that it was waiting for.
-    complete = job.type in _EVERY_NODE and found and not placement.queued
+    complete = job.type in _EVERY_NODE and conditions and not placement.queued
     unplaced = None if complete else _unplaced(job, group, allocs, placement)
     if cause := _newest(broken + (dead if placed < desired else [])):
         return result(states.DEGRADED if up else states.FAILING, cause)
@@ -98,20 +101,20 @@ def _conditions(
 ) -> list[tuple[Allocation, Condition]]:
     """Return the allocations that currently fill the group's slots, with their conditions."""
     if job.type not in BATCH_TYPES:
-        found = [
+        conditions = [
             (alloc, inspector.condition(alloc, group))
             for alloc in allocs
             if not (server_terminal(alloc) or alloc.next_allocation)
         ]
-        found = [pair for pair in found if pair[1].kind != "finished"]
+        conditions = [pair for pair in conditions if pair[1].kind != "finished"]
         if job.type == "system":
-            return list({pair[0].node_id: pair for pair in found}.values())
-        return found
+            return list({pair[0].node_id: pair for pair in conditions}.values())
+        return conditions
     if job.type == "sysbatch":
         newest = {alloc.node_id: alloc for alloc in allocs}
     else:
         newest = {alloc.name: alloc for alloc in allocs if alloc_index(alloc) < group.count}
-    found = []
+    conditions = []
     for alloc in newest.values():
         if not server_terminal(alloc):
             condition = inspector.condition(alloc, group)
@@ -124,12 +127,12 @@ def _conditions(
         ended = condition.kind in ("dead", "finished")
         # The result of an earlier version does not count while the job is being run again.
         if not ended or job.status == "dead" or same_version(alloc.job, job):
-            found.append((alloc, condition))
-    return found
+            conditions.append((alloc, condition))
+    return conditions
 
 
 def _newest(conditions: Sequence[Condition]) -> Cause | None:
-    causes = [one.cause for one in conditions if one.cause is not None]
+    causes = [condition.cause for condition in conditions if condition.cause is not None]
     return max(causes, key=lambda cause: (cause.time_ns, cause.alloc_id), default=None)
 
 
@@ -141,16 +144,18 @@ def _unplaced(
         if metrics is not None:
             text = f"{_displaced(job, allocs)}no node fits: {no_room_text(metrics)}"
             return states.BLOCKED, Cause(text, evaluation.create_time)
-        waits = [one for one in evaluation.waits_for or () if one.group in ("", group.name)]
-        if any(one.condition == "place" for one in waits):
+        waits = [wait for wait in evaluation.waits_for or () if wait.group in ("", group.name)]
+        if any(wait.condition == "place" for wait in waits):
             return states.DEPLOYING, Cause(QUEUED, evaluation.create_time)
         if waits:
-            text = "waiting for " + ", ".join(one.text for one in waits[:SHOWN])
+            text = "waiting for " + ", ".join(wait.text for wait in waits[:SHOWN])
             # Groups that start in order are part of a normal deployment.
-            own = all(
-                one.job in ("", job.id) and one.namespace in ("", job.namespace) for one in waits
+            within_job = all(
+                wait.job in ("", job.id) and wait.namespace in ("", job.namespace) for wait in waits
             )
-            return states.DEPLOYING if own else states.BLOCKED, Cause(text, evaluation.create_time)
+            return states.DEPLOYING if within_job else states.BLOCKED, Cause(
+                text, evaluation.create_time
+            )
     return None
 
 

@@ -46,8 +46,8 @@ def change_of(snapshot: Snapshot, job: Job, health: JobHealth) -> HealthChange |
     if known is not None:
         if known.health == health and known.job_modify_index == job.job_modify_index:
             return None
-        same = known.health.state == health.state
-        previous_state = known.previous_state if same else known.health.state
+        same_state = known.health.state == health.state
+        previous_state = known.previous_state if same_state else known.health.state
     stored = snapshot.rows(schema.JOB_HEALTH).get((job.namespace, job.id))
     record = HealthRecord(
         namespace=job.namespace,

@@ -80,15 +80,15 @@ class HealthWebhook(Duty):
 
     @counted
     async def _deliver(self, batch: list[HealthNotification]) -> None:
-        through, failure = 0, ""
+        last_delivered, failure = 0, ""
         for event in batch:
             if failure := await self._post(event):
                 self._core.metrics.count("nomad.nomad.health_webhook.failures")
                 break
             self._core.metrics.count("nomad.nomad.health_webhook.delivered")
-            through = event.sequence
-        if through:
-            await self._core.propose(HealthNotificationsDelivered(through=through))
+            last_delivered = event.sequence
+        if last_delivered:
+            await self._core.propose(HealthNotificationsDelivered(through=last_delivered))
         if failure:
             raise ProviderError(failure)
 

@@ -89,7 +89,7 @@ class HostVolumes:
     # -- reads ----------------------------------------------------------------------------------------
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows by namespace and ID; flags: node_id, node_pool. `prefix` is of IDs."""
+        """List volumes by namespace and ID. Flags: node_id, node_pool. `prefix` matches IDs."""
         options, flags = request.options, request.flags
         visible = visible_to(context, options)
 
@@ -129,13 +129,13 @@ class HostVolumes:
                 and uses(alloc, volume)
             ]
             node = snapshot.node(volume.node_id)
-            shown = msgspec.structs.replace(
+            result = msgspec.structs.replace(
                 volume,
                 allocations=users or None,
                 used_bytes=used_bytes(node, volume.id),
                 size_enforcement=enforcement(node, volume.id),
             )
-            return Found(index=volume.modify_index, value=shown)
+            return Found(index=volume.modify_index, value=result)
 
         return await self._queries.answer(request.options, [("table", "host_volumes", key)], read)
 
@@ -168,11 +168,13 @@ class HostVolumes:
         """Create a volume on a suitable node. Given an existing volume's ID, have its plugin update
         it.
         """
-        return await self._make(request, partial(create_on_node, self._router), registering=False)
+        return await self._provision(
+            request, partial(create_on_node, self._router), registering=False
+        )
 
     async def register(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
         """Register a volume that an operator created on its node."""
-        return await self._make(request, self._register_there, registering=True)
+        return await self._provision(request, self._register_on_node, registering=True)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a volume from its node, then deregister it. The `force` flag deregisters it even
@@ -199,7 +201,7 @@ class HostVolumes:
             if not truth(request.flags, "force"):
                 if not isinstance(error, IndefiniteError):
                     await self._write(msgspec.structs.replace(volume, deleting=False))
-                raise _because(
+                raise _reword_error(
                     error,
                     f"failed to delete volume {volume.id} on node {volume.node_id}: "
                     f"{error.message}. If the node is permanently gone, force the deletion",
@@ -229,23 +231,23 @@ class HostVolumes:
         )
         return written({"Index": applied.index}, applied.index)
 
-    # -- parts ----------------------------------------------------------------------------------------
+    # -- helpers --
 
-    async def _make(
+    async def _provision(
         self,
         request: calls.HostVolumeWrite,
-        ask: Callable[[HostVolume], Awaitable[HostVolume]],
+        call_node: Callable[[HostVolume], Awaitable[HostVolume]],
         *,
         registering: bool,
     ) -> Answer:
         """Record the volume, call its node, then record the result."""
-        volume, tried = _asked(request), False
+        volume, tried = _requested_volume(request), False
         check(volume, registering=registering)
         before = self._known(volume)
         check_backup_policy(self._core.snapshot(), volume, before)
         if before is None:
             if not registering:
-                # What it holds, its node will say.
+                # The node reports the actual capacity.
                 volume = msgspec.structs.replace(volume, capacity_bytes=0)
             volume, tried = await self._begin(volume, request, needs_plugin=not registering)
             if volume.state != PENDING:
@@ -258,12 +260,12 @@ class HostVolumes:
             _check_unused(self._core.snapshot(), before, volume)
             _check_growth(self._core.snapshot(), before, volume, registering=registering)
         try:
-            there = await ask(volume)
+            provisioned = await call_node(volume)
         except NomadError as error:
-            raise await self._not_made(volume, error, new=before is None, tried=tried) from error
-        return await self._complete(there)
+            raise await self._roll_back(volume, error, new=before is None, tried=tried) from error
+        return await self._complete(provisioned)
 
-    async def _register_there(self, volume: HostVolume) -> HostVolume:
+    async def _register_on_node(self, volume: HostVolume) -> HostVolume:
         await self._router.call(
             client.REGISTER_VOLUME,
             calls.ClientHostVolumeRegisterRequest(
@@ -320,7 +322,7 @@ class HostVolumes:
             )
         return known, False
 
-    async def _not_made(
+    async def _roll_back(
         self, volume: HostVolume, error: NomadError, *, new: bool, tried: bool
     ) -> NomadError:
         """Roll back the record of a volume that the node failed to create, and return the error to
@@ -331,7 +333,7 @@ class HostVolumes:
         """
         text = f'failed to create volume "{volume.name}" on node {volume.node_id}: {error.message}'
         if not new:
-            return _because(error, f"{text}. The volume is unchanged")
+            return _reword_error(error, f"{text}. The volume is unchanged")
         if tried or isinstance(error, IndefiniteError):
             # If it were deregistered now but created after all, it would be orphaned on the node.
             return IndefiniteError(
@@ -346,7 +348,7 @@ class HostVolumes:
             )
         except NomadError as left:
             text += f". It is still registered ({left.message}); delete volume {volume.id}"
-        return _because(error, text)
+        return _reword_error(error, text)
 
     async def _complete(self, volume: HostVolume) -> Answer:
         try:
@@ -433,7 +435,7 @@ def volume_stub(volume: HostVolume) -> HostVolumeStub:
     )
 
 
-def _asked(request: calls.HostVolumeWrite) -> HostVolume:
+def _requested_volume(request: calls.HostVolumeWrite) -> HostVolume:
     """Return the requested volume without server-assigned fields."""
     return msgspec.structs.replace(
         request.volume,
@@ -448,17 +450,17 @@ def _asked(request: calls.HostVolumeWrite) -> HostVolume:
     )
 
 
-def _changed(before: HostVolume, asked: HostVolume, *, registering: bool) -> HostVolume:
+def _changed(before: HostVolume, requested: HostVolume, *, registering: bool) -> HostVolume:
     """Return an existing volume with the requested changes to its mutable fields."""
-    path, capacity = (asked.host_path, asked.capacity_bytes) if registering else ("", 0)
+    path, capacity = (requested.host_path, requested.capacity_bytes) if registering else ("", 0)
     return msgspec.structs.replace(
         before,
-        constraints=asked.constraints,
-        requested_capacity_min_bytes=asked.requested_capacity_min_bytes,
-        requested_capacity_max_bytes=asked.requested_capacity_max_bytes,
-        requested_capabilities=asked.requested_capabilities,
-        parameters=asked.parameters,
-        backup=asked.backup,
+        constraints=requested.constraints,
+        requested_capacity_min_bytes=requested.requested_capacity_min_bytes,
+        requested_capacity_max_bytes=requested.requested_capacity_max_bytes,
+        requested_capabilities=requested.requested_capabilities,
+        parameters=requested.parameters,
+        backup=requested.backup,
         host_path=path or before.host_path,
         capacity_bytes=capacity or before.capacity_bytes,
     )
@@ -490,7 +492,7 @@ def _id_of(request_id: str) -> str:
     return str(uuid.UUID(bytes=digest))
 
 
-def _because(error: NomadError, text: str) -> NomadError:
+def _reword_error(error: NomadError, text: str) -> NomadError:
     """Reword a node's error, preserving whether it is definite or indefinite."""
     if isinstance(error, IndefiniteError):
         return IndefiniteError(text, status=error.status)

@@ -42,15 +42,17 @@ def check(volume: HostVolume, *, registering: bool) -> None:
             "update one"
         )
     problems += _capability_errors(volume)
-    least, most = volume.requested_capacity_min_bytes, volume.requested_capacity_max_bytes
-    if least < 0 or most < 0 or volume.capacity_bytes < 0:
+    min_bytes, max_bytes = volume.requested_capacity_min_bytes, volume.requested_capacity_max_bytes
+    if min_bytes < 0 or max_bytes < 0 or volume.capacity_bytes < 0:
         problems.append("capacity must not be negative: use a number of bytes, or 0 for no limit")
-    elif most and least > most:
-        problems.append(f"capacity_max ({most}) must not be less than capacity_min ({least})")
-    for one in volume.constraints or ():
-        if one.operand in (DISTINCT_HOSTS, DISTINCT_PROPERTY):
+    elif max_bytes and min_bytes > max_bytes:
+        problems.append(
+            f"capacity_max ({max_bytes}) must not be less than capacity_min ({min_bytes})"
+        )
+    for constraint in volume.constraints or ():
+        if constraint.operand in (DISTINCT_HOSTS, DISTINCT_PROPERTY):
             problems.append(
-                f"constraint {one.operand} is not allowed because a host volume is on a single "
+                f"constraint {constraint.operand} is not allowed because a host volume is on a single "
                 "node; use node attribute constraints"
             )
     if registering:
@@ -60,12 +62,15 @@ def check(volume: HostVolume, *, registering: bool) -> None:
             problems.append(
                 f'host_path must be the absolute path of the directory on the node, not "{volume.host_path}"'
             )
-        least, most = volume.requested_capacity_min_bytes, volume.requested_capacity_max_bytes
-        if volume.capacity_bytes and not least <= volume.capacity_bytes <= (
-            most or volume.capacity_bytes
+        min_bytes, max_bytes = (
+            volume.requested_capacity_min_bytes,
+            volume.requested_capacity_max_bytes,
+        )
+        if volume.capacity_bytes and not min_bytes <= volume.capacity_bytes <= (
+            max_bytes or volume.capacity_bytes
         ):
             problems.append(
-                f"capacity ({volume.capacity_bytes}) must be between capacity_min ({least}) and capacity_max ({most})"
+                f"capacity ({volume.capacity_bytes}) must be between capacity_min ({min_bytes}) and capacity_max ({max_bytes})"
             )
     elif not volume.plugin_id:
         problems.append(
@@ -86,15 +91,15 @@ def _capability_errors(volume: HostVolume) -> list[str]:
         problems.append(
             "must include at least one capability block, which defines how jobs can use the volume"
         )
-    for one in volume.requested_capabilities or ():
-        if one.attachment_mode not in ATTACHMENT_MODES:
+    for capability in volume.requested_capabilities or ():
+        if capability.attachment_mode not in ATTACHMENT_MODES:
             problems.append(
-                f'invalid attachment mode: "{one.attachment_mode}"; must be one of '
+                f'invalid attachment mode: "{capability.attachment_mode}"; must be one of '
                 f"{', '.join(ATTACHMENT_MODES)}"
             )
-        if one.access_mode not in ACCESS_MODES:
+        if capability.access_mode not in ACCESS_MODES:
             problems.append(
-                f'invalid access mode: "{one.access_mode}"; must be one of '
+                f'invalid access mode: "{capability.access_mode}"; must be one of '
                 f"{', '.join(ACCESS_MODES)}"
             )
     return problems
@@ -103,19 +108,19 @@ def _capability_errors(volume: HostVolume) -> list[str]:
 def check_change(before: HostVolume, after: HostVolume) -> None:
     """Raise InvalidRequestError if an update changes an immutable field."""
     problems = [
-        f'{word} cannot be changed from "{was}" to "{now}"; create a new volume instead'
-        for word, was, now in (
+        f'{field} cannot be changed from "{old}" to "{new}"; create a new volume instead'
+        for field, old, new in (
             ("name", before.name, after.name),
             ("plugin_id", before.plugin_id, after.plugin_id),
             ("node_id", before.node_id, after.node_id or before.node_id),
             ("node_pool", before.node_pool, after.node_pool or before.node_pool),
         )
-        if was != now
+        if old != new
     ]
-    most = after.requested_capacity_max_bytes
-    if most and most < before.capacity_bytes:
+    max_bytes = after.requested_capacity_max_bytes
+    if max_bytes and max_bytes < before.capacity_bytes:
         problems.append(
-            f"capacity_max ({most}) must not be less than the current capacity "
+            f"capacity_max ({max_bytes}) must not be less than the current capacity "
             f"({before.capacity_bytes}): volumes cannot shrink"
         )
     if problems:
@@ -198,7 +203,7 @@ def place(
             f'no node is available for volume "{volume.name}": '
             f"{_describe_reasons(reasons, snapshot.nodes(), volume)}"
         )
-    return min(chosen, key=lambda one: one[:2])[2]
+    return min(chosen, key=lambda candidate: candidate[:2])[2]
 
 
 def why_not(
@@ -226,10 +231,10 @@ def why_not(
     problem = failed_constraint(tuple(volume.constraints or ()), node)
     if problem:
         return f"constraint {problem} is not satisfied"
-    there = (node.host_volumes or {}).get(volume.name)
-    if there is not None and there.id != volume.id:
+    existing = (node.host_volumes or {}).get(volume.name)
+    if existing is not None and existing.id != volume.id:
         return f'it already has a host volume "{volume.name}"' + (
-            "" if there.id else " in its configuration"
+            "" if existing.id else " in its configuration"
         )
     others = snapshot.host_volumes_by_node(node.id)
     for other in others:
@@ -247,11 +252,11 @@ def why_not(
 
 def _free_bytes(node: Node, volumes: Iterable[HostVolume]) -> int:
     """Return the node's disk space that is not assigned to other volumes."""
-    have, keep = node.node_resources, node.reserved_resources
-    if have is None:
+    total, reserved = node.node_resources, node.reserved_resources
+    if total is None:
         return 0
-    disk_mb = have.disk.disk_mb - (keep.disk.disk_mb if keep is not None else 0)
-    return disk_mb * _MIB - sum(one.capacity_bytes for one in volumes)
+    disk_mb = total.disk.disk_mb - (reserved.disk.disk_mb if reserved is not None else 0)
+    return disk_mb * _MIB - sum(volume.capacity_bytes for volume in volumes)
 
 
 def _describe_reasons(

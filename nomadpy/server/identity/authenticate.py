@@ -25,8 +25,10 @@ MAX_KNOWN = 10_000
 """The size of the principal cache."""
 
 _TABLES = ("acl_tokens", "acl_policies", "acl_roles")
-_OF_NODES = 'namespace "*" { capabilities = ["list-jobs", "read-job"] }\nnode { policy = "read" }'
-"""What the secret of a node permits."""
+_NODE_POLICY = (
+    'namespace "*" { capabilities = ["list-jobs", "read-job"] }\nnode { policy = "read" }'
+)
+"""The permissions that a node's secret grants."""
 
 
 class Consistent(Protocol):
@@ -58,9 +60,9 @@ class Authenticator:
         """See Authority."""
         if newest or (live and self._is_cut_off()):
             await self._queries.consistent()
-        found = self.look_up(token)
-        expired = found is None and self._core.snapshot().acl_token_by_secret(token) is not None
-        return Identified(found, newest, expired)
+        principal = self.look_up(token)
+        expired = principal is None and self._core.snapshot().acl_token_by_secret(token) is not None
+        return Identified(principal, newest, expired)
 
     def known(self, token: str, *, live: bool) -> Principal | None:
         """See Authority."""
@@ -81,7 +83,7 @@ class Authenticator:
         return known
 
     def _invalidate_cache(self, snapshot: Snapshot) -> None:
-        """Forget all principals when one of the tables that they follow from has changed."""
+        """Clear the cached principals if a table that they depend on has changed."""
         self._index = snapshot.index
         tables = tuple([snapshot.tables[name] for name in _TABLES])
         if not self._tables or not all(map(operator.is_, tables, self._tables)):
@@ -89,19 +91,19 @@ class Authenticator:
             self._known.clear()
 
     def _identify_and_cache(self, snapshot: Snapshot, token: str) -> Principal | None:
-        found = self._identify(snapshot, token)
-        if found is not None and found.kind not in ("node", "workload"):
+        principal = self._identify(snapshot, token)
+        if principal is not None and principal.kind not in ("node", "workload"):
             # A node or an allocation can be removed without a change of these tables.
             if len(self._known) >= MAX_KNOWN:
                 self._known.clear()
-            self._known[token] = found
-        return found
+            self._known[token] = principal
+        return principal
 
     def rules(self, principal: Principal) -> list[str]:
         """Return the policy rules behind a principal's permissions. A management token has none."""
         snapshot = self._core.snapshot()
         if principal.kind == "node":
-            return [_OF_NODES]
+            return [_NODE_POLICY]
         if principal.kind == "workload":
             return [policy.rules for policy in policies_of_task(snapshot, principal)]
         if principal.token is not None:
@@ -113,14 +115,14 @@ class Authenticator:
             return self._anonymous(snapshot)
         if token.count(".") == 2:
             return self._signed(snapshot, token)
-        found = snapshot.acl_token_by_secret(token)
-        if found is not None:
-            return self._of_token(snapshot, found)
+        acl_token = snapshot.acl_token_by_secret(token)
+        if acl_token is not None:
+            return self._token_principal(snapshot, acl_token)
         node = snapshot.node_by_secret(token)
         # A revoked server knows the secret of every node that had registered by then.
         if node is None or node.create_index < trust_state(snapshot).server_revoked_index:
             return None
-        return self._of_node(snapshot, node)
+        return self._node_principal(snapshot, node)
 
     def _signed(self, snapshot: Snapshot, token: str) -> Principal | None:
         """Resolve a signed identity to a node or a task."""
@@ -134,7 +136,7 @@ class Authenticator:
                 return None
             return self._workloads.identify(snapshot, claims)
         node = snapshot.node(str(claims.get("nomad_node_id")))
-        return None if node is None else self._of_node(snapshot, node)
+        return None if node is None else self._node_principal(snapshot, node)
 
     def _anonymous(self, snapshot: Snapshot) -> Principal:
         rules = _rules(snapshot, [ANONYMOUS])
@@ -144,29 +146,29 @@ class Authenticator:
             kind="anonymous", rights=self._rights.of(rules), accessor_id=ANONYMOUS, name=ANONYMOUS
         )
 
-    def _of_token(self, snapshot: Snapshot, token: Token) -> Principal:
-        rights: Rights = EVERYTHING
+    def _token_principal(self, snapshot: Snapshot, token: Token) -> Principal:
+        permissions: Rights = EVERYTHING
         if token.type != MANAGEMENT:
-            rights = self._rights.of(_rules(snapshot, policies_of(snapshot, token)))
+            permissions = self._rights.of(_rules(snapshot, policies_of(snapshot, token)))
         return Principal(
             kind="token",
-            rights=rights,
+            rights=permissions,
             accessor_id=token.accessor_id,
             name=token.name,
             token=token,
             expires_ns=token.expires_ns,
         )
 
-    def _of_node(self, snapshot: Snapshot, node: Node) -> Principal | None:
+    def _node_principal(self, snapshot: Snapshot, node: Node) -> Principal | None:
         if is_revoked(snapshot, node.id):
             return None
         return Principal(
-            kind="node", rights=self._rights.of([_OF_NODES]), accessor_id=node.id, name=node.name
+            kind="node", rights=self._rights.of([_NODE_POLICY]), accessor_id=node.id, name=node.name
         )
 
 
 def policies_of(snapshot: Snapshot, token: Token) -> list[str]:
-    """The names of a token's policies, those of its roles included."""
+    """Return the names of a token's policies, including those of its roles."""
     names = list(token.policies)
     for role_id in token.roles:
         role = snapshot.acl_role(role_id)
@@ -176,5 +178,5 @@ def policies_of(snapshot: Snapshot, token: Token) -> list[str]:
 
 def _rules(snapshot: Snapshot, names: list[str]) -> list[str]:
     """The rules of the policies that exist."""
-    found = (snapshot.acl_policy(name) for name in names)
-    return [policy.rules for policy in found if policy is not None]
+    policies = (snapshot.acl_policy(name) for name in names)
+    return [policy.rules for policy in policies if policy is not None]

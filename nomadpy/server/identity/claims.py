@@ -37,8 +37,10 @@ def task_identities(
     task: Task, group: TaskGroup, settings: IdentitySettings
 ) -> list[WorkloadIdentity]:
     """Return the task's own identities, then the default ones that it does not override."""
-    own = [one for one in (task.identity, *(task.identities or ())) if one is not None]
-    return own + _missing_defaults(task, group, settings)
+    declared = [
+        identity for identity in (task.identity, *(task.identities or ())) if identity is not None
+    ]
+    return declared + _missing_defaults(task, group, settings)
 
 
 def service_identity(
@@ -56,12 +58,16 @@ def with_exposed_defaults(job: Job, settings: IdentitySettings) -> Job:
     """Add the default identities that tasks see as a file or variable, because clients learn about those from the job."""
 
     def extended(task: Task, group: TaskGroup) -> Task:
-        added = [one for one in _missing_defaults(task, group, settings) if one.env or one.file]
+        added = [
+            identity
+            for identity in _missing_defaults(task, group, settings)
+            if identity.env or identity.file
+        ]
         if not added:
             return task
         return msgspec.structs.replace(task, identities=[*(task.identities or ()), *added])
 
-    if not any(one.env or one.file for one in _task_defaults(settings)):
+    if not any(default.env or default.file for default in _task_defaults(settings)):
         return job
     groups = [
         msgspec.structs.replace(group, tasks=[extended(task, group) for task in group.tasks or ()])
@@ -101,8 +107,8 @@ def additional_claims(
         default = settings.consul_service
     elif vault is not None and identity.name == f"vault_{vault.cluster or 'default'}":
         default = settings.vault.get(vault.cluster or "default")
-        named = {"vault_role": vault.role, "vault_namespace": vault.namespace}
-        claims |= {key: value for key, value in named.items() if value}
+        vault_claims = {"vault_role": vault.role, "vault_namespace": vault.namespace}
+        claims |= {key: value for key, value in vault_claims.items() if value}
     if default is not None:
         templates |= default.extra_claims
     if templates:
@@ -126,11 +132,11 @@ def _missing_defaults(
     if task.vault is not None:
         cluster = task.vault.cluster or "default"
         defaults[f"vault_{cluster}"] = settings.vault.get(cluster)
-    own = {identity.name for identity in task.identities or ()}
+    declared = {identity.name for identity in task.identities or ()}
     return [
         _from_default(name, default)
         for name, default in defaults.items()
-        if default is not None and name not in own
+        if default is not None and name not in declared
     ]
 
 
@@ -169,4 +175,4 @@ def _variables(subject: Subject) -> dict[str, str]:
 
 def _expand(text: str, values: Mapping[str, str]) -> str:
     """Unknown variables stay as they are, as in Nomad. Values are not expanded again."""
-    return _VARIABLE.sub(lambda found: values.get(found[1], found[0]), text)
+    return _VARIABLE.sub(lambda match: values.get(match[1], match[0]), text)

@@ -24,10 +24,10 @@ def check_home(snapshot: Snapshot, node: Node, cluster_id: str) -> None:
 
     `cluster_id` is the cluster that the node's tasks came from, or "" if it has none.
     """
-    here = snapshot.cluster_metadata()
+    metadata = snapshot.cluster_metadata()
     if not cluster_id or snapshot.table_index(RESTORED):
         return
-    if here is None or here.cluster_id != cluster_id:
+    if metadata is None or metadata.cluster_id != cluster_id:
         raise ConflictError(
             f"node {node.name} is running tasks from another cluster, {cluster_id}. Restore that "
             "cluster's snapshot here. To register it as a new node instead, which stops its "

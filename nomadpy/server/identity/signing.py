@@ -32,7 +32,7 @@ def sign_requested(
     """Return the requested tokens, omitting identities that do not exist. Raises NotFoundError for an unknown service."""
     settings = core.settings.identities
     if request.service is not None:
-        workload, wanted = _of_service(core, subject, group, request.service)
+        workload, wanted = _service_identities(core, subject, group, request.service)
     elif subject.task is not None:
         workload = subject.task.name
         wanted = [
@@ -58,7 +58,7 @@ def sign_requested(
     ]
 
 
-def _of_service(
+def _service_identities(
     core: Core, subject: Subject, group: TaskGroup, wanted: calls.ServiceRef
 ) -> tuple[str, list[WorkloadIdentity]]:
     for service in (subject.task or group).services or ():

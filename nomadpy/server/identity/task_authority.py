@@ -24,17 +24,17 @@ def signing_authority(keys: Iterable[RootKey], *, ttl_s: float, now_ns: int) -> 
 
     `ttl_s` is the lifetime of a task certificate.
     """
-    candidates = _authorities(keys)
+    candidates = _ca_keys(keys)
     known = [key for key in candidates if _known_ns(key, ttl_s) <= now_ns]
     if known:
         return max(known, key=lambda k: (k.state == "active", k.retired_time, k.create_index))
-    # In a young cluster the first key is the one that most tasks know.
+    # In a new cluster, the first key is the one that most tasks trust.
     return min(candidates, key=lambda k: k.create_index, default=None)
 
 
 def is_needed(key: RootKey, keys: Iterable[RootKey], *, ttl_s: float, now_ns: int) -> bool:
     """Whether a retired key's CA may still sign, or has signed an unexpired certificate."""
-    candidates = _authorities(keys)
+    candidates = _ca_keys(keys)
     latest_ns = max((k.retired_time for k in candidates), default=0)
     # A later key takes over once all tasks trust it and it is in effect, which was no later than its
     # retirement.
@@ -46,7 +46,7 @@ def is_needed(key: RootKey, keys: Iterable[RootKey], *, ttl_s: float, now_ns: in
     return not taken_over or min(taken_over) + int(ttl_s * SECOND) > now_ns
 
 
-def _authorities(keys: Iterable[RootKey]) -> list[RootKey]:
+def _ca_keys(keys: Iterable[RootKey]) -> list[RootKey]:
     return [key for key in keys if key.state != "prepublished" and key.ca_certificate_pem]
 
 

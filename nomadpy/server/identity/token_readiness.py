@@ -25,15 +25,15 @@ def require_readiness(nodes: Iterable[Node]) -> None:
     ]
     if not old:
         return
-    more = f" and {len(old) - MAX_NAMED} more" if len(old) > MAX_NAMED else ""
+    suffix = f" and {len(old) - MAX_NAMED} more" if len(old) > MAX_NAMED else ""
     raise ConflictError(
         "ACLs require clients that can check tokens, and these cannot: "
-        f"{', '.join(old[:MAX_NAMED])}{more}. Upgrade or stop them, then try again"
+        f"{', '.join(old[:MAX_NAMED])}{suffix}. Upgrade or stop them, then try again"
     )
 
 
 def require_ready_node(snapshot: Snapshot, node: Node, *, acl_enabled: bool) -> None:
-    """The same for a node that is about to serve, once there are tokens."""
+    """Like `require_readiness`, for a node that is about to become ready after ACLs are bootstrapped."""
     cluster = snapshot.cluster_metadata()
     if acl_enabled and cluster is not None and cluster.acl_bootstrap:
         require_readiness([node])

@@ -42,7 +42,7 @@ class Workloads:
         rules = [policy.rules for policy in bound_policies(snapshot, workload)]
         return Principal(
             kind="workload",
-            rights=self._rights_of(workload, self._shared.of(rules)),
+            rights=self._permissions_of(workload, self._shared.of(rules)),
             accessor_id=alloc.id,
             name=f"{workload.job_id}/{workload.group}/{workload.task}",
             claims=claims,
@@ -67,7 +67,7 @@ class Workloads:
         self._claims[token] = claims
         return claims
 
-    def _rights_of(self, workload: Workload, policies: Rights) -> Rights:
+    def _permissions_of(self, workload: Workload, policies: Rights) -> Rights:
         key = (workload, policies)
         known = self._rights.get(key)
         if known is None:
@@ -78,7 +78,7 @@ class Workloads:
 
 
 def policies_of_task(snapshot: Snapshot, principal: Principal) -> list[Policy]:
-    """The policies that are bound to the task which calls; [] for other callers."""
+    """Return the policies bound to the calling task, or [] for other callers."""
     alloc = snapshot.alloc(principal.accessor_id) if principal.kind == "workload" else None
     if alloc is None or principal.claims is None:
         return []
@@ -87,10 +87,10 @@ def policies_of_task(snapshot: Snapshot, principal: Principal) -> list[Policy]:
 
 def bound_policies(snapshot: Snapshot, workload: Workload) -> list[Policy]:
     """The policies that are bound to a task, its group, its job or its namespace."""
-    places = {(workload.namespace, workload.job_id), (workload.namespace, "")}
+    scopes = {(workload.namespace, workload.job_id), (workload.namespace, "")}
     return [
         policy
-        for place in places
+        for place in scopes
         for policy in snapshot.acl_policies_by_job(*place)
         if workload.has(policy.job_acl)
     ]

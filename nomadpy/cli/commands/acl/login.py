@@ -40,16 +40,16 @@ CALLBACK = "localhost:4649"
 def login(call: Call) -> int:
     """Log in with an identity provider."""
     method = _method(call)
-    login_token = call.options.text("login-token")
+    jwt_argument = call.options.text("login-token")
     if method["Type"] == "JWT":
-        if not login_token:
+        if not jwt_argument:
             raise UsageError(
                 f"Auth method {method['Name']} is a JWT method and requires -login-token"
             )
-        jwt = read_file(login_token) if login_token == "-" else login_token
+        jwt = read_file(jwt_argument) if jwt_argument == "-" else jwt_argument
         body = {"AuthMethodName": method["Name"], "LoginToken": jwt.strip()}
         token = call.client.put("/v1/acl/login", body, doing="logging in")
-    elif login_token:
+    elif jwt_argument:
         raise UsageError(
             f"Auth method {method['Name']} is an OIDC method. Use -login-token only with JWT methods."
         )
